@@ -45,7 +45,8 @@ pub(crate) use changes::{
 };
 pub(crate) use compose::{
     ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs, ComposePsArgs,
-    ComposePullArgs, ConfigArgs, ContainerCreationArgs, CreateArgs, DownArgs, ProjectsArgs, UpArgs,
+    ComposePullArgs, ComposeRmArgs, ComposeStopArgs, ConfigArgs, ContainerCreationArgs, CreateArgs, DownArgs,
+    ProjectsArgs, UpArgs,
 };
 pub(crate) use compose_more::{
     ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, ScaleArgs,

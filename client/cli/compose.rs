@@ -10,23 +10,22 @@ mod lists;
 mod logs;
 mod operations;
 mod sessions;
+mod stack;
+mod state;
 mod up;
 
-use std::collections::BTreeMap;
+use berth_compose::stack::ProjectKind;
+use berth_compose::{ComposeError, ContainerAction, LoadOptions, Plan, Project, service_name_of};
+use berth_sdk::EngineClient;
 
-use berth_compose::{
-    ComposeError, ContainerAction, ExistingResources, LoadOptions, Plan, Project, names, service_name_of,
-};
-use berth_sdk::{EngineClient, ListOptions, SdkError};
-use tokio::task::JoinSet;
-
-use crate::args::{ComposeArgs, ComposeCommand, GlobalFlags};
+use crate::args::{ComposeArgs, ComposeCommand, ComposeRmArgs, ComposeStopArgs, GlobalFlags};
 use crate::docker::containers::engine_client;
 use crate::exit::{Failure, Outcome};
 use crate::progress::ProgressMode;
 use crate::terminal::{confirm_removal, print_diagnostic};
 use executor::PlanExecutor;
 use files::LocalEnvironment;
+use state::ProjectState;
 
 /// The project that a command operates on, with its engine client.
 struct ProjectContext {
@@ -38,39 +37,41 @@ struct ProjectContext {
 
 pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
     progress_style(&args).set_global();
+    if args.dry_run && !matches!(args.command, ComposeCommand::Up(_)) {
+        return Err(Failure::usage("--dry-run works only with up".to_owned()));
+    }
     if let ComposeCommand::Version(args) = &args.command {
         return operations::version(args);
     }
-    let is_cluster = |host: &str| host == "cluster" || host.ends_with(berth_wire::cluster::SOCKET);
-    if !global.host_typed
-        && !is_cluster(&global.host)
-        && std::env::var("DOCKER_HOST").is_ok_and(|host| is_cluster(&host))
-    {
-        crate::terminal::eprint_line(
-            "DOCKER_HOST names the cluster socket, but berth compose uses this host's own. For the cluster: berth -H cluster compose",
-        );
-    }
+    warn_about_docker_host(global);
     let client = engine_client(global)?;
     let load_options = load_options(&args)?;
     match args.command {
-        ComposeCommand::Config(args) => lists::config(global, &load_project(&load_options, &[])?, &args),
+        ComposeCommand::Config(args) => {
+            let project = load_project(&load_options, &[])?;
+            print_warnings(&project, false);
+            lists::config(global, &project, &args)
+        }
         ComposeCommand::Ls(args) => lists::list_projects(global, &client, &args).await,
-        ComposeCommand::Up(args) => up::up(&client, &load_project(&load_options, &args.services)?, &args).await,
+        ComposeCommand::Up(mut up_args) => {
+            up_args.dry_run |= args.dry_run;
+            up::up(&client, &load_project(&load_options, &up_args.services)?, &up_args).await
+        }
         ComposeCommand::Create(args) => up::create(&client, &load_project(&load_options, &args.services)?, &args).await,
         ComposeCommand::Run(args) => {
             let project = load_project(&load_options, &[args.service().to_owned()])?;
             sessions::run(&client, &project, &args).await
         }
         ComposeCommand::Build(args) => {
-            let project = load_project(&load_options, &args.services)?;
-            images::build(&client, &project, &args).await
+            let (project, is_stack) = load_for_images(&client, &load_options, &args.services).await?;
+            images::build(&client, &project, &args, is_stack).await
         }
         ComposeCommand::Pull(args) => {
-            let project = load_project(&load_options, &args.services)?;
+            let (project, _) = load_for_images(&client, &load_options, &args.services).await?;
             images::pull(&client, &project, &args).await
         }
         ComposeCommand::Push(args) => {
-            let project = load_project(&load_options, &args.services)?;
+            let (project, _) = load_for_images(&client, &load_options, &args.services).await?;
             images::push(global, &project, &args).await
         }
         ComposeCommand::Scale(args) => {
@@ -103,41 +104,51 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
     }
 }
 
+fn warn_about_docker_host(global: &GlobalFlags) {
+    let is_cluster = |host: &str| host == "cluster" || host.ends_with(berth_wire::cluster::SOCKET);
+    if !global.host_typed
+        && !is_cluster(&global.host)
+        && std::env::var("DOCKER_HOST").is_ok_and(|host| is_cluster(&host))
+    {
+        crate::terminal::eprint_line(
+            "DOCKER_HOST names the cluster socket, but berth compose uses this host's own. For the cluster: berth -H cluster compose",
+        );
+    }
+}
+
 /// Runs the commands that operate on existing containers.
 async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, command: ComposeCommand) -> Outcome {
+    let executor = PlanExecutor::new(&context.client);
     match command {
         ComposeCommand::Down(args) => down::down(&context, &args).await,
         ComposeCommand::Ps(args) => lists::ps(global, &context, &args).await,
         ComposeCommand::Logs(args) => logs::logs(&context, &args).await,
         ComposeCommand::Exec(args) => sessions::exec(global, &context, &args).await,
         ComposeCommand::Start(args) => {
+            let state = context.state(&args.services).await?;
+            state.refuse_on_stack("start", "use up")?;
             context
-                .apply_container_action(&args.services, ContainerAction::Start, None)
+                .apply(&executor, &state, &args.services, ContainerAction::Start)
                 .await
         }
         ComposeCommand::Stop(args) => {
+            let state = context.state(&args.services).await?;
+            state.refuse_on_stack("stop", "use scale SERVICE=0, or down")?;
+            let executor = executor.with_stop_timeout(args.timeout);
             context
-                .apply_container_action(&args.services, ContainerAction::Stop, args.timeout)
+                .apply(&executor, &state, &args.services, ContainerAction::Stop)
                 .await
         }
-        ComposeCommand::Restart(args) => {
+        ComposeCommand::Restart(args) => context.restart(&args).await,
+        ComposeCommand::Kill(args) => {
+            let state = context.state(&args.services).await?;
+            state.refuse_on_stack("kill", "use restart or down, or berth -H cluster kill for one task")?;
+            let executor = executor.with_kill_signal(args.signal.as_deref());
             context
-                .apply_container_action(&args.services, ContainerAction::Restart, args.timeout)
+                .apply(&executor, &state, &args.services, ContainerAction::Kill)
                 .await
         }
-        ComposeCommand::Kill(args) => context.kill(&args.services, args.signal.as_deref()).await,
-        ComposeCommand::Rm(args) => {
-            let (which, name) = (if args.stop { "all" } else { "stopped" }, &context.name);
-            let what = format!("WARNING! This will remove {which} containers of {name}\n");
-            if !args.force && !confirm_removal(&what)? {
-                return Ok(0);
-            }
-            let what = ContainerAction::Remove {
-                volumes: args.volumes,
-                stop: args.stop,
-            };
-            context.apply_container_action(&args.services, what, None).await
-        }
+        ComposeCommand::Rm(args) => context.remove(&args).await,
         ComposeCommand::Pause(args) => operations::pause(&context, &args.services, true).await,
         ComposeCommand::Unpause(args) => operations::pause(&context, &args.services, false).await,
         ComposeCommand::Wait(args) => operations::wait(&context, &args).await,
@@ -185,17 +196,37 @@ fn load_options(args: &ComposeArgs) -> Result<LoadOptions, Failure> {
     })
 }
 
-/// Loads the compose files and prints their warnings.
+/// Loads the compose files. The caller prints their warnings, which depend on how the project runs.
 fn load_project(load_options: &LoadOptions, services: &[String]) -> Result<Project, Failure> {
     let load_options = LoadOptions {
         services: services.to_vec(),
         ..load_options.clone()
     };
-    let project = Project::load(&load_options, &LocalEnvironment)?;
-    for note in &project.warnings {
-        print_diagnostic(&format!("warning: {note}"));
+    Ok(Project::load(&load_options, &LocalEnvironment)?)
+}
+
+fn print_warnings(project: &Project, is_stack: bool) {
+    let warnings = if is_stack {
+        &project.stack_warnings
+    } else {
+        &project.warnings
+    };
+    for warning in warnings {
+        print_diagnostic(&format!("warning: {warning}"));
     }
-    Ok(project)
+}
+
+/// Loads the project for a command on images, and says whether `up` is known to deploy it as a stack.
+async fn load_for_images(
+    client: &EngineClient,
+    options: &LoadOptions,
+    services: &[String],
+) -> Result<(Project, bool), Failure> {
+    let project = load_project(options, services)?;
+    let state = ProjectState::fetch(client, &project.name, None).await;
+    let is_stack = state.is_ok_and(|state| project.kind(&state.stack, &state.plain, None) == Ok(ProjectKind::Stack));
+    print_warnings(&project, is_stack);
+    Ok((project, is_stack))
 }
 
 impl ProjectContext {
@@ -222,19 +253,19 @@ impl ProjectContext {
         Ok(Self { client, name, project })
     }
 
-    async fn resources(&self) -> Result<ExistingResources, Failure> {
-        fetch_resources(&self.client, &self.name, None).await
+    /// Fetches the project's state, and checks the names of `services`.
+    async fn state(&self, services: &[String]) -> Result<ProjectState, Failure> {
+        let state = ProjectState::fetch(&self.client, &self.name, None).await?;
+        self.check_services(services, &state)?;
+        Ok(state)
     }
 
-    /// Rejects service names that match neither the compose files nor a container.
-    fn check_services(&self, services: &[String], resources: &ExistingResources) -> Result<(), Failure> {
+    /// Rejects service names that match neither the compose files nor anything that is deployed.
+    fn check_services(&self, services: &[String], state: &ProjectState) -> Result<(), Failure> {
         let is_known = |name: &String| {
-            let project = self.project.as_ref();
-            project.is_some_and(|project| project.services.contains_key(name))
-                || resources
-                    .containers
-                    .iter()
-                    .any(|container| service_name_of(container) == name)
+            self.project.as_ref().is_some_and(|project| project.defines(name))
+                || state.stack.service(name).is_some()
+                || state.plain.containers.iter().any(|row| service_name_of(row) == name)
         };
         match services.iter().find(|name| !is_known(name)) {
             Some(name) => Err(Failure::usage(format!("no such service: {name}"))),
@@ -242,79 +273,44 @@ impl ProjectContext {
         }
     }
 
-    async fn apply_container_action(
+    async fn apply(
         &self,
+        executor: &PlanExecutor,
+        state: &ProjectState,
         services: &[String],
-        operation: ContainerAction,
-        grace: Option<i64>,
+        action: ContainerAction,
     ) -> Outcome {
-        let resources = self.resources().await?;
-        self.check_services(services, &resources)?;
-        let plan = Plan::for_existing_containers(&resources, self.project.as_ref(), services, operation);
-        PlanExecutor::new(&self.client)
-            .with_stop_timeout(grace)
-            .execute(plan)
-            .await?;
-        Ok(0)
+        let plan = Plan::for_existing_containers(&state.plain, self.project.as_ref(), services, action);
+        executor.execute(plan).await.map(|()| 0)
     }
 
-    async fn kill(&self, services: &[String], signal: Option<&str>) -> Outcome {
-        let resources = self.resources().await?;
-        self.check_services(services, &resources)?;
-        let plan = Plan::for_existing_containers(&resources, self.project.as_ref(), services, ContainerAction::Kill);
-        PlanExecutor::new(&self.client)
-            .with_kill_signal(signal)
-            .execute(plan)
-            .await?;
-        Ok(0)
-    }
-}
-
-/// Fetches a project's existing resources from the engine, and the IDs of the images it needs.
-async fn fetch_resources(
-    client: &EngineClient,
-    name: &str,
-    project: Option<&Project>,
-) -> Result<ExistingResources, Failure> {
-    let options = ListOptions {
-        all: true,
-        filters: vec![("label".to_owned(), format!("{}={name}", names::PROJECT_LABEL))],
-        ..ListOptions::default()
-    };
-    let (containers, networks, volumes, images) = tokio::join!(
-        client.list(&options),
-        client.networks(&[]),
-        client.volumes(&[]),
-        image_ids(client, project),
-    );
-    Ok(ExistingResources {
-        containers: containers?,
-        networks: networks?,
-        volumes: volumes?,
-        images: images?,
-    })
-}
-
-/// Maps image names to IDs, omitting images that are not present locally.
-async fn image_ids(client: &EngineClient, project: Option<&Project>) -> Result<BTreeMap<String, String>, SdkError> {
-    let mut tasks = JoinSet::new();
-    let mut ids = BTreeMap::new();
-    for service in project.into_iter().flat_map(|project| project.services.values()) {
-        if ids.insert(service.image.clone(), String::new()).is_none() {
-            let (client, image) = (client.clone(), service.image.clone());
-            tasks.spawn(async move {
-                let inspected = client.inspect_image(&image).await;
-                (image, inspected)
-            });
+    async fn restart(&self, args: &ComposeStopArgs) -> Outcome {
+        let state = self.state(&args.services).await?;
+        if state.stack.exists() {
+            stack::warn_about_stop_timeout(args.timeout);
+            return stack::restart(&self.client, &self.name, &state.stack, &args.services).await;
         }
+        let executor = PlanExecutor::new(&self.client).with_stop_timeout(args.timeout);
+        self.apply(&executor, &state, &args.services, ContainerAction::Restart)
+            .await
     }
-    while let Some(joined) = tasks.join_next().await {
-        let Ok((image, inspected)) = joined else { continue };
-        match inspected {
-            Ok(inspected) => drop(ids.insert(image, inspected.id)),
-            Err(error) if error.engine_status() == Some(404) => drop(ids.remove(&image)),
-            Err(error) => return Err(error),
+
+    async fn remove(&self, args: &ComposeRmArgs) -> Outcome {
+        let mut state = self.state(&args.services).await?;
+        state.refuse_on_stack("rm", "use down SERVICE")?;
+        if !args.force {
+            let (which, name) = (if args.stop { "all" } else { "stopped" }, &self.name);
+            if !confirm_removal(&format!("WARNING! This will remove {which} containers of {name}\n"))? {
+                return Ok(0);
+            }
+            // A container may have started during the prompt.
+            state = self.state(&args.services).await?;
         }
+        let action = ContainerAction::Remove {
+            volumes: args.volumes,
+            stop: args.stop,
+        };
+        self.apply(&PlanExecutor::new(&self.client), &state, &args.services, action)
+            .await
     }
-    Ok(ids)
 }

@@ -12,6 +12,7 @@ pub(crate) mod etcd;
 pub(crate) mod hosts;
 pub(crate) mod inodes;
 pub(crate) mod links;
+mod local_engine;
 pub(crate) mod log;
 mod mounted_sockets;
 pub(crate) mod process_store;

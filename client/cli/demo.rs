@@ -1,8 +1,9 @@
 //! `berth demo`: a feature tour that uses its own store and engine and cleans up afterwards.
 //!
 //! The store and engine run as child processes so that the demo can kill one. A third process, the janitor,
-//! cleans up after the demo exits, even by SIGKILL.
+//! cleans up after the demo exits, even by SIGKILL. With `--cluster`, the children are three hosts.
 
+mod cluster;
 mod environment;
 mod janitor;
 mod scenario;
@@ -24,9 +25,18 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
         ));
     }
     let mut interrupt = StopSignals::new()?;
+    if args.cluster {
+        cluster::enter_private_network().map_err(to_failure)?;
+    }
     let mut world = DemoEnvironment::create(args.ttl).map_err(to_failure)?;
     let outcome = {
-        let story = scenario::run(&mut world, args.keep);
+        let story = async {
+            if args.cluster {
+                cluster::run(&mut world, args.keep).await
+            } else {
+                scenario::run(&mut world, args.keep).await
+            }
+        };
         tokio::select! {
             outcome = story => outcome.map(|()| DemoOutcome::Finished),
             _ = interrupt.next() => Ok(DemoOutcome::Interrupted),
@@ -51,13 +61,15 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
         cleaned = world.shut_down() => cleaned,
         _ = interrupt.next() => Err(anyhow!("interrupted while cleaning up, the rest is being removed in the background")),
     };
-    match cleaned {
-        Ok(()) => show::print_success(
-            "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file; \
-                 IP forwarding stays enabled (net.ipv4.ip_forward)",
-        )?,
-        Err(error) => return Err(to_failure(error)),
-    }
+    cleaned.map_err(to_failure)?;
+    let exception = if args.cluster {
+        ""
+    } else {
+        "; IP forwarding stays enabled (net.ipv4.ip_forward)"
+    };
+    show::print_success(&format!(
+        "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file{exception}"
+    ))?;
     match outcome {
         Ok(DemoOutcome::Finished) => Ok(0),
         Ok(DemoOutcome::Interrupted) => Ok(INTERRUPTED),

@@ -92,6 +92,15 @@ impl Progress {
         });
     }
 
+    /// Like [`Self::set_status`], but a plain line is `ID STATE` without a colon, as Docker Compose prints it.
+    pub(crate) fn set_state(&mut self, id: &str, state: &str) {
+        if self.quiet || self.has_progress_bars() {
+            self.set_status(id, state);
+        } else if self.last_status.insert(id.to_owned(), state.to_owned()).as_deref() != Some(state) {
+            eprint_line(&format!("{id} {state}"));
+        }
+    }
+
     /// Whether progress bars are drawn on a terminal.
     pub(crate) fn has_progress_bars(&self) -> bool {
         self.multi_progress.is_some()

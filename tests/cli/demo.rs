@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use berth_harness::{LeakedResources, Process, Scratch, need_root, run, until};
+use berth_harness::{LeakedResources, Process, Scratch, is_full_run, need_root, report_skip, run, until};
 use nix::sys::signal::Signal;
 
 use crate::berth;
@@ -110,6 +110,61 @@ fn demo_killed_during_server_start_cleans_up() {
         process.kill().unwrap();
         process.wait().unwrap();
         wait_for_demo_cleanup(&scratch);
+    }
+}
+
+#[test]
+fn cluster_demo_shows_every_step_and_cleans_up() {
+    need_root();
+    let scratch = Scratch::new();
+    let mut command = demo_command(&scratch, &["--cluster"]);
+    // The user's environment must not reach the project.
+    command.env("VERSION", "other").env("COMPOSE_FILE", "missing.yaml");
+    let mut process = Process::start(&mut command, &scratch.join("demo.log"));
+    let cgroups = format!("berth-demo-{}-", process.id());
+    let status = until("the end of the demo", 2 * TIMEOUT, || process.exit_status());
+    let text = process.output();
+    assert!(status.success(), "{text}");
+    for fragment in [
+        "c$ berth join berth-",
+        "a$ berth -H cluster compose up -d",
+        "shop_db Unchanged",
+        "hello from v1-on-",
+        "updated with 0 failed requests",
+        "volume shop_data moved to",
+        "$ berth lookup shop_web",
+        "two replicas again",
+    ] {
+        assert!(text.contains(fragment), "{fragment:?} is missing in\n{text}");
+    }
+    LeakedResources::find_by_names(&[&cgroups]).expect_none();
+    wait_for_demo_cleanup(&scratch);
+}
+
+#[test]
+fn cluster_demo_cleans_up_when_killed_or_interrupted() {
+    need_root();
+    if !is_full_run() {
+        return report_skip("kills of the cluster demo, without BERTH_TEST_FULL=1");
+    }
+    for (step, signal) in [
+        ("three hosts", Signal::SIGKILL),
+        ("compose up", Signal::SIGINT),
+        ("drain --volumes", Signal::SIGKILL),
+        ("until Ctrl-C", Signal::SIGKILL),
+    ] {
+        let scratch = Scratch::new();
+        let mut command = demo_command(&scratch, &["--cluster", "--keep"]);
+        let mut process = Process::start(&mut command, &scratch.join("demo.log"));
+        let cgroups = format!("berth-demo-{}-", process.id());
+        until(step, 2 * TIMEOUT, || {
+            assert!(process.exit_status().is_none(), "{}", process.output());
+            process.output().contains(step).then_some(())
+        });
+        process.signal(signal);
+        process.wait(TIMEOUT);
+        wait_for_demo_cleanup(&scratch);
+        LeakedResources::find_by_names(&[&cgroups]).expect_none();
     }
 }
 

@@ -23,6 +23,7 @@ mod nodes;
 mod outages;
 mod placement;
 mod processes;
+mod projects;
 mod random;
 mod recovery;
 mod references;
@@ -34,6 +35,7 @@ mod singletons;
 mod socket;
 mod status;
 mod view;
+mod volumes;
 
 use std::time::{Duration, Instant};
 
@@ -202,8 +204,7 @@ fn schedule_only_on<T>(hosts: &Hosts, host_index: u8, work: impl FnOnce() -> T) 
 
 /// Runs `berth` on a host, against the cluster socket.
 fn berth_on_cluster_socket(hosts: &Hosts, host_index: u8, arguments: &[&str]) -> CommandOutput {
-    let socket = format!("unix://{}", hosts.path(host_index, "cluster.sock").display());
-    let mut command = hosts.binary().command(&[&["--host", &socket], arguments].concat());
+    let mut command = hosts.command(host_index, "cluster.sock", arguments);
     hosts
         .lan
         .on_host(host_index, || berth_harness::run(&mut command, 2 * TIMEOUT))

@@ -108,7 +108,7 @@ fn expect_direct(from: &Namespace, to: &Namespace) {
 
 /// Waits until `berth network check` succeeds.
 #[track_caller]
-fn expect_healthy(hosts: &Hosts) -> CommandOutput {
+pub(crate) fn expect_healthy(hosts: &Hosts) -> CommandOutput {
     expect_that(|| berth_line(hosts, 0, "network check"), |output| output.code == 0)
 }
 

@@ -6,6 +6,7 @@
 mod faults;
 mod network;
 mod oracle;
+mod projects;
 mod services;
 mod users;
 
@@ -61,6 +62,8 @@ struct RandomClusterTest {
     random: fastrand::Rng,
     /// Chooses the changes of services, so that they do not affect a seed's other steps.
     service_random: fastrand::Rng,
+    /// The same for the project and for drains with volumes.
+    project_random: fastrand::Rng,
     started: Instant,
     powered_off: BTreeSet<u8>,
     /// Hosts that have left, or whose `leave` or `join` had no clear outcome.
@@ -73,6 +76,10 @@ struct RandomClusterTest {
     addresses: Vec<u8>,
     containers: Vec<Container>,
     services: Vec<services::Service>,
+    /// `None` without the cluster network, which a stack needs.
+    project: Option<projects::Project>,
+    /// The host whose drain with volumes is yet to be undone.
+    drained_with_volumes: Option<u8>,
     /// For each volume, the lines that were confirmed as written to it.
     volumes: Vec<Vec<String>>,
     keys: Vec<String>,
@@ -95,6 +102,7 @@ impl RandomClusterTest {
             count,
             random,
             service_random: fastrand::Rng::with_seed(!seed),
+            project_random: fastrand::Rng::with_seed(seed).fork(),
             started: Instant::now(),
             powered_off: BTreeSet::new(),
             departed: BTreeSet::new(),
@@ -103,6 +111,8 @@ impl RandomClusterTest {
             addresses: (1..=count).collect(),
             containers: Vec::new(),
             services: Vec::new(),
+            project: None,
+            drained_with_volumes: None,
             volumes: Vec::new(),
             keys: Vec::new(),
             serial: 0,
@@ -150,11 +160,17 @@ impl RandomClusterTest {
     }
 
     fn run_random_step(&mut self) {
-        self.random_service_action();
+        if self.project_random.u8(..100) < 20 {
+            self.random_volume_action();
+        } else {
+            self.random_service_action();
+        }
         if self.random.u8(..100) < 25 {
             let working = self.has_network.then(|| self.working_pairs());
             self.inject_fault();
             let end = Instant::now() + Duration::from_millis(self.random.u64(..3_000));
+            // A deploy waits for its tasks, so it uses the pause after a fault.
+            self.random_compose_up();
             until("the next step", TIMEOUT, || (Instant::now() >= end).then_some(()));
             if let Some(working) = working {
                 self.assert_pairs_still_work(&working);
@@ -190,6 +206,7 @@ fn run_seed(seed: u64) {
         let _done = SetOnDrop(&is_done);
         if world.has_network {
             world.populate_networks();
+            world.populate_project();
         }
         world.populate_services();
         (0..STEPS_PER_SEED).for_each(|_| world.run_random_step());

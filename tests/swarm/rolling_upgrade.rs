@@ -19,6 +19,9 @@ pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca04306
 /// The Git commit of the Berth release from which upgrades are tested.
 pub(crate) const RELEASE_COMMIT: &str = "d13e35b";
 
+/// A Git commit with services, but without jobs, Compose stacks and volume moves.
+pub(crate) const SERVICES_V1_COMMIT: &str = "ebe6c2ac";
+
 /// Builds a commit from this checkout's history, caching the result.
 pub(crate) fn build_commit(commit: &str) -> Berth {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -4,11 +4,13 @@
 mod discovery;
 mod failures;
 mod faults;
-mod fixture;
+pub(crate) mod fixture;
+mod jobs;
 mod lifecycle;
+mod placement;
 mod secrets;
 mod stacks;
-mod updates;
+pub(crate) mod updates;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -40,7 +42,7 @@ fn keep_asserting(assertion: impl Fn()) {
 }
 
 /// The hosts of the placed tasks, sorted.
-fn hosts_of(tasks: &[Task]) -> Vec<u8> {
+pub(crate) fn hosts_of(tasks: &[Task]) -> Vec<u8> {
     let mut hosts: Vec<u8> = tasks.iter().filter_map(|task| task.host).collect();
     hosts.sort_unstable();
     hosts
@@ -54,7 +56,7 @@ fn count_kept(before: &[Task], after: &[Task]) -> usize {
         .count()
 }
 
-fn sorted_lines(text: &str) -> Vec<String> {
+pub(crate) fn sorted_lines(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
     lines

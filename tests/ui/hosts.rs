@@ -10,8 +10,8 @@ use crate::browser::Browser;
 use crate::{berth, network};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const KEYS_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
-const MARKUP: &str = "<img/src=x>";
+pub(crate) const KEYS_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
+pub(crate) const MARKUP: &str = "<img/src=x>";
 
 #[test]
 fn the_page_shows_containers_logs_and_what_is_wrong_in_a_cluster() {

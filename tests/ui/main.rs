@@ -8,6 +8,7 @@ mod keys;
 mod members;
 mod network;
 mod rendering;
+mod stacks;
 mod v3;
 
 use std::net::SocketAddr;

@@ -45,6 +45,9 @@ pub(crate) struct ComposeArgs {
     /// Name containers as docker-compose in Python did: project_service_1
     #[arg(long)]
     pub(crate) compatibility: bool,
+    /// With up: print what would change, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(subcommand)]
     pub(crate) command: ComposeCommand,
 }
@@ -100,6 +103,9 @@ pub(crate) struct ServicesArgs {
 ///
 /// Services that have not changed keep their containers. In the foreground it shows the output of all services, and Ctrl-C stops
 /// them.
+///
+/// With -H cluster, a project that has deploy keys runs as a stack: up builds what has changed, rolls it out across
+/// the hosts, waits, and exits with 1 if a service is not healthy. There, Ctrl-C leaves the services running.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct UpArgs {
     /// Services, with their dependencies; defaults to all
@@ -113,6 +119,12 @@ pub(crate) struct UpArgs {
     /// Skip dependencies of the named services
     #[arg(long)]
     pub(crate) no_deps: bool,
+    /// Print what would change and on which hosts, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// In a cluster, run plain containers even if the project has deploy keys
+    #[arg(long)]
+    pub(crate) no_stack: bool,
     /// Create the containers without starting them
     #[arg(long, conflicts_with = "detach")]
     pub(crate) no_start: bool,

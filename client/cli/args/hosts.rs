@@ -35,6 +35,9 @@ pub(crate) enum ClusterCommand {
 /// created through the host's local socket. The command lists them, and exits with code 1 if any is running.
 /// Ctrl-C stops waiting but does not cancel the drain.
 ///
+/// With --volumes, local volumes move too, with the containers and tasks that use them. They are copied while in
+/// use, and their users stop only for the last changes. The old copy stays as NAME.moved-ID until you remove it.
+///
 /// Example: berth drain b
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DrainArgs {
@@ -44,12 +47,15 @@ pub(crate) struct DrainArgs {
     /// Allow containers on the host again; berth rebalance moves some back
     #[arg(long)]
     pub(crate) undo: bool,
+    /// Also move the host's volumes, and exit with code 1 if one stays
+    #[arg(long, conflicts_with = "undo")]
+    pub(crate) volumes: bool,
 }
 
 /// Even out the number of containers on the hosts
 ///
 /// Shows the planned moves, asks for confirmation on a terminal, then moves one container at a time. Only
-/// containers that would be rescheduled after a host failure are moved.
+/// containers that would be rescheduled after a host failure, and replicas of services without a volume, are moved.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RebalanceArgs {
     /// Only show what would move

@@ -482,6 +482,11 @@ pub(crate) struct EngineArgs {
 /// its processes, mounts, network interfaces, firewall tables, cgroups and files.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DemoArgs {
+    /// Show three hosts instead: a Compose project, an update under load, a volume that moves, a lost host
+    ///
+    /// The hosts are namespaces with a network of their own. Needs iproute2 and util-linux.
+    #[arg(long)]
+    pub(crate) cluster: bool,
     /// Keep the demo's servers and containers running until Ctrl-C
     #[arg(long)]
     pub(crate) keep: bool,

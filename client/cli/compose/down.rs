@@ -1,17 +1,21 @@
-//! `berth compose down`: stops and removes a project's containers and networks.
+//! `berth compose down`: stops and removes a project's services, containers and networks.
 
 use berth_compose::{DownOptions, ImageRemoval, Plan};
 
-use super::ProjectContext;
 use super::executor::PlanExecutor;
+use super::state::ProjectState;
+use super::{ProjectContext, stack};
 use crate::args::DownArgs;
 use crate::exit::Outcome;
 
 pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     // Pass the project only with `--rmi`, to avoid looking up its images needlessly.
     let project = context.project.as_ref().filter(|_| args.rmi.is_some());
-    let resources = super::fetch_resources(&context.client, &context.name, project).await?;
-    context.check_services(&args.services, &resources)?;
+    let state = ProjectState::fetch(&context.client, &context.name, project).await?;
+    context.check_services(&args.services, &state)?;
+    if state.stack.exists() || (state.stack.is_cluster_socket && !state.plain.has_service_containers()) {
+        stack::down(context, &state, args).await?;
+    }
     let options = DownOptions {
         services: args.services.clone(),
         volumes: args.volumes,
@@ -21,7 +25,7 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         }),
         remove_orphans: args.remove_orphans,
     };
-    let plan = Plan::for_compose_down(&resources, &context.name, context.project.as_ref(), &options);
+    let plan = Plan::for_compose_down(&state.plain, &context.name, context.project.as_ref(), &options);
     PlanExecutor::new(&context.client)
         .with_stop_timeout(args.timeout)
         .execute(plan)

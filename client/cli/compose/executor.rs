@@ -241,7 +241,7 @@ fn failure_from_message(text: String) -> Failure {
 }
 
 /// Treats a 404 as success: the object is already gone.
-fn ignore_not_found(result: Result<(), SdkError>) -> Result<(), SdkError> {
+pub(super) fn ignore_not_found(result: Result<(), SdkError>) -> Result<(), SdkError> {
     match result {
         Err(error) if error.engine_status() == Some(404) => Ok(()),
         result => result,

@@ -1,27 +1,28 @@
 //! Service images: pulled concurrently, built sequentially.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use berth_compose::{
-    BuildConfig, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
+    BuildConfig, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service, names,
 };
 use berth_sdk::{EngineClient, PullOptions};
-use berth_wire::docker::ProgressMessage;
+use berth_wire::docker::{ImageInspect, ProgressMessage};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::state::{Images, ProjectState};
 use crate::args::{
     BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, ContainerCreationArgs, GlobalFlags, PushArgs,
 };
-use crate::docker::build::{InlineInputs, build_image};
+use crate::docker::build::{InlineInputs, build_digest, build_image};
 use crate::docker::containers::now_unix_seconds;
 use crate::docker::registry::{credentials_for, parse_reference};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::Progress;
-use crate::terminal::{eprint_line, print_diagnostic};
+use crate::terminal::{eprint_line, print_diagnostic, print_line};
 
 /// Maximum concurrent image pulls; the engine limits layer downloads separately.
 const MAX_CONCURRENT_PULLS: usize = 8;
@@ -29,14 +30,45 @@ const MAX_CONCURRENT_PULLS: usize = 8;
 /// Capacity of the progress message queue; pulls block when it is full.
 const PROGRESS_QUEUE_CAPACITY: usize = 64;
 
-/// `berth compose build`.
-pub(super) async fn build(client: &EngineClient, project: &Project, args: &ComposeBuildArgs) -> Outcome {
+/// The digests of builds with a local context, by service.
+type Digests = BTreeMap<String, String>;
+
+/// `berth compose build`. A stack's image gets the digest of what the files say, so that `up` keeps it even if it was
+/// built with `--build-arg`.
+pub(super) async fn build(
+    client: &EngineClient,
+    project: &Project,
+    args: &ComposeBuildArgs,
+    is_stack: bool,
+) -> Outcome {
     let selected = project.with_dependencies(&args.services, true)?;
-    let selected = selected.iter().filter_map(|name| project.services.get(name));
-    for service in build_order(project, selected) {
-        build_one(client, project, service, args).await?;
+    let services = build_order(project, selected.iter().filter_map(|name| project.services.get(name)));
+    let digests = if is_stack {
+        build_digests(project, &services)?
+    } else {
+        Digests::new()
+    };
+    for service in services {
+        build_one(client, project, service, args, &digests).await?;
     }
     Ok(0)
+}
+
+/// `services` is in build order, since a digest includes those of the images that the build uses.
+fn build_digests(project: &Project, services: &[&Service]) -> Result<Digests, Failure> {
+    let mut digests = Digests::new();
+    for service in services {
+        let Some(build) = &service.build else { continue };
+        let sources = build
+            .contexts
+            .values()
+            .filter_map(|text| digests.get(text.strip_prefix(SERVICE_CONTEXT_PREFIX)?));
+        let sources: Vec<&str> = sources.map(String::as_str).collect();
+        let digest = build_digest(&build_args(project, service, build), build.inline.clone(), &sources);
+        let digest = digest.map_err(|error| Failure::usage(format!("service {}: {error:#}", service.name)))?;
+        digests.extend(digest.map(|digest| (service.name.clone(), digest)));
+    }
+    Ok(digests)
 }
 
 /// Orders the services to build so that each comes after those whose images it uses.
@@ -76,6 +108,7 @@ async fn build_one(
     project: &Project,
     service: &Service,
     overrides: &ComposeBuildArgs,
+    digests: &Digests,
 ) -> Result<(), Failure> {
     let Some(build) = &service.build else {
         return Ok(());
@@ -83,15 +116,10 @@ async fn build_one(
     if !overrides.quiet {
         eprint_line(&format!("Building {}", service.name));
     }
-    let mut args = build_args(service, build);
-    let context = |(name, text): (&String, &String)| match text.strip_prefix(SERVICE_CONTEXT_PREFIX) {
-        Some(other) => {
-            let image = project.services.get(other).map_or(other, |other| &other.image);
-            format!("{name}=docker-image://{image}")
-        }
-        None => format!("{name}={text}"),
-    };
-    args.build_context = build.contexts.iter().map(context).collect();
+    let mut args = build_args(project, service, build);
+    if let Some(digest) = digests.get(&service.name) {
+        args.label.push(format!("{}={digest}", names::BUILD_DIGEST_LABEL));
+    }
     args.no_cache |= overrides.no_cache;
     args.pull |= overrides.pull;
     args.quiet = overrides.quiet;
@@ -118,7 +146,14 @@ fn inline_secret(secret: &BuildSecret) -> Option<(String, String)> {
 }
 
 /// Converts a service's `build` section to `berth build` arguments.
-fn build_args(service: &Service, build: &BuildConfig) -> BuildArgs {
+fn build_args(project: &Project, service: &Service, build: &BuildConfig) -> BuildArgs {
+    let context = |(name, text): (&String, &String)| match text.strip_prefix(SERVICE_CONTEXT_PREFIX) {
+        Some(other) => {
+            let image = project.services.get(other).map_or(other, |other| &other.image);
+            format!("{name}=docker-image://{image}")
+        }
+        None => format!("{name}={text}"),
+    };
     let pair = |(name, value): (&String, &String)| format!("{name}={value}");
     let secrets = build.secrets.iter().filter_map(|secret| match &secret.text {
         BuildSecretSource::File(file) => Some(format!("id={},src={file}", secret.id)),
@@ -135,7 +170,7 @@ fn build_args(service: &Service, build: &BuildConfig) -> BuildArgs {
         build_arg: build.arguments.iter().map(pair).collect(),
         label: build.labels.iter().map(pair).collect(),
         secret: secrets.collect(),
-        build_context: Vec::new(),
+        build_context: build.contexts.iter().map(context).collect(),
         network: build.network.clone(),
         add_host: build.hosts.clone(),
         no_cache: build.no_cache,
@@ -163,67 +198,151 @@ pub(super) async fn pull(client: &EngineClient, project: &Project, args: &Compos
     }
 }
 
-/// Pulls or builds the services' images; `present` holds the IDs of local ones. Returns true if any was
-/// pulled or built.
-pub(super) async fn pull_or_build(
-    client: &EngineClient,
-    project: &Project,
-    services: &[&Service],
-    present: &BTreeMap<String, String>,
-    args: &ContainerCreationArgs,
-) -> Result<bool, Failure> {
-    let mut pulls = Vec::new();
-    let mut builds = Vec::new();
-    for service in services {
-        let is_present = present.contains_key(&service.image);
-        let policy = match args.pull.as_deref() {
-            Some("always") => PullPolicy::Always,
-            Some("never") => PullPolicy::Never,
-            Some("missing") => PullPolicy::Missing,
-            Some(_) | None => service.pull,
-        };
-        if service.build.is_some() {
-            let needs_build = args.build || policy == PullPolicy::Build || !is_present;
-            if needs_build && args.no_build {
-                return Err(Failure::usage(format!(
-                    "{}: its image is not built, and --no-build is given",
-                    service.name
-                )));
-            }
-            if needs_build {
-                builds.push(*service);
-            }
-        } else if should_pull(client, service, policy, is_present).await? {
-            pulls.push(*service);
-        }
-    }
-    let any = !pulls.is_empty() || !builds.is_empty();
-    pull_all(client, pulls, args.quiet_pull).await?;
-    for service in build_order(project, builds.into_iter()) {
-        build_one(client, project, service, &ComposeBuildArgs::default()).await?;
-    }
-    Ok(any)
+/// The pulls and builds that some services need before they can run.
+pub(super) struct ImageWork<'a> {
+    project: &'a Project,
+    pulls: Vec<&'a Service>,
+    /// In build order.
+    builds: Vec<&'a Service>,
+    digests: Digests,
 }
 
-/// Whether the pull policy requires pulling a service's image.
-async fn should_pull(
-    client: &EngineClient,
-    service: &Service,
-    policy: PullPolicy,
-    is_present: bool,
-) -> Result<bool, Failure> {
-    Ok(match policy {
+impl<'a> ImageWork<'a> {
+    /// The work for plain containers, whose images are built if they are missing or that is asked for.
+    pub(super) fn for_containers(
+        project: &'a Project,
+        selected: &BTreeSet<String>,
+        images: &Images,
+        args: &ContainerCreationArgs,
+    ) -> Result<Self, Failure> {
+        let (mut pulls, mut builds) = (Vec::new(), Vec::new());
+        for service in selected.iter().filter_map(|name| project.services.get(name)) {
+            let image = images.get(&service.image);
+            let policy = match args.pull.as_deref() {
+                Some("always") => PullPolicy::Always,
+                Some("never") => PullPolicy::Never,
+                Some("missing") => PullPolicy::Missing,
+                Some(_) | None => service.pull,
+            };
+            if service.build.is_none() {
+                pulls.extend(should_pull(policy, image).then_some(service));
+            } else if args.build || policy == PullPolicy::Build || image.is_none() {
+                if args.no_build {
+                    return Err(Failure::usage(format!(
+                        "{}: its image is not built, and --no-build is given",
+                        service.name
+                    )));
+                }
+                builds.push(service);
+            }
+        }
+        Ok(Self {
+            project,
+            pulls,
+            builds: build_order(project, builds.into_iter()),
+            digests: Digests::new(),
+        })
+    }
+
+    /// The work for a stack, whose images are also built if their inputs have changed. The build cache cannot decide
+    /// that: each host has its own, and a miss would restart services.
+    pub(super) fn for_stack(
+        project: &'a Project,
+        selected: &BTreeSet<String>,
+        images: &Images,
+        args: &ContainerCreationArgs,
+    ) -> Result<Self, Failure> {
+        // An image that several services share is built once, and always for the same service.
+        let provider = |service: &'a Service| {
+            let mut all = project.services.values();
+            all.rfind(|other| other.image == service.image && other.build.is_some())
+                .unwrap_or(service)
+        };
+        let providers = selected
+            .iter()
+            .filter_map(|name| project.services.get(name))
+            .map(provider);
+        let selected: BTreeSet<String> = providers.map(|service| service.name.clone()).collect();
+        let services = || selected.iter().filter_map(|name| project.services.get(name));
+        let mut work = Self::for_containers(project, &selected, images, args)?;
+        if !args.no_build {
+            let mut builds = build_order(project, services());
+            work.digests = build_digests(project, &builds)?;
+            builds.retain(|service| {
+                let Some(image) = images.get(&service.image) else {
+                    return true;
+                };
+                let (built, wanted) = (
+                    image.config.labels.get(names::BUILD_DIGEST_LABEL),
+                    work.digests.get(&service.name),
+                );
+                let is_asked_for = args.build || service.pull == PullPolicy::Build;
+                is_asked_for || (wanted.is_some() && wanted != built)
+            });
+            work.builds = builds;
+        }
+        // The cluster would pull a missing image, and the spec would lack the image's volumes.
+        for Service { name, image, .. } in services() {
+            if !images.contains_key(image) && !work.builds(image) && work.pulls.iter().all(|one| one.image != *image) {
+                return Err(Failure::usage(format!(
+                    "service {name}: no host has the image {image}, and its pull policy is never"
+                )));
+            }
+        }
+        Ok(work)
+    }
+
+    pub(super) fn builds(&self, image: &str) -> bool {
+        self.builds.iter().any(|service| service.image == image)
+    }
+
+    /// Prints the work, for a dry run.
+    pub(super) fn print(&self) -> std::io::Result<()> {
+        for (verb, services) in [("pull", &self.pulls), ("build", &self.builds)] {
+            for service in services {
+                print_line(&format!("{verb} {}", service.name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the work, and updates the images in `state`.
+    pub(super) async fn run(
+        self,
+        client: &EngineClient,
+        state: &mut ProjectState,
+        quiet_pull: bool,
+    ) -> Result<(), Failure> {
+        if self.pulls.is_empty() && self.builds.is_empty() {
+            return Ok(());
+        }
+        pull_all(client, self.pulls, quiet_pull).await?;
+        for service in self.builds {
+            build_one(
+                client,
+                self.project,
+                service,
+                &ComposeBuildArgs::default(),
+                &self.digests,
+            )
+            .await?;
+        }
+        state.refresh_images(client, self.project).await
+    }
+}
+
+/// Whether the pull policy requires pulling an image, which is `None` if it is missing.
+fn should_pull(policy: PullPolicy, image: Option<&ImageInspect>) -> bool {
+    match policy {
         PullPolicy::Always => true,
         PullPolicy::Never => false,
-        PullPolicy::Missing | PullPolicy::Build => !is_present,
-        PullPolicy::After(_) if !is_present => true,
-        PullPolicy::After(seconds) => {
-            let image = client.inspect_image(&service.image).await?;
+        PullPolicy::Missing | PullPolicy::Build => image.is_none(),
+        PullPolicy::After(seconds) => image.is_none_or(|image| {
             let tagged = OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339);
             let tagged = tagged.map_or(0, OffsetDateTime::unix_timestamp);
             now_unix_seconds().saturating_sub(tagged) > i64::try_from(seconds).unwrap_or(i64::MAX)
-        }
-    })
+        }),
+    }
 }
 
 /// `berth compose push`: pushes built images that are named in the compose file.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_compose::stack::{PENDING_STATE, StackStatus, is_task};
 use berth_compose::{Project, has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
@@ -9,6 +10,7 @@ use berth_wire::docker::ContainerSummary;
 use super::ProjectContext;
 use super::operations::container_display_name;
 use super::sessions::running_container;
+use super::state::ProjectState;
 use crate::args::{ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, GlobalFlags, Output, ProjectsArgs};
 use crate::docker::containers::{column_width_mode, now_unix_seconds};
 use crate::docker::output::{self, ColumnWidth};
@@ -69,13 +71,25 @@ fn state_filters(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
     Ok(states)
 }
 
+/// What `ps` chooses from. A stack also has slots that wait for a container, and the containers of replaced tasks.
+fn ps_candidates(state: &ProjectState, args: &ComposePsArgs) -> Vec<ContainerSummary> {
+    let mut rows = state.containers();
+    if args.all {
+        let current: BTreeSet<String> = rows.iter().map(|row| row.id.clone()).collect();
+        rows.extend(state.tasks.iter().filter(|task| !current.contains(&task.id)).cloned());
+    }
+    if !args.quiet {
+        rows.extend(state.stack.pending_slots(&state.tasks));
+    }
+    rows
+}
+
 /// `berth compose ps`.
 pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &ComposePsArgs) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(&args.services, &resources)?;
+    let containers = ps_candidates(&context.state(&args.services).await?, args);
     let states = state_filters(args)?;
     let is_selected = |container: &&ContainerSummary| {
-        let running = ["running", "paused", "restarting"].contains(&container.state.as_str());
+        let running = ["running", "paused", "restarting", PENDING_STATE].contains(&container.state.as_str());
         let named = args.services.is_empty() || args.services.iter().any(|name| name == service_name_of(container));
         let shown = if states.is_empty() {
             args.all || running || has_unknown_state(container)
@@ -84,7 +98,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
         };
         named && shown
     };
-    let mut rows: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
+    let mut rows: Vec<&ContainerSummary> = containers.iter().filter(is_selected).collect();
     rows.sort_by_key(|row| (service_name_of(row), replica_number(row)));
     if args.quiet {
         let ids: String = rows.iter().map(|row| format!("{}\n", row.id)).collect();
@@ -166,12 +180,11 @@ fn container_json(row: &ContainerSummary, columns: Row) -> serde_json::Value {
 
 /// `berth compose images`.
 pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args: &ComposeImagesArgs) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(&args.services, &resources)?;
+    let containers = context.state(&args.services).await?.containers();
     let is_selected = |row: &&ContainerSummary| {
         args.services.is_empty() || args.services.iter().any(|name| name == service_name_of(row))
     };
-    let mut rows: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
+    let mut rows: Vec<&ContainerSummary> = containers.iter().filter(is_selected).collect();
     rows.sort_by_key(|row| container_display_name(row).to_owned());
     if args.quiet {
         let ids: BTreeSet<&str> = rows
@@ -215,10 +228,8 @@ pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args:
 
 /// `berth compose top`.
 pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(services, &resources)?;
-    let mut rows: Vec<&ContainerSummary> = resources
-        .containers
+    let containers = context.state(services).await?.containers();
+    let mut rows: Vec<&ContainerSummary> = containers
         .iter()
         .filter(|row| row.state == "running" || has_unknown_state(row))
         .filter(|row| services.is_empty() || services.iter().any(|name| name == service_name_of(row)))
@@ -244,9 +255,8 @@ pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcom
 
 /// `berth compose port`.
 pub(super) async fn print_published_port(context: &ProjectContext, args: &ComposePortArgs) -> Outcome {
-    let found = context.resources().await?;
-    context.check_services(std::slice::from_ref(&args.service), &found)?;
-    let container = running_container(&found, &args.service, args.index)?;
+    let containers = context.state(std::slice::from_ref(&args.service)).await?.containers();
+    let container = running_container(&containers, &args.service, args.index)?;
     let mut ports = container.ports.iter();
     let found = ports.find_map(|port| {
         let is_selected = port.private_port == args.port && port.protocol == args.protocol;
@@ -276,11 +286,26 @@ pub(super) async fn list_projects(global: &GlobalFlags, client: &EngineClient, a
         ..ListOptions::default()
     };
     let mut projects: BTreeMap<String, (BTreeMap<String, usize>, String)> = BTreeMap::new();
-    for row in client.list(&options).await? {
+    let (tasks, mut rows): (Vec<_>, Vec<_>) = client.list(&options).await?.into_iter().partition(is_task);
+    let stacks = match client.get_value("/berth/stacks").await {
+        Err(_) if tasks.is_empty() => StackStatus::default(),
+        document => serde_json::from_value(document?)?,
+    };
+    rows.extend(stacks.current_containers(&tasks));
+    for row in rows {
         let label = |name: &str| row.labels.get(name).cloned().unwrap_or_default();
         let (states, files) = projects.entry(label(names::PROJECT_LABEL)).or_default();
         *states.entry(row.state.clone()).or_default() += 1;
         *files = label(names::CONFIG_FILES_LABEL);
+    }
+    for service in stacks.services() {
+        let project = service.label(names::PROJECT_LABEL);
+        if projects.contains_key(project) || (args.all && stacks.is_cluster_socket) {
+            let (_, files) = projects.entry(project.to_owned()).or_default();
+            if files.is_empty() {
+                service.label(names::CONFIG_FILES_LABEL).clone_into(files);
+            }
+        }
     }
     let status = |states: &BTreeMap<String, usize>| {
         let states: Vec<String> = states

@@ -1,15 +1,18 @@
 //! Prints service logs, prefixing each line with its container's name.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::IsTerminal as _;
+use std::time::Duration;
 
-use berth_compose::{ExistingResources, replica_number, service_name_of};
+use berth_compose::stack::is_task;
+use berth_compose::{ExistingResources, has_unknown_state, replica_number, service_name_of};
 use berth_sdk::{EngineClient, LogsOptions};
 use berth_wire::docker::{ContainerSummary, Stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::ProjectContext;
+use super::state::{list_containers, stack_status};
 use crate::args::ComposeLogsArgs;
 use crate::docker::containers::operations::{parse_tail, parse_time_flag};
 use crate::exit::{Failure, Outcome};
@@ -21,6 +24,9 @@ const LINE_QUEUE_CAPACITY: usize = 256;
 
 /// Maximum length of a printed log line; longer lines are split.
 const MAX_LINE_BYTES: usize = 64 << 10;
+
+/// How often all hosts are asked for new tasks to follow. No line is lost in between.
+const NEW_TASKS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// ANSI colour codes for the name prefixes.
 const COLOURS: [u8; 6] = [36, 33, 32, 35, 34, 96];
@@ -58,12 +64,12 @@ struct LogSource {
     id: String,
     service: String,
     prefix: String,
+    is_task: bool,
 }
 
 /// `berth compose logs`.
 pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(&args.services, &resources)?;
+    let state = context.state(&args.services).await?;
     let options = LogsOptions {
         follow: args.follow,
         timestamps: args.timestamps,
@@ -72,7 +78,12 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
         until: parse_time_flag("--until", args.until.as_deref())?,
         ..LogsOptions::default()
     };
-    let sources = log_sources(&context.client, &resources, &args.services, !args.no_log_prefix);
+    let prefix = !args.no_log_prefix;
+    if state.stack.exists() && args.follow && args.until.is_none() {
+        return follow_stack(&context.client, &context.name, &args.services, options, prefix).await;
+    }
+    let containers = [state.plain.containers, state.tasks].concat();
+    let sources = log_sources(&context.client, &containers, &args.services, prefix);
     let (sender, mut events) = mpsc::channel(LINE_QUEUE_CAPACITY);
     let mut readers: JoinSet<Result<(), Failure>> = JoinSet::new();
     let mut pending: VecDeque<LogSource> = sources.into();
@@ -81,7 +92,13 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
         while args.follow || readers.is_empty() {
             let Some(source) = pending.pop_front() else { break };
             let (options, sender) = (options.clone(), sender.clone());
-            readers.spawn(async move { source.read(&options, &sender).await });
+            readers.spawn(async move {
+                if source.is_task {
+                    source.read_or_report(&options, &sender).await;
+                    return Ok(());
+                }
+                source.read(&options, &sender).await
+            });
         }
         tokio::select! {
             biased;
@@ -94,18 +111,55 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
     }
 }
 
+/// Follows the logs of a stack, including those of tasks that start later, until the stack is removed.
+pub(super) async fn follow_stack(
+    client: &EngineClient,
+    project: &str,
+    services: &[String],
+    mut options: LogsOptions,
+    prefix: bool,
+) -> Outcome {
+    let (sender, mut events) = mpsc::channel(LINE_QUEUE_CAPACITY);
+    let find_tasks = async move {
+        let (mut readers, mut followed) = (JoinSet::new(), BTreeSet::new());
+        while !readers.is_empty() || stack_status(client, project).await?.exists() {
+            let mut containers = list_containers(client, project).await?;
+            // The log of a container that has not started would end at once.
+            containers.retain(|container| container.state != "created" && !has_unknown_state(container));
+            for source in log_sources(client, &containers, services, prefix) {
+                if followed.insert(source.id.clone()) {
+                    let (options, sender) = (options.clone(), sender.clone());
+                    readers.spawn(async move { source.read_or_report(&options, &sender).await });
+                }
+            }
+            options.tail = None;
+            tokio::time::sleep(NEW_TASKS_INTERVAL).await;
+            while readers.try_join_next().is_some() {}
+        }
+        drop(sender);
+        Ok::<_, Failure>(())
+    };
+    let print_lines = async {
+        while let Some(event) = events.recv().await {
+            print_event(event)?;
+        }
+        Ok::<_, Failure>(())
+    };
+    tokio::try_join!(find_tasks, print_lines).map(|_| 0)
+}
+
 /// The containers of `services` (all if empty), sorted by name, with log line prefixes padded to equal width.
 fn log_sources(
     client: &EngineClient,
-    resources: &ExistingResources,
+    containers: &[ContainerSummary],
     services: &[String],
     prefix: bool,
 ) -> Vec<LogSource> {
     let is_selected = |container: &&ContainerSummary| {
         services.is_empty() || services.iter().any(|name| name == service_name_of(container))
     };
-    let mut containers: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
-    containers.sort_by_key(|container| (service_name_of(container), replica_number(container)));
+    let mut containers: Vec<&ContainerSummary> = containers.iter().filter(is_selected).collect();
+    containers.sort_by_key(|container| (service_name_of(container), replica_number(container), container.created));
     let name = |container: &ContainerSummary| format!("{}-{}", service_name_of(container), replica_number(container));
     let width = containers
         .iter()
@@ -127,6 +181,7 @@ fn log_sources(
             id: container.id.clone(),
             service: service_name_of(container).to_owned(),
             prefix,
+            is_task: is_task(container),
         }
     };
     containers.iter().enumerate().map(source).collect()
@@ -172,6 +227,13 @@ impl LogSource {
         Ok(())
     }
 
+    /// Like [`Self::read`], for a task. The loss of its container or host must not end the other logs.
+    async fn read_or_report(&self, options: &LogsOptions, lines: &mpsc::Sender<LogEvent>) {
+        if let Err(Failure { error: Some(error), .. }) = self.read(options, lines).await {
+            eprint_line(&format!("{}{error:#}", self.prefix));
+        }
+    }
+
     async fn send_line(&self, line: &mut Vec<u8>, lines: &mpsc::Sender<LogEvent>) {
         let text = String::from_utf8_lossy(line);
         let text = format!("{}{}\n", self.prefix, text.trim_end_matches(['\r', '\n']));
@@ -209,7 +271,7 @@ impl LogSource {
             let moment = parse_time_flag("--since", Some(&state.finished_at)).ok().flatten();
             since = moment.unwrap_or_else(|| crate::docker::containers::now_unix_seconds().to_string());
             if state.restarting {
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
     }
@@ -227,7 +289,7 @@ impl LogFollower {
         let (sender, events) = mpsc::channel(LINE_QUEUE_CAPACITY);
         let mut readers = JoinSet::new();
         if !services.is_empty() {
-            for source in log_sources(client, resources, services, style.prefix) {
+            for source in log_sources(client, &resources.containers, services, style.prefix) {
                 readers.spawn(source.follow(style.timestamps, since, sender.clone()));
             }
         }

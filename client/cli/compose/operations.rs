@@ -1,14 +1,15 @@
 //! Compose commands on running services (`pause`, `wait`, `cp`, `stats`), and `version`.
 
-use berth_compose::{DownOptions, ExistingResources, Plan, has_unknown_state, names, replica_number, service_name_of};
+use berth_compose::stack::is_task;
+use berth_compose::{has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::WaitCondition;
 use berth_wire::docker::ContainerSummary;
 use tokio::task::JoinSet;
 
 use super::ProjectContext;
-use super::executor::PlanExecutor;
+use super::down::down;
 use crate::args::{
-    ComposeCpArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, GlobalFlags, StatsArgs,
+    ComposeCpArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, DownArgs, GlobalFlags, StatsArgs,
 };
 use crate::docker::containers::files;
 use crate::exit::{self, Failure, Outcome};
@@ -33,11 +34,11 @@ pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
 }
 
 /// The containers of these services (all if empty), sorted by service and replica number.
-fn service_containers<'a>(resources: &'a ExistingResources, services: &[String]) -> Vec<&'a ContainerSummary> {
+fn service_containers<'a>(containers: &'a [ContainerSummary], services: &[String]) -> Vec<&'a ContainerSummary> {
     let is_selected = |container: &&ContainerSummary| {
         services.is_empty() || services.iter().any(|name| name == service_name_of(container))
     };
-    let mut containers: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
+    let mut containers: Vec<&ContainerSummary> = containers.iter().filter(is_selected).collect();
     containers.sort_by_key(|container| (service_name_of(container), replica_number(container)));
     containers
 }
@@ -50,10 +51,15 @@ pub(super) fn container_display_name(container: &ContainerSummary) -> &str {
 
 /// `berth compose pause` and `unpause`.
 pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses: bool) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(services, &resources)?;
+    let project = context.state(services).await?;
+    if pauses {
+        project.refuse_on_stack("pause", "use scale SERVICE=0")?;
+    } else {
+        project.refuse_on_stack("unpause", "use up or restart")?;
+    }
+    let containers = project.containers();
     let state = if pauses { "running" } else { "paused" };
-    for container in service_containers(&resources, services)
+    for container in service_containers(&containers, services)
         .into_iter()
         .filter(|container| container.state == state || has_unknown_state(container))
     {
@@ -70,10 +76,9 @@ pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses:
 
 /// `berth compose wait`: returns the exit code of the first container to exit.
 pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(&args.services, &resources)?;
+    let containers = context.state(&args.services).await?.containers();
     let mut waiting = JoinSet::new();
-    for container in service_containers(&resources, &args.services) {
+    for container in service_containers(&containers, &args.services) {
         let (client, id) = (context.client.clone(), container.id.clone());
         let name = container_display_name(container).to_owned();
         waiting.spawn(async move {
@@ -88,20 +93,15 @@ pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Ou
     let (name, code) = first??;
     eprint_line(&format!("container {name:?} exited with status code {code}"));
     if args.down_project {
-        let plan = Plan::for_compose_down(
-            &resources,
-            &context.name,
-            context.project.as_ref(),
-            &DownOptions::default(),
-        );
-        PlanExecutor::new(&context.client).execute(plan).await?;
+        down(context, &DownArgs::default()).await?;
     }
     Ok(exit::from_container_code(code))
 }
 
 /// `berth compose cp`: a service name refers to its containers, running or not.
 pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &ComposeCpArgs) -> Outcome {
-    let resources = context.resources().await?;
+    let state = context.state(&[]).await?;
+    let containers = state.containers();
     let ids = |text: &str| -> Result<Option<Vec<String>>, Failure> {
         let Some((service, path)) = text.split_once(':') else {
             return Ok(None);
@@ -109,13 +109,13 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
         if service.is_empty() || service.contains('/') || service.starts_with('.') {
             return Ok(None);
         }
-        context.check_services(&[service.to_owned()], &resources)?;
+        context.check_services(&[service.to_owned()], &state)?;
         let is_own = |container: &&ContainerSummary| {
             let one_off = container.labels.get(names::ONE_OFF_LABEL);
             let one_off = one_off.is_some_and(|text| text.eq_ignore_ascii_case("true"));
             (args.all || !one_off) && args.index.is_none_or(|index| replica_number(container) == index)
         };
-        let own = service_containers(&resources, &[service.to_owned()])
+        let own = service_containers(&containers, &[service.to_owned()])
             .into_iter()
             .filter(is_own);
         let ids: Vec<String> = own.map(|container| format!("{}:{path}", container.id)).collect();
@@ -142,9 +142,12 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
 
 /// `berth compose stats`.
 pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: ComposeStatsArgs) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(&args.services, &resources)?;
-    let running = service_containers(&resources, &args.services).into_iter();
+    let containers = context.state(&args.services).await?.containers();
+    let tasks = containers.iter().filter(|container| is_task(container));
+    let aliases = tasks
+        .map(|task| (task.id.as_str(), container_display_name(task)))
+        .collect();
+    let running = service_containers(&containers, &args.services).into_iter();
     let running = running.filter(|container| container.state == "running");
     let containers: Vec<String> = running.map(|container| container.id.clone()).collect();
     if containers.is_empty() {
@@ -155,5 +158,5 @@ pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: 
         no_stream: args.no_stream,
         template: args.template,
     };
-    crate::docker::stats::stats(global, args).await
+    crate::docker::stats::stats_with_aliases(global, args, &aliases).await
 }

@@ -1,16 +1,17 @@
 //! `berth compose exec` and `run`: interactive sessions in a service's container.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 
-use berth_compose::{
-    ExistingResources, OneOffOptions, Project, UpOptions, has_unknown_state, replica_number, service_name_of,
-};
+use berth_compose::stack::ProjectKind;
+use berth_compose::{OneOffOptions, Project, Service, UpOptions, has_unknown_state, replica_number, service_name_of};
 use berth_sdk::{EngineClient, Size};
 use berth_wire::docker::{ContainerSummary, DetachKeys};
 
 use super::executor::PlanExecutor;
-use super::{ProjectContext, fetch_resources, image_ids, images, up};
+use super::images::ImageWork;
+use super::state::ProjectState;
+use super::{ProjectContext, print_warnings, stack, up};
 use crate::args::{ComposeExecArgs, ComposeRunArgs, ContainerCreationArgs, ExecArgs, GlobalFlags, RunArgs};
 use crate::docker::containers::{attach, run as plain};
 use crate::exit::{self, Failure, Outcome};
@@ -18,12 +19,11 @@ use crate::terminal::print_line;
 
 /// The service's running container with this replica number, or its first running one.
 pub(super) fn running_container<'a>(
-    resources: &'a ExistingResources,
+    containers: &'a [ContainerSummary],
     service: &str,
     index: Option<u32>,
 ) -> Result<&'a ContainerSummary, Failure> {
-    let own = resources
-        .containers
+    let own = containers
         .iter()
         .filter(|container| service_name_of(container) == service);
     let running = own.filter(|container| container.state == "running" || has_unknown_state(container));
@@ -41,9 +41,8 @@ fn has_terminal() -> bool {
 
 /// `berth compose exec`.
 pub(super) async fn exec(global: &GlobalFlags, context: &ProjectContext, args: &ComposeExecArgs) -> Outcome {
-    let resources = context.resources().await?;
-    context.check_services(&[args.service().to_owned()], &resources)?;
-    let container = running_container(&resources, args.service(), args.index)?;
+    let containers = context.state(&[args.service().to_owned()]).await?.containers();
+    let container = running_container(&containers, args.service(), args.index)?;
     let mut exec = ExecArgs::new(&container.id, args.command());
     exec.tty = !args.no_tty && !args.detach && has_terminal();
     exec.detach = args.detach;
@@ -59,33 +58,18 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     let Some(service) = project.services.get(args.service()) else {
         return Err(Failure::usage(format!("no such service: {}", args.service())));
     };
-    let creation_args = ContainerCreationArgs {
-        build: args.build,
-        ..ContainerCreationArgs::default()
-    };
     let executor = PlanExecutor::new(client);
-    // Skip dependencies missing from the project: an optional one may belong to an inactive profile.
-    let dependencies = service.depends_on.keys();
-    let dependencies: Vec<String> = dependencies
-        .filter(|name| project.services.contains_key(*name))
-        .cloned()
-        .collect();
-    let mut resources = fetch_resources(client, &project.name, Some(project)).await?;
-    if images::pull_or_build(client, project, &[service], &resources.images, &creation_args).await? {
-        resources.images = image_ids(client, Some(project)).await?;
-    }
-    if !args.no_deps && !dependencies.is_empty() {
-        let options = UpOptions {
-            services: dependencies,
-            ..UpOptions::default()
-        };
-        up::bring_services_up(&executor, client, project, &options, &ContainerCreationArgs::default()).await?;
-    }
+    let state = prepare_run(client, project, service, args).await?;
     executor
-        .execute(project.plan_networks_and_volumes(&resources, args.service())?)
+        .execute(project.plan_networks_and_volumes(&state.plain, args.service())?)
         .await?;
-    resources = fetch_resources(client, &project.name, Some(project)).await?;
-    let (name, mut request) = project.build_one_off_request(&resources, one_off_container_options(args)?)?;
+    let (name, mut request) = project.build_one_off_request(&state.plain, one_off_container_options(args)?)?;
+    if state.stack.exists() {
+        // A link needs a container of that name. A stack's services have the links' aliases instead.
+        for settings in request.networking_config.endpoints_config.values_mut().flatten() {
+            settings.links = None;
+        }
+    }
     if let Some(size) = Size::of_stdout().filter(|_| request.config.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
     }
@@ -105,6 +89,48 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     session.tty = request.config.tty;
     session.more.sig_proxy = true;
     plain::run_in_foreground(client, &created.id, &session, DetachKeys::parse("")?).await
+}
+
+/// Gets the image of a one-off container and brings up its dependencies. Returns the state after that.
+async fn prepare_run(
+    client: &EngineClient,
+    project: &Project,
+    service: &Service,
+    args: &ComposeRunArgs,
+) -> Result<ProjectState, Failure> {
+    let mut state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+    let is_stack = state.stack.exists() && project.kind(&state.stack, &state.plain, None)? == ProjectKind::Stack;
+    print_warnings(project, is_stack);
+    let selected = BTreeSet::from([service.name.clone()]);
+    let creation = ContainerCreationArgs {
+        build: args.build,
+        ..ContainerCreationArgs::default()
+    };
+    let work = if is_stack {
+        ImageWork::for_stack(project, &selected, &state.images, &creation)?
+    } else {
+        ImageWork::for_containers(project, &selected, &state.images, &creation)?
+    };
+    work.run(client, &mut state, false).await?;
+    // Skip dependencies missing from the project: an optional one may belong to an inactive profile.
+    let dependencies = service
+        .depends_on
+        .keys()
+        .filter(|name| project.services.contains_key(*name));
+    let options = UpOptions {
+        services: dependencies.cloned().collect(),
+        ..UpOptions::default()
+    };
+    if args.no_deps || options.services.is_empty() {
+        return Ok(state);
+    }
+    let creation = ContainerCreationArgs::default();
+    if is_stack {
+        stack::up(client, project, state, &options, &creation, None).await?;
+    } else {
+        up::bring_services_up(&PlanExecutor::new(client), client, project, state, &options, &creation).await?;
+    }
+    ProjectState::fetch(client, &project.name, Some(project)).await
 }
 
 fn one_off_container_options(args: &ComposeRunArgs) -> Result<OneOffOptions, Failure> {

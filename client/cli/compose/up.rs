@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_compose::{ContainerAction, ExistingResources, Plan, Project, RecreatePolicy, Service, UpOptions};
-use berth_sdk::EngineClient;
+use berth_compose::stack::ProjectKind;
+use berth_compose::{ContainerAction, Plan, Project, RecreatePolicy, UpOptions};
+use berth_sdk::{EngineClient, LogsOptions};
 
 use super::executor::PlanExecutor;
-use super::logs::{LogFollower, LogStyle, ServiceExit};
-use super::{fetch_resources, image_ids, images};
+use super::images::ImageWork;
+use super::logs::{LogFollower, LogStyle, ServiceExit, follow_stack};
+use super::state::ProjectState;
+use super::{print_warnings, stack};
 use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
 use crate::docker::containers::now_unix_seconds;
 use crate::exit::{self, Failure, Outcome};
-use crate::terminal::{StopSignals, eprint_line};
+use crate::terminal::{StopSignals, eprint_line, print_diagnostic, print_line};
 
 /// `berth compose up`.
 pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) -> Outcome {
@@ -23,6 +26,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
         ..build_up_options(&args.services, &args.making)?
     };
     if project.services.is_empty() {
+        print_warnings(project, false);
         return Err(Failure::usage(
             "no service selected: the files define none, or only in inactive profiles".to_owned(),
         ));
@@ -30,9 +34,123 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     if let Some(name) = &args.exit_code_from {
         project.check_names(std::slice::from_ref(name))?;
     }
+    let mut state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+    match (choose_kind(project, &mut state, args)?, args.dry_run) {
+        (ProjectKind::Stack, true) => stack::dry_run(client, project, &state, &options, &args.making).await,
+        (ProjectKind::Stack, false) => up_stack(client, project, state, &options, args).await,
+        (ProjectKind::Plain(_), true) => print_plan(project, state, &options, &args.making),
+        (ProjectKind::Plain(_), false) => up_containers(client, project, state, &options, args).await,
+    }
+}
+
+/// Decides how the project runs, and prints the warnings for that kind.
+fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Result<ProjectKind, Failure> {
+    let for_exit_code = "use run SERVICE, or up -d and then wait SERVICE";
+    let plain_flags = [
+        (args.no_stack, "up --no-stack", "run down first"),
+        (args.no_start, "up --no-start", "use up --dry-run, or build and pull"),
+        (args.making.no_recreate, "up --no-recreate", "use up --no-deps SERVICE"),
+        (
+            args.making.renew_anon_volumes,
+            "up --renew-anon-volumes",
+            "use down -v SERVICE instead of -V",
+        ),
+        (
+            args.abort_on_container_exit,
+            "up --abort-on-container-exit",
+            for_exit_code,
+        ),
+        (args.exit_code_from.is_some(), "up --exit-code-from", for_exit_code),
+    ];
+    let plain_flag = plain_flags.into_iter().find(|(is_set, ..)| *is_set);
+    if let Some((_, flag, alternative)) = plain_flag {
+        state.refuse_on_stack(flag, alternative)?;
+    } else if let Some(error) = state.stack_error.take()
+        && project.asks_for_stack()
+        && !state.plain.has_service_containers()
+    {
+        // The first `up` fixes the kind, which must not depend on a passing fault.
+        return Err(error.into());
+    }
+    let kind = if args.no_stack {
+        ProjectKind::Plain(None)
+    } else {
+        project.kind(&state.stack, &state.plain, plain_flag.map(|(_, flag, _)| flag))?
+    };
+    print_warnings(project, kind == ProjectKind::Stack);
+    if let ProjectKind::Plain(Some(reason)) = &kind {
+        print_diagnostic(&format!(
+            "warning: project {} runs as plain containers: {reason}",
+            project.name
+        ));
+    }
+    Ok(kind)
+}
+
+async fn up_stack(
+    client: &EngineClient,
+    project: &Project,
+    state: ProjectState,
+    options: &UpOptions,
+    args: &UpArgs,
+) -> Outcome {
+    let logs = LogsOptions {
+        follow: true,
+        timestamps: args.timestamps,
+        since: Some(now_unix_seconds().to_string()),
+        ..LogsOptions::default()
+    };
+    stack::warn_about_stop_timeout(args.timeout);
+    let timeout = args.wait_timeout.map(Duration::from_secs);
+    stack::up(client, project, state, options, &args.making, timeout).await?;
+    let services = attached_services(project, options)?;
+    if args.detach || args.wait || services.is_empty() {
+        return Ok(0);
+    }
+    let mut signals = StopSignals::new()?;
+    tokio::select! {
+        outcome = follow_stack(client, &project.name, &services, logs, !args.no_log_prefix) => outcome,
+        _ = signals.next() => {
+            eprint_line("The stack keeps running; compose down removes it");
+            Ok(exit::INTERRUPTED)
+        }
+    }
+}
+
+/// `--dry-run` for plain containers.
+fn print_plan(
+    project: &Project,
+    mut state: ProjectState,
+    options: &UpOptions,
+    args: &ContainerCreationArgs,
+) -> Outcome {
+    let selected = project.with_dependencies(&options.services, options.no_deps)?;
+    let work = ImageWork::for_containers(project, &selected, &state.images, args)?;
+    work.print()?;
+    for service in project.services.values().filter(|service| work.builds(&service.image)) {
+        // A build counts as a new image, so it gets an ID that no container has.
+        state.plain.images.insert(service.image.clone(), "new".to_owned());
+    }
+    let plan = project.plan_up(&state.plain, options)?;
+    for warning in &plan.warnings {
+        print_diagnostic(&format!("warning: {warning}"));
+    }
+    for step in &plan.steps {
+        print_line(&format!("{}: {}", step.subject, step.call.status_labels().0))?;
+    }
+    Ok(0)
+}
+
+async fn up_containers(
+    client: &EngineClient,
+    project: &Project,
+    state: ProjectState,
+    options: &UpOptions,
+    args: &UpArgs,
+) -> Outcome {
     let started_at = now_unix_seconds();
     let executor = PlanExecutor::new(client).with_stop_timeout(args.timeout);
-    let converging = bring_services_up(&executor, client, project, &options, &args.making);
+    let converging = bring_services_up(&executor, client, project, state, options, &args.making);
     match args.wait_timeout {
         None => converging.await?,
         Some(seconds) => {
@@ -43,7 +161,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     if args.detach || args.no_start || args.wait {
         return Ok(0);
     }
-    run_attached(&executor, client, project, &options, args, started_at).await
+    run_attached(&executor, client, project, options, args, started_at).await
 }
 
 /// `berth compose create`.
@@ -52,7 +170,18 @@ pub(super) async fn create(client: &EngineClient, project: &Project, args: &Crea
         no_start: true,
         ..build_up_options(&args.services, &args.making)?
     };
-    bring_services_up(&PlanExecutor::new(client), client, project, &options, &args.making).await?;
+    let state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+    state.refuse_on_stack("create", "use up")?;
+    print_warnings(project, false);
+    bring_services_up(
+        &PlanExecutor::new(client),
+        client,
+        project,
+        state,
+        &options,
+        &args.making,
+    )
+    .await?;
     Ok(0)
 }
 
@@ -64,10 +193,16 @@ pub(super) async fn scale(client: &EngineClient, project: &Project, named: Vec<S
         scale: parse_replica_counts(&args.services)?,
         ..UpOptions::default()
     };
+    let state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+    print_warnings(project, state.stack.exists());
+    if state.stack.exists() {
+        return stack::scale(client, &project.name, &state.stack, &options.scale).await;
+    }
     bring_services_up(
         &PlanExecutor::new(client),
         client,
         project,
+        state,
         &options,
         &ContainerCreationArgs::default(),
     )
@@ -106,16 +241,21 @@ pub(super) async fn bring_services_up(
     executor: &PlanExecutor,
     client: &EngineClient,
     project: &Project,
+    mut state: ProjectState,
     options: &UpOptions,
     args: &ContainerCreationArgs,
 ) -> Result<(), Failure> {
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
-    let mut resources: ExistingResources = fetch_resources(client, &project.name, Some(project)).await?;
-    let services: Vec<&Service> = selected.iter().filter_map(|name| project.services.get(name)).collect();
-    if images::pull_or_build(client, project, &services, &resources.images, args).await? {
-        resources.images = image_ids(client, Some(project)).await?;
-    }
-    executor.execute(project.plan_up(&resources, options)?).await
+    let work = ImageWork::for_containers(project, &selected, &state.images, args)?;
+    work.run(client, &mut state, args.quiet_pull).await?;
+    executor.execute(project.plan_up(&state.plain, options)?).await
+}
+
+/// The selected services whose output `up` shows.
+fn attached_services(project: &Project, options: &UpOptions) -> Result<Vec<String>, Failure> {
+    let mut selected = project.with_dependencies(&options.services, options.no_deps)?;
+    selected.retain(|name| project.services.get(name).is_some_and(|service| service.attach));
+    Ok(Vec::from_iter(selected))
 }
 
 /// Returns the exited container's code if it belongs to the `--exit-code-from` service, otherwise `code` unchanged.
@@ -136,12 +276,8 @@ async fn run_attached(
     args: &UpArgs,
     started_at: i64,
 ) -> Outcome {
-    let selected = project.with_dependencies(&options.services, options.no_deps)?;
-    let resources = fetch_resources(client, &project.name, None).await?;
-    let attached = selected
-        .iter()
-        .filter(|name| project.services.get(*name).is_some_and(|service| service.attach));
-    let services: Vec<String> = attached.cloned().collect();
+    let resources = ProjectState::fetch(client, &project.name, None).await?.plain;
+    let services = attached_services(project, options)?;
     let style = LogStyle {
         timestamps: args.timestamps,
         prefix: !args.no_log_prefix,

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use crate::args::DevArgs;
 use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config;
+use crate::daemon::local_engine::InProcessEngine;
 use crate::daemon::process_store::InProcessStore;
 use crate::daemon::tls::{self, ListenerKind};
 use crate::docker::system::VERSION;
@@ -124,10 +125,12 @@ impl HostStore {
         Arc::clone(&self.cluster) as _
     }
 
-    /// Lets the cluster configure the network of the started engine.
-    pub(crate) fn connect_network(&self, engine: &Engine) {
+    /// Lets the cluster configure the network of the started engine and move its volumes.
+    pub(crate) async fn connect_engine(&self, engine: &Engine) {
         berth_discovery::network::set_default_subnet(engine.default_subnet());
         self.cluster.set_engine_network(engine.cluster_network());
+        let local = InProcessEngine(engine.handle().clone());
+        self.cluster.set_local_engine(Arc::new(local)).await;
     }
 
     /// Notifies the cluster that the engine is about to shut down.

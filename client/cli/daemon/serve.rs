@@ -293,7 +293,7 @@ async fn start_engine(
     let (socket, data_dir) = (api.socket.clone(), config.data_dir.clone());
     let daemon = shutdown.defer_shutdown_during(Daemon::start(api, config)).await?;
     if let Some(host) = host {
-        host.connect_network(daemon.engine());
+        host.connect_engine(daemon.engine()).await;
     }
     dns::allow_containers(dns, daemon.engine().handle());
     if let Some(service_cache) = service_cache {

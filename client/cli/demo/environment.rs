@@ -1,5 +1,6 @@
-//! The demo's private store and engine: their paths, startup and shutdown.
+//! The demo's private store and engine, or its hosts: their paths, startup and shutdown.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
@@ -41,6 +42,11 @@ impl ResourceNames {
 
     pub(super) fn socket(&self) -> PathBuf {
         self.directory.join("berth.sock")
+    }
+
+    /// How the name of each host's parent cgroup begins.
+    pub(super) fn host_cgroup_prefix(&self) -> String {
+        format!("{}-", self.cgroup_parent)
     }
 
     /// The engine's command line. The engine tears everything down and exits when its stdin closes.
@@ -93,6 +99,7 @@ pub(crate) struct DemoEnvironment {
     ttl: u64,
     store: Option<ServerProcess>,
     engine: Option<ServerProcess>,
+    hosts: BTreeMap<&'static str, ServerProcess>,
     /// An engine was started and has not exited cleanly, so its bridge, nftables table and cgroups may still exist.
     dirty: bool,
     janitor: Child,
@@ -133,6 +140,7 @@ impl DemoEnvironment {
             ttl,
             store: None,
             engine: None,
+            hosts: BTreeMap::new(),
             dirty: false,
             janitor,
             store_address: String::new(),
@@ -151,6 +159,14 @@ impl DemoEnvironment {
         self.names.socket()
     }
 
+    pub(super) fn executable(&self) -> &Path {
+        &self.executable
+    }
+
+    pub(super) fn host_cgroup(&self, name: &str) -> String {
+        format!("{}{name}", self.names.host_cgroup_prefix())
+    }
+
     pub(super) fn store_url(&self) -> String {
         format!("http://{}", self.store_address)
     }
@@ -163,8 +179,9 @@ impl DemoEnvironment {
         EngineClient::new(Endpoint::Unix(self.socket()))
     }
 
-    pub(super) fn log_paths(&self) -> [PathBuf; 2] {
-        [self.log_path("store"), self.log_path("engine")]
+    pub(super) fn log_paths(&self) -> Vec<PathBuf> {
+        let names = ["store", "engine"].into_iter().chain(self.hosts.keys().copied());
+        names.map(|name| self.log_path(name)).collect()
     }
 
     fn log_path(&self, name: &str) -> PathBuf {
@@ -202,7 +219,23 @@ impl DemoEnvironment {
         ready.map(drop)
     }
 
-    /// Spawns the store or engine, delaying its `exec` until its PID has been sent to the cleanup process.
+    /// Starts a host, which must end when its stdin closes, and waits for its engine. Returns the command's PID.
+    pub(super) async fn start_host(&mut self, name: &'static str, command: &Command) -> anyhow::Result<u32> {
+        let mut server = self.spawn(command, name)?;
+        let ready = self.wait_until_ready(&mut server, name, "socket=", 0).await;
+        let pid = server.process.id();
+        self.hosts.insert(name, server);
+        ready.map(|_| pid)
+    }
+
+    /// Ends a host at once. It is reaped only at shutdown, so that the janitor never finds its PID reused.
+    pub(super) fn power_off(&mut self, name: &str) {
+        if let Some(host) = self.hosts.get_mut(name) {
+            host.stdin = None;
+        }
+    }
+
+    /// Spawns a server, delaying its `exec` until its PID has been sent to the cleanup process.
     /// Otherwise the server could outlive the cleanup and recreate its directory.
     fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<ServerProcess> {
         let log = File::options().create(true).append(true).open(self.log_path(name))?;
@@ -215,7 +248,7 @@ impl DemoEnvironment {
             .stdout(Stdio::null())
             .stderr(log);
         isolate_env_and_process_group(&mut waiting);
-        let mut process = waiting.spawn().with_context(|| format!("starting the {name}"))?;
+        let mut process = waiting.spawn().with_context(|| format!("starting server {name:?}"))?;
         let mut stdin = process.stdin.take().context("the server has no input")?;
         self.send_to_janitor(&format!("{name} {}", process.id()))?;
         stdin.write_all(b"begin\n")?;
@@ -243,10 +276,10 @@ impl DemoEnvironment {
                 return Ok(value);
             }
             if let Some(status) = server.process.try_wait()? {
-                bail!("the {name} exited with {status} before it was ready");
+                bail!("server {name:?} exited with {status} before it was ready");
             }
             if Instant::now() > deadline {
-                bail!("the {name} was not ready within {} s", START_TIMEOUT.as_secs());
+                bail!("server {name:?} was not ready within {} s", START_TIMEOUT.as_secs());
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -283,6 +316,9 @@ impl DemoEnvironment {
         }
         if let Some(server) = self.store.take() {
             stop_server(server).await;
+        }
+        for host in std::mem::take(&mut self.hosts).into_values() {
+            stop_server(host).await;
         }
         if !self.dirty {
             self.send_to_janitor("clean")?;

@@ -1,7 +1,7 @@
 //! The janitor: a process that outlives the demo and cleans up after it.
 //!
 //! The janitor creates the demo's directory itself, so the directory never exists without a process to remove
-//! it. It reads the store's and engine's PIDs from stdin, followed by `clean` if the engine tore down its own
+//! it. It reads the servers' PIDs from stdin, followed by `clean` if the engine tore down its own
 //! resources. Stdin reaches EOF however the demo exits.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::fs::DirBuilder;
 use std::io::{Read, Write};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Stdio, exit};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -31,8 +31,11 @@ pub(super) const READY_MESSAGE: &[u8] = b"ready\n";
 /// Total timeout for cleaning up after the demo.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long to wait for the store and engine to exit after their stdin closes.
+/// How long to wait for a server to exit after its stdin closes.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The mount point of cgroup v2, or the directory with the hierarchies of v1.
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 pub(crate) fn run() -> ! {
     match wait_and_clean_up(std::env::args_os().nth(2)) {
@@ -68,7 +71,35 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
     if !input.lines().any(|line| line == "clean") && names.engine_dir().exists() {
         teardown(&names, deadline)?;
     }
-    remove_dir_with_retries(&names.directory, deadline)
+    let cgroups = remove_host_cgroups(&names, deadline);
+    remove_with_retries(&names.directory, deadline, |path| std::fs::remove_dir_all(path)).and(cgroups)
+}
+
+/// Removes the hosts' cgroups. Apart from files, nothing else outlives their namespaces.
+fn remove_host_cgroups(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
+    let (root, prefix) = (Path::new(CGROUP_ROOT), names.host_cgroup_prefix());
+    let hierarchies = [root.to_owned()].into_iter().chain(subdirectories(root));
+    hierarchies
+        .flat_map(|hierarchy| subdirectories(&hierarchy))
+        .filter(|group| {
+            group
+                .file_name()
+                .is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
+        })
+        .try_for_each(|group| remove_with_retries(&group, deadline, remove_cgroup))
+}
+
+fn remove_cgroup(group: &Path) -> std::io::Result<()> {
+    for child in subdirectories(group) {
+        remove_cgroup(&child)?;
+    }
+    std::fs::remove_dir(group)
+}
+
+fn subdirectories(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    directories.map(|entry| entry.path()).collect()
 }
 
 /// Parses the `NAME PID` lines sent by the demo and returns the latest PID for each name.
@@ -123,9 +154,13 @@ fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
     }
 }
 
-fn remove_dir_with_retries(directory: &Path, deadline: Instant) -> anyhow::Result<()> {
+fn remove_with_retries(
+    directory: &Path,
+    deadline: Instant,
+    remove: fn(&Path) -> std::io::Result<()>,
+) -> anyhow::Result<()> {
     loop {
-        match std::fs::remove_dir_all(directory) {
+        match remove(directory) {
             Ok(()) => return Ok(()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             Err(error) if Instant::now() > deadline => {

@@ -29,6 +29,11 @@ pub(super) fn print_command(args: &[&str]) -> io::Result<()> {
     print_line(&format!("  $ {}", shell_line(args)))
 }
 
+/// Prints a command line with the prompt of the host that runs it.
+pub(super) fn print_host_command(host: &str, line: &str) -> io::Result<()> {
+    print_line(&format!("  {host}$ {line}"))
+}
+
 pub(super) fn print_response(text: &str) -> io::Result<()> {
     for line in text.trim_end().lines() {
         print_line(&format!("    {line}"))?;
@@ -36,7 +41,7 @@ pub(super) fn print_response(text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Prints the tail of the store and engine logs.
+/// Prints the tail of each server's log.
 pub(super) fn print_log_tails(world: &DemoEnvironment) -> io::Result<()> {
     for path in world.log_paths() {
         let Ok(text) = std::fs::read_to_string(&path) else {

@@ -1,6 +1,7 @@
 //! `berth build`: sends the build context to the engine and shows the build output.
 
 mod contexts;
+mod digest;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,6 +25,7 @@ use crate::docker::docker_config::all_credentials;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{print_line, write_stderr};
 use contexts::NamedBuildContexts;
+pub(crate) use digest::build_digest;
 
 /// Archive entry name for a Dockerfile from outside the build context.
 const EXTERNAL_DOCKERFILE_NAME: &str = ".dockerfile.berth";

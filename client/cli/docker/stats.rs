@@ -1,5 +1,6 @@
 //! The commands pause, unpause, top and stats.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_sdk::{EngineClient, ListOptions};
@@ -40,6 +41,15 @@ pub(crate) async fn top(global: &GlobalFlags, args: TopArgs) -> Outcome {
 }
 
 pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
+    stats_with_aliases(global, args, &BTreeMap::new()).await
+}
+
+/// Like [`stats`], with other names to show for some container IDs.
+pub(crate) async fn stats_with_aliases(
+    global: &GlobalFlags,
+    args: StatsArgs,
+    aliases: &BTreeMap<&str, &str>,
+) -> Outcome {
     let client = engine_client(global)?;
     let names = if args.containers.is_empty() {
         let running = client.list(&ListOptions::default()).await?;
@@ -55,6 +65,9 @@ pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
     for (now, before) in now.iter_mut().zip(before) {
         now.preread = before.read;
         now.precpu_stats = before.cpu_stats;
+        if let Some(alias) = aliases.get(now.id.as_str()) {
+            now.name = format!("/{alias}");
+        }
     }
     if let Some(format) = &args.template {
         OutputTemplate::new(format)?.print(&STATS_COLUMN_HEADERS, now.iter().map(template_row).collect())?;

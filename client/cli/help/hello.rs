@@ -19,7 +19,12 @@ const IO_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_HEADER_BYTES: usize = 8 * 1024;
 
 /// Serves until SIGTERM or SIGINT. PID 1 has no default signal actions, so it waits for them explicitly.
+///
+/// With the argument `check`, it is the server's health check instead, since the image has no other client.
 pub(crate) fn run() -> ! {
+    if std::env::args_os().nth(2).is_some_and(|arg| arg == "check") {
+        exit(i32::from(TcpStream::connect(("127.0.0.1", PORT)).is_err()));
+    }
     let mut stop_signals = SigSet::empty();
     stop_signals.add(Signal::SIGTERM);
     stop_signals.add(Signal::SIGINT);
@@ -56,6 +61,9 @@ fn respond(mut stream: TcpStream) -> io::Result<()> {
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.set_write_timeout(Some(IO_TIMEOUT))?;
     let request = read_header(&mut stream)?;
+    if request.is_empty() {
+        return Ok(());
+    }
     let from = stream.peer_addr()?.ip();
     let line = request.lines().next().unwrap_or_default().to_owned();
     log(&format!("{from} {line}"));

@@ -1,5 +1,7 @@
 //! `berth drain` and `berth rebalance`. The scheduler moves the containers; these commands report its progress.
 
+mod volumes;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,6 +22,9 @@ const MAX_EMPTY_HOST_POLLS: usize = 30;
 
 pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     let engine = engine_client(global)?;
+    if args.volumes {
+        return drain_with_volumes(&engine, &args.name).await;
+    }
     let change = SettingsChange {
         availability: Some(if args.undo {
             Availability::Active
@@ -37,7 +42,35 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
         ));
         return Ok(0);
     }
-    let followed = follow_drain(&engine, &name, before).await?;
+    let code = report_drain(&engine, &name, before).await?;
+    let has_volume = |row: &PlacementRow| row.host == name && row.stays.starts_with("volume ");
+    if engine.placements(None).await?.iter().any(has_volume) {
+        eprint_line(&format!(
+            "berth drain --volumes {name} also moves volumes, with what uses them"
+        ));
+    }
+    Ok(code)
+}
+
+async fn drain_with_volumes(engine: &EngineClient, reference: &str) -> Outcome {
+    let host = resolve_host(&engine.hosts().await?, reference).map(|row| row.host.clone());
+    let host = host.ok_or_else(|| Failure::usage(format!("node {reference} not found: see berth hosts")))?;
+    let before = engine.placements(None).await?;
+    let have_all_moved = volumes::move_volumes(engine, &host).await?;
+    let code = report_drain(engine, &host.name, before).await?;
+    if have_all_moved {
+        return Ok(code);
+    }
+    eprint_line(&format!(
+        "not all volumes have left {}; repeat the command to try again",
+        host.name
+    ));
+    Ok(FAILED)
+}
+
+/// Follows the containers and slots of a drained host, given the placements from `before` the drain.
+async fn report_drain(engine: &EngineClient, name: &str, before: Vec<PlacementRow>) -> Outcome {
+    let followed = follow_drain(engine, name, before).await?;
     let mut rows = engine.placements(None).await?;
     // Find containers that failed to move in the scheduler's placement records, because the host's own list
     // of running containers is stale right after an aborted move.
@@ -53,7 +86,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
         eprint_line(&format!("{} {}", row.name, row.waits));
     }
     if rows.is_empty() {
-        return report_remaining_containers(&engine, &name).await;
+        return report_remaining_containers(engine, name).await;
     }
     eprint_line(&format!(
         "{name} is drained, but not all of its containers run elsewhere: see berth why {}",
@@ -167,14 +200,19 @@ async fn report_remaining_containers(engine: &EngineClient, name: &str) -> Outco
 }
 
 async fn find_host(engine: &EngineClient, reference: &str) -> Result<HostRow, Failure> {
-    let hosts = engine.hosts().await?;
+    let found = resolve_host(&engine.hosts().await?, reference).cloned();
+    found.ok_or_else(|| Failure::usage(format!("{reference} has left the cluster")))
+}
+
+/// Finds a host by its name, `self`, or a unique prefix of its ID.
+fn resolve_host<'a>(hosts: &'a [HostRow], reference: &str) -> Option<&'a HostRow> {
     let named = hosts
         .iter()
         .find(|row| row.host.name == reference || reference == "self" && row.is_own);
-    let found = named.or_else(|| hosts.iter().find(|row| row.host.id.starts_with(reference)));
-    found
-        .cloned()
-        .ok_or_else(|| Failure::usage(format!("{reference} has left the cluster")))
+    let mut prefixed = hosts
+        .iter()
+        .filter(|row| !reference.is_empty() && row.host.id.starts_with(reference));
+    named.or_else(|| prefixed.next().filter(|_| prefixed.next().is_none()))
 }
 
 /// The last status printed for a container that is moving to another host, kept to avoid repeating it.
@@ -227,7 +265,12 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
         let mut rows = engine.placements(None).await?;
         rows.retain(|row| ids.contains(&&row.id));
         match rows.iter().find(|row| !row.is_settled).ok_or(rows.first()) {
-            Ok(row) => progress.report(row),
+            Ok(row) => {
+                progress.report(row);
+                if row.waits.contains(" tries again: ") {
+                    return Ok(false);
+                }
+            }
             Err(Some(row)) if row.host == planned.from => {
                 eprint_line(&format!(
                     "{names} stayed on {}, since the cluster has changed or the move has failed: see berth why {}",

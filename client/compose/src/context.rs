@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::definitions::{ConfigOrSecretSource, Network, Volume};
+use crate::definitions::{ConfigOrSecret, Network, Volume};
 use crate::interpolate::Warnings;
 use crate::load::{FileVariables, LoadEnvironment};
 
@@ -19,6 +19,6 @@ pub(crate) struct ServiceParseContext<'a> {
     pub(crate) services: &'a BTreeSet<String>,
     pub(crate) networks: &'a BTreeMap<String, Network>,
     pub(crate) volumes: &'a BTreeMap<String, Volume>,
-    pub(crate) configs: &'a BTreeMap<String, ConfigOrSecretSource>,
-    pub(crate) secrets: &'a BTreeMap<String, ConfigOrSecretSource>,
+    pub(crate) configs: &'a BTreeMap<String, ConfigOrSecret>,
+    pub(crate) secrets: &'a BTreeMap<String, ConfigOrSecret>,
 }

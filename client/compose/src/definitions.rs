@@ -1,5 +1,7 @@
 //! The top-level definitions that services refer to: networks, volumes, configs and secrets.
 
+use std::collections::BTreeMap;
+
 use berth_wire::docker::{NetworkCreate, VolumeCreate};
 
 /// The network for services that specify none.
@@ -23,11 +25,31 @@ pub struct Volume {
     pub create: VolumeCreate,
 }
 
+/// A config or secret of a project.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigOrSecret {
+    /// `configs` or `secrets`: its section in a Compose file, and its route in the Engine API.
+    pub section: &'static str,
+    /// Its name in a cluster.
+    pub name: String,
+    /// Its labels in a cluster.
+    pub labels: BTreeMap<String, String>,
+    /// Where its content comes from.
+    pub source: ConfigOrSecretSource,
+}
+
 /// The source of a config or secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ConfigOrSecretSource {
+pub enum ConfigOrSecretSource {
+    /// The file at this absolute path.
     File(String),
+    /// This text, from the Compose file or a variable.
     Text(String),
+    /// The cluster has it, and the project never creates or removes it.
+    External,
     /// The config's or secret's content is unavailable; the string says why.
     Missing(String),
 }
+
+/// Why neither a plain container nor a build can use an external config or secret.
+pub(crate) const EXTERNAL_NEEDS_STACK: &str = "it is external, so only the tasks of a stack can read it";

@@ -262,7 +262,7 @@ impl<'a> Fields<'a> {
         for key in keys {
             if let Some(node) = self.take(key) {
                 let message = format!("{}: it has no effect on a single host", self.key_path(key));
-                self.warnings.add(&node.location, &message);
+                self.warnings.add_plain_only(&node.location, &message);
             }
         }
     }

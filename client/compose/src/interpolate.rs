@@ -11,20 +11,36 @@ const MAX_NESTING_DEPTH: usize = 32;
 
 /// Warnings collected while loading, in file order.
 #[derive(Debug, Default)]
-pub(crate) struct Warnings(RefCell<Vec<String>>);
+pub(crate) struct Warnings {
+    all: RefCell<Vec<String>>,
+    /// Those that do not apply to a stack.
+    plain_only: RefCell<Vec<String>>,
+}
 
 impl Warnings {
     /// Adds a warning, unless it is a duplicate.
     pub(crate) fn add(&self, location: &SourceLocation, message: &str) {
         let text = format!("{location}: {message}");
-        let mut warnings = self.0.borrow_mut();
+        let mut warnings = self.all.borrow_mut();
         if !warnings.contains(&text) {
             warnings.push(text);
         }
     }
 
+    /// Adds a warning about a key that only a stack obeys.
+    pub(crate) fn add_plain_only(&self, location: &SourceLocation, message: &str) {
+        self.add(location, message);
+        self.plain_only.borrow_mut().push(format!("{location}: {message}"));
+    }
+
+    pub(crate) fn for_stack(&self) -> Vec<String> {
+        let mut warnings = self.all.borrow().clone();
+        warnings.retain(|warning| !self.plain_only.borrow().contains(warning));
+        warnings
+    }
+
     pub(crate) fn into_inner(self) -> Vec<String> {
-        self.0.into_inner()
+        self.all.into_inner()
     }
 }
 

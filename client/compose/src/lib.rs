@@ -1,5 +1,5 @@
 //! The pure logic of `berth compose`: parses Compose files into a project, and compares it with the engine's
-//! state to plan individual Engine API calls.
+//! state to plan individual Engine API calls. In a cluster, a project may run as a [`stack`] of services instead.
 //!
 //! This crate does no I/O: [`LoadEnvironment`] supplies files and variables, and the caller executes the plans.
 #![forbid(unsafe_code)]
@@ -23,11 +23,12 @@ mod plan;
 mod project;
 mod request;
 mod service;
+pub mod stack;
 mod top_level;
 mod tree;
 mod yaml;
 
-pub use definitions::{Network, Volume};
+pub use definitions::{ConfigOrSecret, ConfigOrSecretSource, Network, Volume};
 pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};
 pub use mounts::FileUpload;

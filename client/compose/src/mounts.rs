@@ -6,8 +6,8 @@ use std::path::Path;
 use berth_wire::docker::{BindOptions, Empty, Mount, PathSet, TmpfsOptions, VolumeOptions};
 use berth_wire::size;
 
-use crate::definitions::{ConfigOrSecretSource, Volume};
-use crate::error::{Result, SourceLocation};
+use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, EXTERNAL_NEEDS_STACK, Volume};
+use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
 use crate::paths::{clean_path, is_host_path};
@@ -31,9 +31,30 @@ pub struct FileUpload {
     pub mode: u32,
 }
 
+/// A service's use of a config or secret.
+#[derive(Debug, Clone)]
+pub(crate) struct FileMount {
+    pub(crate) definition: ConfigOrSecret,
+    pub(crate) target: String,
+    pub(crate) uid: u64,
+    pub(crate) gid: u64,
+    pub(crate) mode: u32,
+}
+
+/// A service's mounts as its definition has them, whatever form a plain container needs.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DeclaredMounts {
+    /// The entries of `volumes`, each with its SELinux option.
+    pub(crate) volumes: Vec<(Mount, Option<String>)>,
+    pub(crate) files: Vec<FileMount>,
+    /// Why a plain container cannot have these mounts.
+    pub(crate) plain_error: Option<ComposeError>,
+}
+
 /// A service's mounts in Engine API form.
 #[derive(Debug, Default)]
 pub(crate) struct Mounts {
+    pub(crate) declared: DeclaredMounts,
     pub(crate) binds: Vec<String>,
     pub(crate) mounts: Vec<Mount>,
     pub(crate) anonymous: PathSet,
@@ -149,6 +170,9 @@ impl Mounts {
     fn add(&mut self, mut mount: Mount, label: Option<&str>) {
         let target = clean_path(Path::new(&mount.target));
         mount.target = target.to_string_lossy().into_owned();
+        self.declared
+            .volumes
+            .push((mount.clone(), label.map(ToOwned::to_owned)));
         let bind = BindOptions {
             create_mountpoint: true,
             ..BindOptions::default()
@@ -241,7 +265,7 @@ impl Mounts {
         fields: &mut Fields<'_>,
         key: &str,
         base_dir: &str,
-        declared: &BTreeMap<String, ConfigOrSecretSource>,
+        declared: &BTreeMap<String, ConfigOrSecret>,
         warnings: &Warnings,
     ) -> Result<()> {
         let path = format!("{}.{key}", fields.path);
@@ -253,7 +277,7 @@ impl Mounts {
             let location = item.location.clone();
             let mut fields = Fields::new(item, path.as_str(), warnings)?;
             let source = fields.take_string("source")?.unwrap_or_default();
-            let content = declared
+            let definition = declared
                 .get(&source)
                 .ok_or_else(|| location.error(format!("{path}: there is no {source:?} in the top-level {key}")))?;
             let target = fields.take_string("target")?.unwrap_or_else(|| source.clone());
@@ -265,24 +289,36 @@ impl Mounts {
             let (uid, gid) = (fields.take_number("uid")?, fields.take_number("gid")?);
             let bits = fields.take_file_mode("mode")?;
             fields.warn_unknown_keys();
-            match content {
+            let mount = FileMount {
+                definition: definition.clone(),
+                target: target.clone(),
+                uid: uid.unwrap_or_default(),
+                gid: gid.unwrap_or_default(),
+                mode: bits.unwrap_or(0o444),
+            };
+            match &definition.source {
+                ConfigOrSecretSource::External => {
+                    let error = location.error(format!("{path}.{source}: {EXTERNAL_NEEDS_STACK}"));
+                    self.declared.plain_error.get_or_insert(error);
+                }
                 ConfigOrSecretSource::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
                 ConfigOrSecretSource::File(file) => {
                     if uid.is_some() || gid.is_some() || bits.is_some() {
                         let message =
                             format!("{path}.{source}: the file is bind-mounted, so it keeps its owner and mode");
-                        warnings.add(&location, &message);
+                        warnings.add_plain_only(&location, &message);
                     }
                     self.binds.push(format!("{file}:{target}:ro"));
                 }
                 ConfigOrSecretSource::Text(text) => self.uploads.push(FileUpload {
                     path: target,
                     text: text.clone(),
-                    uid: uid.unwrap_or_default(),
-                    gid: gid.unwrap_or_default(),
-                    mode: bits.unwrap_or(0o444),
+                    uid: mount.uid,
+                    gid: mount.gid,
+                    mode: mount.mode,
                 }),
             }
+            self.declared.files.push(mount);
         }
         Ok(())
     }

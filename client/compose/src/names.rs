@@ -25,6 +25,12 @@ pub const WORKING_DIR_LABEL: &str = "com.docker.compose.project.working_dir";
 pub const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 /// Label: the unique ID of a `compose run` container.
 pub const ONE_OFF_ID_LABEL: &str = "com.docker.compose.slug";
+/// Label: the stack that a service, task, config or secret belongs to.
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Label: the name that a task would have as a plain container. In a spec, `#` stands for the slot.
+pub const ALIAS_LABEL: &str = "berth.alias";
+/// Label: the digest of what a stack's image was built from.
+pub const BUILD_DIGEST_LABEL: &str = "berth.compose.context";
 /// Label: a network's name in the Compose files.
 const NETWORK_LABEL: &str = "com.docker.compose.network";
 /// Label: a volume's name in the Compose files.
@@ -46,6 +52,10 @@ pub(crate) fn network_labels(project: &str, key: &str) -> BTreeMap<String, Strin
 
 pub(crate) fn volume_labels(project: &str, key: &str) -> BTreeMap<String, String> {
     labels_with_version([(PROJECT_LABEL, project), (VOLUME_LABEL, key)])
+}
+
+pub(crate) fn stack_labels(project: &str) -> BTreeMap<String, String> {
+    BTreeMap::from([PROJECT_LABEL, STACK_LABEL].map(|name| (name.to_owned(), project.to_owned())))
 }
 
 pub(crate) fn container_labels(project: &str, service: &str) -> BTreeMap<String, String> {

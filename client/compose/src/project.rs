@@ -32,6 +32,8 @@ pub struct Project {
     pub volumes: BTreeMap<String, Volume>,
     /// Warnings from loading, with file and line.
     pub warnings: Vec<String>,
+    /// Those of the warnings that also apply if the project runs as a stack.
+    pub stack_warnings: Vec<String>,
     /// Separator in generated container and image names.
     pub(crate) separator: char,
     /// The top-level YAML mapping after merging all Compose files.
@@ -81,8 +83,8 @@ impl Project {
         let mut fields = Fields::new(Node::map(&location, top.clone()), "", &warnings)?;
         let networks = parse_networks(&mut fields, &name)?;
         let volumes = parse_volumes(&mut fields, &name)?;
-        let configs = parse_configs_or_secrets(&mut fields, "configs", environment, &file_vars)?;
-        let secrets = parse_configs_or_secrets(&mut fields, "secrets", environment, &file_vars)?;
+        let configs = parse_configs_or_secrets(&mut fields, "configs", &name, environment, &file_vars)?;
+        let secrets = parse_configs_or_secrets(&mut fields, "secrets", &name, environment, &file_vars)?;
         let services = fields.take("services");
         for key in ["name", "version"] {
             fields.take(key);
@@ -119,6 +121,7 @@ impl Project {
             networks,
             volumes,
             separator,
+            stack_warnings: warnings.for_stack(),
             warnings: warnings.into_inner(),
             top,
         };
@@ -191,6 +194,12 @@ impl Project {
             found.insert(name);
         }
         Ok(found)
+    }
+
+    /// Whether the files have this service, be it in an inactive profile.
+    #[must_use]
+    pub fn defines(&self, service: &str) -> bool {
+        self.services.contains_key(service) || self.disabled_services.contains(service)
     }
 
     /// Checks that all named services exist.

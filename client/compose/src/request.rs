@@ -152,6 +152,11 @@ impl Project {
         digest.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
+    pub(crate) fn config_files_label(&self) -> String {
+        let files = self.files.iter().map(|file| file.to_string_lossy().into_owned());
+        files.collect::<Vec<_>>().join(",")
+    }
+
     /// The create request for one container, with all Compose labels.
     pub(crate) fn build_create_request(
         &self,
@@ -163,18 +168,13 @@ impl Project {
         let mut request = self.base_request(service, names_of);
         let labels = &mut request.config.labels;
         labels.extend(names::container_labels(&self.name, &service.name));
-        let files = self.files.iter().map(|file| file.to_string_lossy().into_owned());
-        let dependencies = service.depends_on.iter().map(|(name, dependency)| {
-            let condition = dependency.condition.name();
-            format!("{name}:{condition}:{}", dependency.restart)
-        });
         for (name, value) in [
             (names::CONTAINER_NUMBER_LABEL, number.to_string()),
             (names::CONFIG_HASH_LABEL, self.config_hash(service)),
             (names::IMAGE_LABEL, image.unwrap_or_default().to_owned()),
-            (names::DEPENDS_ON_LABEL, dependencies.collect::<Vec<_>>().join(",")),
+            (names::DEPENDS_ON_LABEL, service.depends_on_label()),
             (names::WORKING_DIR_LABEL, self.directory.to_string_lossy().into_owned()),
-            (names::CONFIG_FILES_LABEL, files.collect::<Vec<_>>().join(",")),
+            (names::CONFIG_FILES_LABEL, self.config_files_label()),
         ] {
             labels.insert(name.to_owned(), value);
         }

@@ -8,18 +8,19 @@ mod resources;
 
 use std::collections::BTreeMap;
 
-use berth_wire::docker::{ContainerConfig, EndpointIpam, EndpointSettings, HostConfig};
+use berth_wire::docker::{ContainerConfig, EndpointIpam, EndpointSettings, HostConfig, PortMap};
 
 pub use build::{BuildConfig, BuildSecret, BuildSecretSource, SERVICE_CONTEXT_PREFIX};
 pub(crate) use dependencies::ContainerRef;
 pub use dependencies::{Condition, Dependency};
 pub use process::shell_split;
+pub(crate) use resources::Mode;
 
 use crate::context::ServiceParseContext;
 use crate::definitions::DEFAULT_NETWORK;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
-use crate::mounts::{FileUpload, Mounts};
+use crate::mounts::{DeclaredMounts, FileUpload, Mounts};
 use crate::tree::Node;
 
 /// A service of a project.
@@ -54,6 +55,10 @@ pub struct Service {
     pub(crate) shares: dependencies::SharedResources,
     pub(crate) config: ContainerConfig,
     pub(crate) host: HostConfig,
+    pub(crate) deploy: resources::DeploySettings,
+    pub(crate) mounts: DeclaredMounts,
+    /// The port bindings that have `mode: host`.
+    pub(crate) host_mode_ports: PortMap,
 }
 
 /// When to pull an image.
@@ -111,10 +116,10 @@ impl Service {
         let mut config = process::parse_container_config(&mut fields, context)?;
         config.image.clone_from(&image);
         let mut host = host::parse_host_config(&mut fields, context)?;
-        let ports = host::parse_ports(&mut fields)?;
+        let (ports, host_mode_ports) = host::parse_ports(&mut fields)?;
         config.exposed_ports = ports.exposed;
         host.port_bindings = ports.bindings;
-        let deployed = resources::parse_resource_limits(&mut fields, &mut host)?;
+        let deploy = resources::parse_resource_limits(&mut fields, &mut host)?;
         let mounts = parse_mounts(&mut fields, context)?;
         host.binds = Some(mounts.binds).filter(|binds| !binds.is_empty());
         host.mounts = Some(mounts.mounts).filter(|mounts| !mounts.is_empty());
@@ -123,7 +128,7 @@ impl Service {
         let shares = dependencies::SharedResources::read(&mut fields, &mut host, &mut depends_on, context)?;
         let networks = parse_networks(&mut fields, &mut host, context)?;
         let container_name = fields.take_string("container_name")?;
-        let scale = fields.take_number("scale")?.or(deployed.replicas).unwrap_or(1);
+        let scale = fields.take_number("scale")?.or(deploy.replicas).unwrap_or(1);
         if let Some(container) = container_name.as_ref().filter(|_| scale > 1) {
             return Err(location.error(format!(
                 "services.{name}: {scale} containers cannot all be called {container:?} (container_name)"
@@ -148,12 +153,35 @@ impl Service {
             shares,
             config,
             host,
+            deploy,
+            mounts: mounts.declared,
+            host_mode_ports,
         };
         for known in ["profiles", "develop"] {
             fields.take(known);
         }
         fields.warn_unknown_keys();
         Ok(service)
+    }
+
+    /// Rejects what only a stack can run.
+    pub(crate) fn check_plain(&self) -> Result<()> {
+        if self.deploy.mode.is_some_and(|mode| mode.is_job) {
+            let reason = "a job needs a stack, which berth -H cluster compose up makes while the cluster network is on";
+            return Err(self
+                .location
+                .error(format!("services.{}.deploy.mode: {reason}", self.name)));
+        }
+        self.mounts.plain_error.clone().map_or(Ok(()), Err)
+    }
+
+    /// The dependencies as `NAME:CONDITION:RESTART,…`.
+    pub(crate) fn depends_on_label(&self) -> String {
+        let entries = self.depends_on.iter().map(|(name, dependency)| {
+            let condition = dependency.condition.name();
+            format!("{name}:{condition}:{}", dependency.restart)
+        });
+        entries.collect::<Vec<_>>().join(",")
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkIpam, VolumeCreate};
 
-use crate::definitions::{ConfigOrSecretSource, DEFAULT_NETWORK, Network, Volume};
+use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, DEFAULT_NETWORK, Network, Volume};
 use crate::error::Result;
 use crate::fields::Fields;
 use crate::load::{FileVariables, LoadEnvironment};
@@ -122,30 +122,27 @@ fn parse_labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
 
 pub(crate) fn parse_configs_or_secrets(
     top: &mut Fields<'_>,
-    kind: &str,
+    kind: &'static str,
+    project: &str,
     environment: &dyn LoadEnvironment,
     file_vars: &FileVariables,
-) -> Result<BTreeMap<String, ConfigOrSecretSource>> {
+) -> Result<BTreeMap<String, ConfigOrSecret>> {
     let mut all = BTreeMap::new();
     for (key, mut fields) in top.take_named_mappings(kind)? {
         let location = fields.location.clone();
-        let (external, _) = parse_external(&mut fields)?;
+        let (external, name) = resource_name(&mut fields, project, &key)?;
         fields.reject_unsupported(&[
             ("driver", "secret drivers (driver)"),
             ("template_driver", "templates (template_driver)"),
         ])?;
-        for unused in ["name", "labels"] {
-            fields.take(unused);
-        }
+        let mut labels = parse_labels(&mut fields)?;
+        labels.extend(names::stack_labels(project));
         let text = fields.take_parsed("content", |text| Ok(text.to_owned()))?;
         let file = fields.take_string("file")?;
         let variable = fields.take_string("environment")?;
         fields.warn_unknown_keys();
-        let content = match (file, text, variable) {
-            // External configs and secrets are unsupported, but report that only if a service uses one.
-            _ if external => {
-                ConfigOrSecretSource::Missing("not supported: Swarm secrets and configs (external)".to_owned())
-            }
+        let source = match (file, text, variable) {
+            _ if external => ConfigOrSecretSource::External,
             (Some(file), None, None) => ConfigOrSecretSource::File(file),
             (None, Some(text), None) => ConfigOrSecretSource::Text(text),
             (None, None, Some(name)) => {
@@ -159,7 +156,13 @@ pub(crate) fn parse_configs_or_secrets(
                 return Err(location.error(format!("{kind}.{key}: it needs one of file, content and environment")));
             }
         };
-        all.insert(key, content);
+        let definition = ConfigOrSecret {
+            section: kind,
+            name,
+            labels,
+            source,
+        };
+        all.insert(key, definition);
     }
     Ok(all)
 }

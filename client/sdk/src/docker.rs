@@ -9,6 +9,7 @@ mod images;
 mod options;
 mod resources;
 mod stats;
+mod untyped;
 
 pub use build::BuildOptions;
 pub use files::CommitOptions;

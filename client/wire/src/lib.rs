@@ -7,6 +7,8 @@ pub mod docker;
 pub mod duration;
 pub mod etcd;
 pub mod failure;
+#[doc(hidden)]
+pub mod host_paths;
 pub mod network;
 pub mod oci;
 pub mod ports;

@@ -26,4 +26,4 @@ pub use injected_bug::InjectedBug;
 pub use invariants::Violation;
 pub use overlay::NetworkBug;
 pub use run::{Options, Outcome, run};
-pub use services::{ServiceBug, ServiceOptions, run_services};
+pub use services::{ServiceBug, ServiceOptions, Workload, run_services};

@@ -8,9 +8,13 @@ mod daemon;
 mod engine;
 mod final_checks;
 mod invariants;
+mod jobs;
 mod nemesis;
+mod offline;
+mod rebalance;
 mod requests;
 mod rollout_checks;
+mod volumes;
 mod world;
 
 use crate::run::Outcome;
@@ -25,11 +29,32 @@ const REST_START_MS: u64 = RECOVERY_END_MS + 30_000;
 /// Until this time nothing may be written. The period is longer than the deadline of a deploy.
 const REST_END_MS: u64 = REST_START_MS + 12_000;
 
+/// What clients and operators do in a run. All but the first also restart tasks without quorum.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Workload {
+    /// Frequent changes of services and a secret.
+    #[default]
+    Updates,
+    /// Jobs and schedules, with skewed and jumping clocks.
+    Jobs,
+    /// Placement preferences and `berth rebalance`.
+    Rebalance,
+    /// Drains that move the volumes of tasks and placed containers.
+    Volumes,
+}
+
+impl Workload {
+    /// All workloads.
+    pub const ALL: [Self; 4] = [Self::Updates, Self::Jobs, Self::Rebalance, Self::Volumes];
+}
+
 /// Options of a simulation of services.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ServiceOptions {
     /// RNG seed, which determines all other parameters.
     pub seed: u64,
+    /// What clients and operators do.
+    pub workload: Workload,
     /// A bug to inject.
     pub bug: Option<ServiceBug>,
     /// Whether [`Outcome::trace`] is written.
@@ -43,7 +68,8 @@ pub fn run_services(options: ServiceOptions) -> Outcome {
     world.run_until(RECOVERY_END_MS);
     world.record(world.check_clients_ended());
     world.record(world.check_survivors());
-    world.remove_crash_loops();
+    world.record(world.check_schedules());
+    world.remove_restless_services();
     world.run_until(REST_START_MS);
     world.check_final_state();
     world.is_at_rest = true;

@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use berth_cluster_sim::{InjectedBug, NetworkBug, Options, Outcome, ServiceBug, ServiceOptions, run, run_services};
+use berth_cluster_sim::{
+    InjectedBug, NetworkBug, Options, Outcome, ServiceBug, ServiceOptions, Workload, run, run_services,
+};
 use berth_scheduler::services::{
     self, Desired, Phase, Revision, SERVICES_ATTRIBUTE, Service, ServiceStatus, Task, TaskReport, TaskState,
 };
@@ -226,35 +228,43 @@ fn a_seed_is_replayed_with_the_same_trace() {
     }
 }
 
-fn with_services(seed: u64, bug: Option<ServiceBug>) -> ServiceOptions {
+fn with_services(seed: u64, workload: Workload, bug: Option<ServiceBug>) -> ServiceOptions {
     ServiceOptions {
         seed,
+        workload,
         bug,
         is_traced: false,
     }
 }
 
-fn trace_services(seed: u64, bug: Option<ServiceBug>) -> Outcome {
+fn trace_services(options: ServiceOptions) -> Outcome {
     run_services(ServiceOptions {
-        seed,
-        bug,
         is_traced: true,
+        ..options
     })
 }
 
-#[test]
-fn services_keep_the_invariants() {
+/// Checks the invariants, with `short_count` seeds in a short run, and that each of these events has happened.
+fn simulate_workload(workload: Workload, short_count: u64, events: &[&str]) {
     let first = env_number("BERTH_SIM_FIRST").unwrap_or(0);
-    let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full_test_run() { 2_000 } else { 64 });
+    let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full_test_run() { 2_000 } else { short_count });
     let counts = simulate_seeds(first..first + count, "3 to 5", &|seed| {
-        let outcome = run_services(with_services(seed, None));
+        let options = with_services(seed, workload, None);
+        let outcome = run_services(options);
         if outcome.violation.is_some() {
-            trace_services(seed, None)
+            trace_services(options)
         } else {
             outcome
         }
     });
-    for label in [
+    for label in events {
+        assert!(counts.contains_key(*label), "the seeds had no {label}");
+    }
+}
+
+#[test]
+fn services_keep_the_invariants() {
+    let events = [
         "automatic rollbacks",
         "crash loops",
         "daemon restarts",
@@ -273,20 +283,59 @@ fn services_keep_the_invariants() {
         "tasks on lost hosts",
         "unchanged specs",
         "write-backs",
-    ] {
-        assert!(counts.contains_key(label), "the seeds had no {label}");
-    }
+    ];
+    simulate_workload(Workload::Updates, 64, &events);
+}
+
+#[test]
+fn services_run_each_job_slot_and_cron_minute_once() {
+    let events = ["clock jumps", "cron runs", "job slots completed", "tasks on lost hosts"];
+    simulate_workload(Workload::Jobs, 24, &events);
+}
+
+#[test]
+fn services_keep_the_invariants_while_rebalancing() {
+    let events = [
+        "reboots without quorum",
+        "restarts without quorum",
+        "tasks rebalanced",
+        "tasks with a preference",
+    ];
+    simulate_workload(Workload::Rebalance, 24, &events);
+}
+
+#[test]
+fn volumes_move_without_losing_a_write() {
+    let events = [
+        "anonymous volumes moved",
+        "containers moved",
+        "containers stopped or removed",
+        "faults after the commit",
+        "full targets",
+        "hosts removed",
+        "moves aborted when copied",
+        "moves aborted while copying",
+        "moves aborted while stopping",
+        "moves completed",
+        "namesakes",
+        "restarts without quorum",
+        "restored backups",
+        "slots moved",
+        "starts after a reboot",
+        "volumes moved back",
+    ];
+    simulate_workload(Workload::Volumes, 48, &events);
 }
 
 /// Like [`KNOWN_SEEDS`], in the order of [`ServiceBug::ALL`].
-const KNOWN_SERVICE_SEEDS: [u64; 12] = [0, 0, 0, 1, 1, 2, 2, 2, 7, 3, 6, 0];
+const KNOWN_SERVICE_SEEDS: [u64; 20] = [0, 0, 36, 1, 1, 2, 2, 2, 7, 3, 14, 0, 0, 3, 4, 4, 0, 1, 0, 0];
 
 #[test]
 fn services_detect_each_injected_bug() {
     for ((bug, invariant), known) in ServiceBug::ALL.into_iter().zip(KNOWN_SERVICE_SEEDS) {
         let found = [known].into_iter().chain(0..MAX_SEEDS_PER_FAULT).find_map(|seed| {
-            let violation = run_services(with_services(seed, Some(bug))).violation?;
-            let baseline = run_services(with_services(seed, None));
+            let violation = run_services(with_services(seed, bug.workload(), Some(bug))).violation?;
+            let baseline = run_services(with_services(seed, bug.workload(), None));
             baseline.violation.is_none().then_some((seed, violation))
         });
         let (seed, violation) = found.unwrap_or_else(|| panic!("invariant {invariant} misses {bug:?}"));
@@ -294,7 +343,7 @@ fn services_detect_each_injected_bug() {
     }
 }
 
-/// If `BERTH_SIM_SEED` is set, runs that seed and prints its trace.
+/// If `BERTH_SIM_SEED` is set, runs that seed and prints its trace. `BERTH_SIM_WORKLOAD` names its workload.
 #[test]
 fn services_repeat_the_trace_of_a_seed() {
     let requested_seed = env_number("BERTH_SIM_SEED");
@@ -303,13 +352,20 @@ fn services_repeat_the_trace_of_a_seed() {
         .into_iter()
         .map(|(bug, _)| bug)
         .find(|bug| format!("{bug:?}") == name);
-    for seed in requested_seed.map_or(0..4, |seed| seed..seed + 1) {
-        let Outcome { trace, violation, .. } = trace_services(seed, bug);
+    let name = std::env::var("BERTH_SIM_WORKLOAD").unwrap_or_default();
+    let named = Workload::ALL.into_iter().find(|one| format!("{one:?}") == name);
+    let runs: Vec<(u64, Workload)> = match requested_seed {
+        Some(seed) => vec![(seed, named.or(bug.map(ServiceBug::workload)).unwrap_or_default())],
+        None => (1..3).flat_map(|seed| Workload::ALL.map(|one| (seed, one))).collect(),
+    };
+    for (seed, workload) in runs {
+        let options = with_services(seed, workload, bug);
+        let Outcome { trace, violation, .. } = trace_services(options);
         if requested_seed.is_some() {
             println!("{}\n{violation:?}", trace.join("\n"));
         }
         assert!(
-            !trace.is_empty() && trace == trace_services(seed, bug).trace,
+            !trace.is_empty() && trace == trace_services(options).trace,
             "seed {seed} has two traces"
         );
     }

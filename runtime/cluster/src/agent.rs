@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::ClusterError;
 use crate::identity::Identity;
+use crate::local_engine::{EngineSlot, LocalEngine};
 use crate::secrets::TaskFiles;
 use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
@@ -39,10 +40,12 @@ pub(crate) mod records;
 mod recovery;
 mod recreate;
 pub(crate) mod references;
+pub(crate) mod service_events;
 mod start_gate;
 pub(crate) mod status;
 pub(crate) mod steps;
 pub(crate) mod tasks;
+pub(crate) mod volumes;
 
 /// Retry delay after an engine or store error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -58,6 +61,8 @@ pub(crate) struct AgentState {
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) engines: Arc<Engines>,
+    engine_slot: EngineSlot,
+    mover: volumes::MoverState,
     pub(crate) records: ContainerRecords,
     pub(crate) tasks: Tasks,
     pub(crate) fencing: Fencing,
@@ -81,6 +86,7 @@ impl AgentState {
         identity: Arc<Identity>,
         store: Arc<ClusterStore>,
         engines: Arc<Engines>,
+        engine_slot: EngineSlot,
         deadlines: watch::Sender<KillDeadlines>,
         task_files: TaskFiles,
     ) -> Result<Self, ClusterError> {
@@ -92,6 +98,8 @@ impl AgentState {
             identity,
             store,
             engines,
+            engine_slot,
+            mover: volumes::MoverState::default(),
             fencing: Fencing::new(deadlines),
             events: EngineEvents::default(),
             registered: watch::Sender::default(),
@@ -102,6 +110,11 @@ impl AgentState {
         };
         tasks::publish_fences(&agent);
         Ok(agent)
+    }
+
+    /// Waits until this host's engine has started.
+    pub(crate) async fn local_engine(&self) -> Arc<dyn LocalEngine> {
+        self.engine_slot.wait().await
     }
 
     pub(crate) fn reserved_resources(&self) -> Reserved {

@@ -11,7 +11,9 @@ mod placement;
 mod secrets;
 mod service_logs;
 mod services;
+mod stacks;
 mod swarm;
+mod volumes;
 mod web_ui;
 
 use std::sync::Arc;
@@ -70,7 +72,9 @@ impl Api {
             .route("/berth/machines/{name}", delete(machines::remove))
             .merge(services::routes())
             .merge(service_logs::routes())
-            .merge(secrets::routes());
+            .merge(secrets::routes())
+            .merge(stacks::routes())
+            .merge(volumes::routes());
         Self(router.with_state(cluster))
     }
 

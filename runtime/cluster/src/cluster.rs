@@ -31,6 +31,7 @@ use crate::agent::{self, AgentState};
 use crate::error::ClusterError;
 use crate::identity::local_host::{ClusterDir, LocalHostConfig};
 use crate::identity::{HostAttributes, Identity};
+use crate::local_engine::{EngineSlot, LocalEngine};
 use crate::membership::faults::report_faults;
 use crate::membership::heartbeat::Heartbeat;
 use crate::membership::host_status::report_status;
@@ -152,6 +153,7 @@ pub struct Cluster {
     odd_voters: Arc<AtomicBool>,
     deadlines: watch::Sender<KillDeadlines>,
     local_network: Arc<LocalNetwork>,
+    engine_slot: EngineSlot,
     this: Weak<Cluster>,
 }
 
@@ -174,6 +176,7 @@ impl Cluster {
             odd_voters,
             deadlines: watch::Sender::default(),
             local_network: Arc::default(),
+            engine_slot: EngineSlot::default(),
             this: this.clone(),
         })
     }
@@ -181,6 +184,24 @@ impl Cluster {
     /// Stops all cluster tasks without leaving the cluster.
     pub fn stop(&self) {
         *self.lock_tasks() = None;
+        // The engine holds the cluster, so neither would ever be dropped.
+        self.engine_slot.set(None);
+    }
+
+    /// Connects the engine, once it has started.
+    pub async fn set_local_engine(&self, engine: Arc<dyn LocalEngine>) {
+        self.engine_slot.set(Some(engine));
+        // The daemon may have crashed while it left a cluster.
+        self.abandon_moves_if_standalone().await;
+    }
+
+    /// Outside a cluster, nothing else would ever remove the marks of volume moves.
+    async fn abandon_moves_if_standalone(&self) {
+        if self.joined().is_none()
+            && let Some(engine) = self.engine_slot.get()
+        {
+            agent::volumes::abandon_moves(engine).await;
+        }
     }
 
     /// Stops reporting container changes before the engine shuts down. If the containers keep running,
@@ -328,6 +349,8 @@ impl Cluster {
         agents.spawn(report_faults(Arc::clone(&joined.agent), joined.promotion.subscribe()));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::tasks::run(Arc::clone(&joined.agent)));
+        agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
+        agents.spawn(agent::service_events::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
             Arc::clone(&joined.identity),
             Arc::clone(&joined.store),
@@ -381,6 +404,7 @@ impl Cluster {
         match listener {
             Some(listener) => {
                 let server = PeerServer {
+                    agent: Arc::clone(&joined.agent),
                     identity: Arc::clone(&joined.identity),
                     store: Arc::clone(&joined.store),
                     transport: Arc::clone(&joined.transport),
@@ -435,6 +459,7 @@ impl Cluster {
             Arc::clone(&identity),
             Arc::clone(&store),
             Arc::clone(&engines),
+            self.engine_slot.clone(),
             self.deadlines.clone(),
             TaskFiles::new(&self.settings.run_dir, Arc::clone(&secret_keys)),
         )?);

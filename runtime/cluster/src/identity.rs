@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use berth_scheduler::network::NETWORK_ATTRIBUTE;
-use berth_scheduler::services::SERVICES_ATTRIBUTE;
+use berth_scheduler::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
 use berth_scheduler::{Agent, HANDOVER_ATTRIBUTE};
 use berth_wire::cluster::{HostDocument, SECRETS_FACT};
 
@@ -109,8 +109,14 @@ impl Identity {
                 .clone()
                 .into_iter()
                 .chain(
-                    [HANDOVER_ATTRIBUTE, NETWORK_ATTRIBUTE, SECRETS_FACT, SERVICES_ATTRIBUTE]
-                        .map(|fact| (fact.to_owned(), "1".to_owned())),
+                    [
+                        HANDOVER_ATTRIBUTE,
+                        NETWORK_ATTRIBUTE,
+                        SECRETS_FACT,
+                        SERVICES_ATTRIBUTE,
+                        SERVICES_V2_ATTRIBUTE,
+                    ]
+                    .map(|fact| (fact.to_owned(), "1".to_owned())),
                 )
                 .collect(),
             takes_containers: true,

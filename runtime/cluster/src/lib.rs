@@ -5,6 +5,7 @@
 //!                                                      ▲
 //!   another host ──► peer server (port 2377, TLS) ─────┤    ALPN selects the service:
 //!                                                      ├──► joining and certificates
+//!                                                      ├──► incoming volumes
 //!                                                      └──► the store, for gateways
 //! ```
 //!
@@ -17,12 +18,14 @@
 //! | `router` | the cluster socket |
 //! | `membership` | the heartbeat, admitting hosts, the peer server, the roles of stores |
 //! | `network` | this host's part in the cluster network |
-//! | `agent` | runs the containers and tasks that are placed on this host |
+//! | `agent` | runs the containers and tasks that are placed on this host, and moves its volumes |
+//! | `volume_copy` | copies and verifies the files of volumes |
 //! | `secrets` | encrypts secrets and configs, and writes them to a tmpfs for tasks |
 //! | `transport` | TLS and HTTP between hosts, calls of engines, the gateway's relay |
 //! | `schedule` | runs this host's scheduler |
 //! | `identity` | this host's id, certificates and files |
 //! | `state` | the cluster's documents in the store |
+//! | `local_engine` | the calls of this host's engine that the Docker API lacks |
 //!
 //! `schedule`, `agent` and `network` only carry out what [`berth_scheduler`] decides.
 //!
@@ -35,6 +38,7 @@ mod api;
 mod cluster;
 mod error;
 mod identity;
+mod local_engine;
 mod membership;
 mod network;
 mod router;
@@ -42,12 +46,15 @@ mod schedule;
 mod secrets;
 mod state;
 mod transport;
+mod volume_copy;
 
 pub use api::{Api, check_label};
+pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::writes_after_restore;
 pub use cluster::{Cluster, ClusterSettings, is_cloned_host, startup_store_role};
 pub use error::ClusterError;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
+pub use local_engine::{EngineFuture, LocalEngine, VolumeSettings, VolumeUsers};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};
 pub use secrets::detach_task_files;
 pub use transport::relay::HostFilter;

@@ -52,6 +52,7 @@ mod pins;
 mod request;
 mod request_head;
 mod short_ids;
+mod stacks;
 mod uploads;
 mod volumes;
 
@@ -298,7 +299,7 @@ impl Router {
                 let (host, id) = self.find_container(reference).await?;
                 Ok(Route::Forward(host, head.with_segment(1, &id)))
             }
-            ("POST", ["build" | "grpc"]) => Ok(Route::Forward(
+            ("POST", ["build" | "grpc"]) | ("GET", ["berth", "stacks", ..]) => Ok(Route::Forward(
                 self.identity.id.clone(),
                 head.with_parameter("berth-cluster", "1"),
             )),

@@ -30,6 +30,9 @@ pub struct StoredHostSettings {
     /// Whether the host was demoted. The role matters only to `node.role` constraints.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_worker: bool,
+    /// Whether the host's drain also moves its volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves_volumes: bool,
 }
 
 /// A client's request to create a container in the cluster.
@@ -185,6 +188,9 @@ pub struct Plan {
     /// a backup could bring back an order to remove that generation of the container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aborted_generation: Option<u64>,
+    /// The ID of the volume move that the container's last handover belonged to; otherwise empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub volume_move: String,
 }
 
 /// A host's report that it now owns a container. Any other host with a copy of the container has been ordered

@@ -9,6 +9,7 @@ use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::ledger::ResourceLedger;
 use crate::networks;
 use crate::state::{Container, ContainerState, State};
+use crate::volumes::commands::main_volume;
 
 /// Explains the placement of every container in the cluster.
 #[must_use]
@@ -94,6 +95,10 @@ fn describe_move_progress(state: &State, container: &Container) -> Option<String
     let host = state.host_name(container.host()?);
     if container.is_created_on_assigned_host() && is_starting_on_new_host(state, container) {
         return Some(format!("is starting on {host}"));
+    }
+    if let Some(id) = container.volume_handover() {
+        let volume = main_volume(&state.volume_move(id)?.volumes);
+        return Some(format!("waits for its volume {volume}, which moves to {host}"));
     }
     let is_in_group = container.plan.as_ref().is_some_and(|plan| plan.handover.len() > 1);
     if is_in_group && container.is_handing_over() && container.is_old_instance_stopped() {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::documents::{ContainerStatus, LocalResource, Placement, Request, ReschedulePolicy, RunState};
+use crate::documents::{ContainerStatus, LocalResource, Placement, Request, Requirements, ReschedulePolicy, RunState};
 use crate::state::{Container, State, Stored};
 
 /// One of a group of containers that must share a host. It is assigned to a host and has been created at least once.
@@ -48,8 +48,22 @@ impl<'a> GroupMember<'a> {
 
     /// The reason why the container is pinned to its host, if any.
     fn pin_reason(&self) -> Option<&'a str> {
+        self.observed
+            .requirements
+            .bound
+            .as_deref()
+            .or(self.pin_besides_volumes())
+    }
+
+    /// The reason why the container cannot leave its host even with its volumes, if any.
+    fn pin_besides_volumes(&self) -> Option<&'a str> {
+        let requirements = &self.observed.requirements;
         let never = (self.request.reschedule == ReschedulePolicy::Never).then_some("reschedule:no");
-        self.observed.requirements.bound.as_deref().or(never)
+        requirements
+            .bound
+            .as_deref()
+            .filter(|_| requirements.bound_volume().is_none())
+            .or(never)
     }
 }
 
@@ -75,10 +89,17 @@ impl<'a> ColocationGroup<'a> {
 
     /// Why this group of colocated containers cannot leave its host; `None` if it can.
     pub(crate) fn pin_reason(&self) -> Option<String> {
-        let (member, bound) = self
-            .members
-            .iter()
-            .find_map(|member| Some((member, member.pin_reason()?)))?;
+        self.describe_pin(GroupMember::pin_reason)
+    }
+
+    /// Why the group cannot leave its host even with its volumes; `None` if it can.
+    pub(crate) fn reason_to_stay_with_volumes(&self) -> Option<String> {
+        self.describe_pin(GroupMember::pin_besides_volumes)
+            .or_else(|| self.auto_remove_reason())
+    }
+
+    fn describe_pin(&self, pin: impl Fn(&GroupMember<'a>) -> Option<&'a str>) -> Option<String> {
+        let (member, bound) = self.members.iter().find_map(|member| Some((member, pin(member)?)))?;
         Some(if self.members.len() == 1 {
             bound.to_owned()
         } else {
@@ -91,6 +112,25 @@ impl<'a> ColocationGroup<'a> {
         self.members
             .iter()
             .find(|member| member.is_running() && member.observed.is_temporary)
+    }
+
+    /// Describes [`Self::auto_remove_member`] as a reason to stay.
+    pub(crate) fn auto_remove_reason(&self) -> Option<String> {
+        let temporary = self.auto_remove_member()?;
+        let name = if self.members.len() == 1 {
+            "it"
+        } else {
+            &temporary.observed.name
+        };
+        Some(format!("a client waits for {name} (--rm)"))
+    }
+
+    /// The oldest container that its assigned host has failed to create or start.
+    pub(crate) fn failed_member(&self) -> Option<GroupMember<'a>> {
+        self.members
+            .iter()
+            .copied()
+            .find(|member| member.container.current_failure().is_some())
     }
 
     /// Whether all containers of the group are assigned to the same host and have been created there.
@@ -205,6 +245,24 @@ pub fn failover_dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'
         dependencies.extend(others.map(|member| member.id).filter(|id| started.contains(id)));
     }
     dependencies
+}
+
+impl Requirements {
+    /// The volume that `bound` names. A host reports a volume there only if nothing else pins the container.
+    #[must_use]
+    pub fn bound_volume(&self) -> Option<&str> {
+        self.bound.as_deref()?.strip_prefix("volume ")
+    }
+}
+
+impl Request {
+    /// The volumes that the request mounts by name.
+    pub(crate) fn named_volumes(&self) -> impl Iterator<Item = &str> {
+        self.pins.iter().filter_map(|pin| match &pin.tie {
+            LocalResource::Volume(name) => Some(name.as_str()),
+            LocalResource::Network(_) | LocalResource::Container(_) | LocalResource::Host => None,
+        })
+    }
 }
 
 impl LocalResource {

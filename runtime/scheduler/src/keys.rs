@@ -13,6 +13,8 @@
 //! | `containers/ID/report`, `failure` | the instance's host and status; why creation failed | the assigned host's agent |
 //! | `containers/ID/handover` | the progress of a planned move | the agents of both hosts |
 //! | `containers/ID/uploads` | files that Compose copied in before the first start | the host that received the request |
+//! | `volume-moves/HOST` | the volumes that are leaving the host | the scheduler; both hosts advance it |
+//! | `volume-drains/HOST` | which of its volumes have moved, and why others stay | the scheduler |
 //! | `faults/HOST` | images that the host cannot fetch, and hosts that it cannot reach | that host |
 //! | `evictions/HOST.ID` | an instance that must be removed | the scheduler, or the agent that replaces the instance |
 //! | `refusals/ID` | why a request could not be placed; kept for an hour | the scheduler |
@@ -100,4 +102,16 @@ pub(crate) fn claim(address: Ipv4Addr) -> String {
 
 pub(crate) fn claim_guard(overlay: &str) -> String {
     document_key("network-claims", overlay)
+}
+
+/// The key of the move of volumes away from `source`.
+#[must_use]
+pub fn volume_move(source: &str) -> String {
+    document_key("volume-moves", source)
+}
+
+/// The key of the results of a host's drain with volumes.
+#[must_use]
+pub fn volume_drain(host: &str) -> String {
+    document_key("volume-drains", host)
 }

@@ -11,6 +11,7 @@ use crate::documents::RunState;
 use crate::network::placement::Topology;
 use crate::services::{Port, TaskRef, TaskSpec};
 use crate::state::{Container, State};
+use crate::volumes::original_name;
 
 /// Nano-CPUs per CPU.
 const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
@@ -178,6 +179,14 @@ impl<'a> HostUsage<'a> {
                 .is_some_and(|status| status.inventory.volumes.contains(name))
     }
 
+    /// Whether a volume has moved away from this host, which still keeps its old copy.
+    pub(crate) fn has_only_old_copy(&self, name: &str) -> bool {
+        self.status.is_some_and(|status| {
+            let volumes = &status.inventory.volumes;
+            !volumes.contains(name) && volumes.iter().any(|other| original_name(other) == Some(name))
+        })
+    }
+
     pub(crate) fn label(&self, name: &str) -> Option<&'a str> {
         host_label(self.host, self.settings, name)
     }
@@ -262,6 +271,23 @@ impl<'a> ResourceLedger<'a> {
         self.topology.assign(host, id, container);
         if let Some(account) = self.host_usage_mut(host) {
             account.add(id, container);
+        }
+    }
+
+    /// Frees a task's reservations, for a plan that looks beyond its end. Its volumes stay.
+    pub(crate) fn remove_task(&mut self, task: TaskRef<'a>) {
+        if let Some(resources) = TaskResources::of(self.state, task)
+            && let Some(account) = self.host_usage_mut(&task.task.host)
+        {
+            account.memory = account.memory.saturating_sub(resources.reserved.memory);
+            account.nano_cpus = account.nano_cpus.saturating_sub(resources.reserved.nano_cpus);
+            account.task_count = account.task_count.saturating_sub(1);
+            for port in resources.ports() {
+                account
+                    .ports
+                    .entry(port)
+                    .and_modify(|holders| *holders = holders.saturating_sub(1));
+            }
         }
     }
 

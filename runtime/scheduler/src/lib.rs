@@ -31,6 +31,7 @@ mod rule;
 mod scheduler;
 pub mod services;
 mod state;
+pub mod volumes;
 mod writes;
 
 #[cfg(test)]

@@ -171,6 +171,7 @@ pub fn may_run_on_host(state: &State, agent: Agent<'_>, id: &str, generation: u6
         let placement = container.placement.as_ref();
         placement.is_some_and(|placement| placement.host == agent.host && placement.generation == generation)
             && (!container.is_handing_over() || container.is_old_instance_stopped())
+            && container.volume_handover().is_none()
     };
     agent.sees_own_lease(state) && state.containers.get(id).is_some_and(is_allowed)
 }
@@ -218,7 +219,7 @@ impl Agent<'_> {
         steps
     }
 
-    fn new_transaction(&self) -> TransactionBuilder {
+    pub(crate) fn new_transaction(&self) -> TransactionBuilder {
         let mut writes = TransactionBuilder::default();
         writes.if_lease(self.host, self.lease);
         writes

@@ -36,8 +36,15 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
         if settings.host.availability == Availability::Drain {
             let mut paused = StoredHostSettings::clone(settings);
             paused.host.availability = Availability::Pause;
+            paused.moves_volumes = false;
             writes.set(keys::document_key("settings", host), &paused);
         }
+    }
+    for source in state.volume_moves.keys() {
+        writes.delete(keys::volume_move(source));
+    }
+    for host in state.volume_drains.keys() {
+        writes.delete(keys::volume_drain(host));
     }
     // Drop requests for containers that did not exist yet at backup time. A host that has created one since
     // will re-add it to the store.

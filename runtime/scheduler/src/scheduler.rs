@@ -17,6 +17,7 @@ mod requests;
 mod round;
 mod services;
 mod timers;
+mod volumes;
 
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Transaction;
@@ -49,7 +50,7 @@ pub struct Scheduler {
     timers: Timers,
     /// The last cluster state version for which there was nothing to schedule; used to skip redundant passes.
     idle_version: Option<u64>,
-    /// The time for timestamps, in Unix nanoseconds.
+    /// The time for timestamps and schedules, in Unix nanoseconds.
     wall_clock: i64,
 }
 
@@ -70,7 +71,7 @@ impl Scheduler {
         }
     }
 
-    /// Sets the time, in Unix nanoseconds, that [`Self::decide`] writes into documents. No decision depends on it.
+    /// Sets the time, in Unix nanoseconds, that [`Self::decide`] writes into documents. Only schedules depend on it.
     pub fn set_wall_clock(&mut self, now: i64) {
         self.wall_clock = now;
     }

@@ -6,22 +6,27 @@
 //!                       balancer ◄─────┘      └────── report ◄─────┘
 //! ```
 //!
-//! A task is placed once and started once. It is replaced, never moved or restarted.
+//! A task is placed once and started once. It is replaced, never moved, and restarted only without quorum.
 
 pub mod agent;
 pub mod commands;
 pub mod constraints;
+pub mod cron;
 pub mod docker;
 mod documents;
 pub(crate) mod endpoints;
 pub mod explain;
 pub mod guard;
+pub mod jobs;
 pub mod keys;
+pub mod offline;
 pub mod parse;
+pub mod rebalance;
 pub mod render;
 pub mod restore;
 pub mod secrets;
 mod spec;
+pub mod stacks;
 mod state;
 pub(crate) mod template;
 
@@ -30,12 +35,16 @@ pub use documents::{
     TaskState,
 };
 pub use spec::{
-    Constraint, FailureAction, FileMount, Port, RestartCondition, RestartPolicy, Settings, TaskSpec, UpdatePolicy,
+    Constraint, FailureAction, FileMount, Job, Port, RestartCondition, RestartPolicy, Settings, TaskSpec, UpdatePolicy,
 };
 pub use state::{ServiceState, TaskRef};
 
 /// The host attribute that advertises support for services, secrets and configs.
 pub const SERVICES_ATTRIBUTE: &str = "services";
+
+/// The host attribute that advertises support for jobs, Compose stacks, volume moves and the other features that
+/// [`keys::guard_v2`] protects.
+pub const SERVICES_V2_ATTRIBUTE: &str = "services-v2";
 
 /// The length of Swarm's IDs. Clients see this prefix of a task's container ID as the task's ID.
 pub const ID_LEN: usize = 25;

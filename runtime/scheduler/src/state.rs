@@ -19,6 +19,7 @@ use crate::documents::{
 };
 use crate::network::NetworkState;
 use crate::services::ServiceState;
+use crate::volumes::{VolumeDrain, VolumeMove};
 
 /// A parsed value from the store, with the store index at which it was written.
 #[derive(Debug, PartialEq, Eq)]
@@ -297,6 +298,10 @@ pub struct State {
     pub network: NetworkState,
     /// Services, tasks, secrets and configs.
     pub services: ServiceState,
+    /// The volume moves in progress, by source host.
+    pub volume_moves: OrdMap<String, Stored<VolumeMove>>,
+    /// The results of drains with volumes, by host.
+    pub volume_drains: OrdMap<String, Stored<VolumeDrain>>,
 }
 
 /// Parses a document. One that cannot be parsed, such as a newer Berth version's format, is treated as missing.
@@ -364,6 +369,8 @@ impl State {
                     parse_document(value, index),
                 );
             }
+            "volume-moves" => insert_or_remove(&mut self.volume_moves, id, parse_document(value, index)),
+            "volume-drains" => insert_or_remove(&mut self.volume_drains, id, parse_document(value, index)),
             "refusals" => insert_or_remove(&mut self.rejections, id, parse_document(value, index)),
             "names" => insert_or_remove(&mut self.claimed_names, id, value.map(drop)),
             "restored" => insert_or_remove(&mut self.restored, id, value.map(drop)),
@@ -487,6 +494,25 @@ impl State {
     pub fn availability_index(&self, host: &str) -> Option<u64> {
         let settings = self.settings.get(host)?;
         Some(settings.availability_index.unwrap_or(settings.index))
+    }
+
+    /// Whether the host is drained with its volumes.
+    #[must_use]
+    pub fn drains_volumes(&self, host: &str) -> bool {
+        let settings = self.settings.get(host);
+        settings.is_some_and(|settings| settings.moves_volumes && settings.host.availability == Availability::Drain)
+    }
+
+    /// The volume move with this ID, unless it has ended or was aborted.
+    #[must_use]
+    pub fn volume_move(&self, id: &str) -> Option<&Stored<VolumeMove>> {
+        self.volume_moves.values().find(|one| one.id == id)
+    }
+
+    /// The move of a volume with this name. There is at most one.
+    #[must_use]
+    pub fn move_of_volume(&self, name: &str) -> Option<&Stored<VolumeMove>> {
+        self.volume_moves.values().find(|one| one.volumes.contains(name))
     }
 
     /// A host's name, or its id if the host is unknown.

@@ -8,3 +8,4 @@ mod overlay;
 mod placement;
 mod restore;
 mod services;
+mod volumes;

@@ -107,6 +107,20 @@ impl TransactionBuilder {
         self
     }
 
+    /// Sets `key` to `document`, or deletes it for `None`, if it is unchanged since it was read as `observed`.
+    pub(crate) fn replace<T: Serialize>(
+        &mut self,
+        key: String,
+        observed: Option<&Stored<T>>,
+        document: Option<&T>,
+    ) -> &mut Self {
+        self.if_key_unchanged(key.clone(), observed);
+        match document {
+            Some(document) => self.set(key, document),
+            None => self.delete(key),
+        }
+    }
+
     /// Adds an order for the host in `placement` to remove its copy of the container.
     pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
         self.write_eviction(id, placement, Eviction::default())

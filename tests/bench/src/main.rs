@@ -22,6 +22,7 @@ mod load;
 mod million;
 mod network;
 mod plot;
+mod projects;
 mod registered;
 mod services;
 mod sizes;
@@ -37,9 +38,9 @@ use anyhow::Context;
 use containers::BenchSelection;
 use stats::configured_rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|kills|soak MINUTES|\
- containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including watches, and \
- containers)";
+const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|projects|kills|\
+ soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including \
+ watches, and containers)";
 
 fn main() -> ExitCode {
     let peers_dir = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
@@ -56,6 +57,7 @@ fn main() -> ExitCode {
         ["cluster-run"] => cluster_run::run(),
         ["network"] => network::run(),
         ["services"] => services::run(),
+        ["projects"] => projects::run(),
         ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
         ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),

@@ -2,7 +2,7 @@
 //!
 //! Times end when a client that polls the API sees the result, so they include up to one polling interval.
 
-mod requests;
+pub(crate) mod requests;
 mod round;
 
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::stats::{configured_rounds, median, print_table};
 /// Swarm needs a fraction of this for its slowest step. Then the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// During updates and drains, a slower request counts as lost.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a power loss, a slower request counts as failed. It is too short for TCP to repeat a lost SYN.
 const FAILOVER_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// Requests have stopped failing once none has for this long.

@@ -9,8 +9,8 @@ use nix::sys::statvfs::statvfs;
 
 use crate::docker::running_container_pids;
 use crate::{
-    Berth, CommandOutput, DockerCli, Lan, LeakedResources, Process, Scratch, import_app_image, installed_docker_clis,
-    request_unix, run, until,
+    Berth, CommandOutput, DockerCli, Lan, LeakedResources, PausePoint, Process, Scratch, import_app_image,
+    installed_docker_clis, request_unix, run, until,
 };
 
 /// Timeout for a host to start.
@@ -179,7 +179,8 @@ impl Hosts {
             .arg(scratch.join("run"))
             .arg("--socket")
             .arg(scratch.join("berth.sock"))
-            .args(flags);
+            .args(flags)
+            .env("BERTH_TEST_PAUSE_DIR", scratch.join("pause"));
         let log = scratch.join("log");
         let log_offset = std::fs::read(&log).map_or(0, |log| log.len());
         let process = self.lan.on_host(index, || Process::start(&mut command, &log));
@@ -253,10 +254,22 @@ impl Hosts {
         self.hosts[usize::from(index)].process.as_mut().unwrap()
     }
 
+    /// Makes a host wait at a step of each volume move, such as `verified`.
+    #[must_use]
+    pub fn pause_at(&self, index: u8, point: &str) -> PausePoint {
+        PausePoint::set(&self.path(index, "pause"), point)
+    }
+
+    /// Builds a `berth` command for a host's `berth.sock` or `cluster.sock`.
+    #[must_use]
+    pub fn command(&self, index: u8, socket: &str, args: &[&str]) -> Command {
+        let socket = format!("unix://{}", self.path(index, socket).display());
+        self.berth.command(&[&["--host", &socket], args].concat())
+    }
+
     /// Runs `berth` on a host, against its own socket.
     pub fn run_berth(&self, index: u8, args: &[&str]) -> CommandOutput {
-        let socket = format!("unix://{}", self.path(index, "berth.sock").display());
-        let mut command = self.berth.command(&[&["--host", &socket], args].concat());
+        let mut command = self.command(index, "berth.sock", args);
         self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT))
     }
 

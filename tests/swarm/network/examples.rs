@@ -16,7 +16,7 @@ services:
   front:
     <<: *app
     depends_on: [data]
-    deploy: {replicas: 3}
+    scale: 3
     volumes: ['/etc/localtime:/etc/localtime:ro']
 volumes:
   data:

@@ -68,7 +68,10 @@ impl RandomClusterTest {
             self.check_state().map_err(|error| violation.0.replace(error)).ok()
         });
         until(&violation, BACKOFF_TIMEOUT, || {
-            let result = self.check_services().and_then(|()| self.check_state());
+            let result = self
+                .check_services()
+                .and_then(|()| self.check_project())
+                .and_then(|()| self.check_state());
             result.map_err(|error| violation.0.replace(error)).ok()
         });
         for key in &self.keys {
@@ -81,13 +84,12 @@ impl RandomClusterTest {
         }
         for (volume, lines) in self.volumes.iter().enumerate().filter(|(_, lines)| !lines.is_empty()) {
             let mount = format!("v{volume}:/data");
-            let log = self
-                .run_and_log_command(
-                    self.count - 1,
-                    CLUSTER_SOCKET,
-                    &["run", "--rm", "-v", &mount, "app", "cat", "/data/log"],
-                )
-                .stdout;
+            let arguments = ["run", "--rm", "-v", &mount, "app", "cat", "/data/log"];
+            // A committed move outlasts the undo of its drain.
+            let log = until(&format!("volume v{volume} to arrive"), SETTLE_TIMEOUT, || {
+                let output = self.run_and_log_command(self.count - 1, CLUSTER_SOCKET, &arguments);
+                (!output.stderr.contains("is moving")).then_some(output.stdout)
+            });
             assert!(
                 lines.iter().all(|line| log.lines().any(|read| read == line)),
                 "volume v{volume} has {log:?}, and got {lines:?}"

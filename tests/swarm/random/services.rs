@@ -14,7 +14,7 @@ use crate::processes::{SleepProcess, sleep_processes};
 /// service's. A task's marker is even, since odd ones mean `berth.single`.
 const MARKERS_PER_SERVICE: u32 = 1_000;
 /// The time after which a user abandons a request, leaving its outcome unknown.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn is_task(process: &SleepProcess) -> bool {
     process.marker >= MARKERS_PER_SERVICE

@@ -259,3 +259,30 @@ fn task_that_a_restore_leaves_without_any_record_does_not_run_beside_its_replace
     assert_ne!(cluster.expect_replaced("db", &first)[0].id, orphan.id);
     expect_eq(|| orphan.is_alive(), false);
 }
+
+#[test]
+fn tasks_restart_in_place_without_a_quorum_also_after_a_reboot() {
+    let mut cluster = Fixture::start_berth();
+    cluster.create_data("secret", "token", "sesame").ok();
+    let agents = cluster.run_service("agent", 3, &format!("--mode global --secret token {IDLE}"));
+    let docker = cluster.swarm.docker(2);
+    let expect_restart = |old: &Task| {
+        let poll = || docker.inspect(&old.container, "/State/Pid").parse::<i32>().unwrap();
+        let pid = expect_that(poll, |pid| ![0, old.pid].contains(pid));
+        let task = Task { pid, ..old.clone() };
+        expect_eq(|| task.read("/run/secrets/token"), "sesame");
+        task
+    };
+
+    cluster.swarm.lan().isolate(2);
+    cluster.kill(&agents[2]);
+    let restarted = expect_restart(&agents[2]);
+    cluster.swarm.power_off(2);
+    cluster.swarm.hosts().start_host(2, "host2");
+    expect_restart(&restarted);
+
+    cluster.swarm.lan().heal();
+    let healed = cluster.expect_serving("agent", |tasks| tasks.len() == 3 && tasks.iter().all(Task::is_alive));
+    assert_eq!(healed[..2], agents[..2]);
+    assert_eq!(containers_running_on(cluster.hosts(), 2).len(), 1);
+}

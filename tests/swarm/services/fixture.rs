@@ -11,36 +11,36 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A task as `GET /tasks` shows it. Missing fields are empty or 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Task {
-    pub(super) id: String,
-    pub(super) slot: u64,
-    pub(super) host: Option<u8>,
-    pub(super) desired: String,
-    pub(super) state: String,
-    pub(super) error: String,
-    pub(super) container: String,
-    pub(super) pid: i32,
+pub(crate) struct Task {
+    pub(crate) id: String,
+    pub(crate) slot: u64,
+    pub(crate) host: Option<u8>,
+    pub(crate) desired: String,
+    pub(crate) state: String,
+    pub(crate) error: String,
+    pub(crate) container: String,
+    pub(crate) pid: i32,
 }
 
 impl Task {
     /// Where the test finds a file of the running container.
-    pub(super) fn path(&self, path: &str) -> String {
+    pub(crate) fn path(&self, path: &str) -> String {
         format!("/proc/{}/root{path}", self.pid)
     }
 
     /// The content of a file in the running container, or the error.
-    pub(super) fn read(&self, path: &str) -> String {
+    pub(crate) fn read(&self, path: &str) -> String {
         std::fs::read_to_string(self.path(path)).unwrap_or_else(|error| format!("{path}: {error}"))
     }
 
     /// Whether the process exists, whatever the cluster reports.
-    pub(super) fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         std::fs::metadata(self.path("/")).is_ok()
     }
 }
 
 /// Runs `docker` with arguments that are split at whitespace, except inside single quotes.
-pub(super) fn run_line(docker: &DockerCli, line: &str) -> CommandOutput {
+pub(crate) fn run_line(docker: &DockerCli, line: &str) -> CommandOutput {
     let mut arguments = Vec::new();
     for (part, is_quoted) in line.split('\'').zip([false, true].into_iter().cycle()) {
         if is_quoted {
@@ -57,15 +57,15 @@ fn text(value: &Value) -> String {
 }
 
 /// The cluster of one test.
-pub(super) struct Fixture {
-    pub(super) swarm: Swarm,
+pub(crate) struct Fixture {
+    pub(crate) swarm: Swarm,
     /// The index of each host, by node ID.
     nodes: BTreeMap<String, u8>,
 }
 
 impl Fixture {
     /// Starts three hosts of Berth or, with `REFERENCE=dockerd`, of Swarm.
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         need_root();
         if std::env::var("REFERENCE").is_ok_and(|reference| reference == "dockerd") {
             Self::new(Swarm::dockerd().unwrap())
@@ -75,11 +75,11 @@ impl Fixture {
     }
 
     /// Starts three hosts of Berth, for behaviour that Swarm lacks.
-    pub(super) fn start_berth() -> Self {
+    pub(crate) fn start_berth() -> Self {
         Self::new(Swarm::berth(crate::network::start_encrypted()))
     }
 
-    pub(super) fn new(swarm: Swarm) -> Self {
+    pub(crate) fn new(swarm: Swarm) -> Self {
         let nodes = request_unix(&swarm.socket(0), "GET", "/nodes", &[], b"")
             .unwrap()
             .json();
@@ -91,25 +91,25 @@ impl Fixture {
         Self { swarm, nodes }
     }
 
-    pub(super) fn is_berth(&self) -> bool {
+    pub(crate) fn is_berth(&self) -> bool {
         self.swarm.is_berth()
     }
 
-    pub(super) fn hosts(&self) -> &Hosts {
+    pub(crate) fn hosts(&self) -> &Hosts {
         self.swarm.berth_hosts().unwrap()
     }
 
-    pub(super) fn docker(&self, line: &str) -> CommandOutput {
+    pub(crate) fn docker(&self, line: &str) -> CommandOutput {
         self.docker_on(0, line)
     }
 
-    pub(super) fn docker_on(&self, index: u8, line: &str) -> CommandOutput {
+    pub(crate) fn docker_on(&self, index: u8, line: &str) -> CommandOutput {
         run_line(&self.swarm.docker(index), line)
     }
 
     /// Waits until a Docker command succeeds with these lines, once they are sorted.
     #[track_caller]
-    pub(super) fn expect_lines(&self, line: &str, expected: &[&str]) {
+    pub(crate) fn expect_lines(&self, line: &str, expected: &[&str]) {
         expect_that(
             || self.docker(line),
             |output| output.code == 0 && sorted_lines(&output.stdout) == expected,
@@ -117,7 +117,7 @@ impl Fixture {
     }
 
     /// Creates a service with short delays and does not wait, unless `arguments` override that.
-    pub(super) fn create(&self, name: &str, arguments: &str) -> CommandOutput {
+    pub(crate) fn create(&self, name: &str, arguments: &str) -> CommandOutput {
         let delays = "--update-monitor 1s --rollback-monitor 1s --restart-delay 100ms";
         self.docker(&format!(
             "service create -d -q --no-resolve-image {delays} --name {name} {arguments}"
@@ -126,38 +126,38 @@ impl Fixture {
 
     /// Creates a service, and returns its tasks once `count` of them run.
     #[track_caller]
-    pub(super) fn run_service(&self, name: &str, count: usize, arguments: &str) -> Vec<Task> {
+    pub(crate) fn run_service(&self, name: &str, count: usize, arguments: &str) -> Vec<Task> {
         self.create(name, arguments).ok();
         self.expect_running(name, count)
     }
 
     /// Updates a service. The client waits for the outcome unless `flags` has `-d`.
-    pub(super) fn update(&self, name: &str, flags: &str) -> CommandOutput {
+    pub(crate) fn update(&self, name: &str, flags: &str) -> CommandOutput {
         self.docker(&format!("service update -q --no-resolve-image {flags} {name}"))
     }
 
     /// Writes a file for the Docker client, and returns its path.
-    pub(super) fn write_file(&self, name: &str, content: &str) -> String {
+    pub(crate) fn write_file(&self, name: &str, content: &str) -> String {
         let path = self.swarm.path(0, name);
         std::fs::write(&path, content).unwrap();
         path.display().to_string()
     }
 
     /// `kind` is `secret` or `config`.
-    pub(super) fn create_data(&self, kind: &str, name: &str, data: &str) -> CommandOutput {
+    pub(crate) fn create_data(&self, kind: &str, name: &str, data: &str) -> CommandOutput {
         self.docker(&format!("{kind} create {name} {}", self.write_file("input", data)))
     }
 
-    pub(super) fn kill(&self, task: &Task) {
+    pub(crate) fn kill(&self, task: &Task) {
         self.docker_on(task.host.unwrap(), &format!("kill {}", task.container))
             .ok();
     }
 
-    pub(super) fn get(&self, target: &str) -> Response {
+    pub(crate) fn get(&self, target: &str) -> Response {
         request_unix(&self.swarm.socket(0), "GET", target, &[], b"").unwrap()
     }
 
-    pub(super) fn post(&self, target: &str, body: &Value) -> Response {
+    pub(crate) fn post(&self, target: &str, body: &Value) -> Response {
         let headers = [("Content-Type", "application/json")];
         request_unix(
             &self.swarm.socket(0),
@@ -169,12 +169,12 @@ impl Fixture {
         .unwrap()
     }
 
-    pub(super) fn inspect(&self, name: &str) -> Value {
+    pub(crate) fn inspect(&self, name: &str) -> Value {
         self.get(&format!("/services/{name}")).json()
     }
 
     #[track_caller]
-    pub(super) fn expect_update_state(&self, name: &str, state: &str) {
+    pub(crate) fn expect_update_state(&self, name: &str, state: &str) {
         expect_that(
             || self.inspect(name)["UpdateStatus"].clone(),
             |status| status["State"] == state,
@@ -206,30 +206,30 @@ impl Fixture {
 
     /// Waits until `check` accepts a service's tasks, including the ended ones, and returns them.
     #[track_caller]
-    pub(super) fn expect_tasks(&self, name: &str, check: impl Fn(&[Task]) -> bool) -> Vec<Task> {
+    pub(crate) fn expect_tasks(&self, name: &str, check: impl Fn(&[Task]) -> bool) -> Vec<Task> {
         expect_that(|| self.tasks(name), |tasks| tasks.as_deref().is_ok_and(&check)).unwrap()
     }
 
     /// Like [`Self::expect_tasks`], for the tasks that run and should.
     #[track_caller]
-    pub(super) fn expect_serving(&self, name: &str, check: impl Fn(&[Task]) -> bool) -> Vec<Task> {
+    pub(crate) fn expect_serving(&self, name: &str, check: impl Fn(&[Task]) -> bool) -> Vec<Task> {
         serving(&self.expect_tasks(name, |tasks| check(&serving(tasks))))
     }
 
     #[track_caller]
-    pub(super) fn expect_running(&self, name: &str, count: usize) -> Vec<Task> {
+    pub(crate) fn expect_running(&self, name: &str, count: usize) -> Vec<Task> {
         self.expect_serving(name, |tasks| tasks.len() == count)
     }
 
     /// Waits until as many tasks run as in `old`, but none of those.
     #[track_caller]
-    pub(super) fn expect_replaced(&self, name: &str, old: &[Task]) -> Vec<Task> {
+    pub(crate) fn expect_replaced(&self, name: &str, old: &[Task]) -> Vec<Task> {
         self.expect_serving(name, |tasks| tasks.len() == old.len() && count_kept(old, tasks) == 0)
     }
 
     /// Checks that exactly these tasks run, and go on running.
     #[track_caller]
-    pub(super) fn expect_kept(&self, name: &str, kept: &[Task]) {
+    pub(crate) fn expect_kept(&self, name: &str, kept: &[Task]) {
         self.expect_serving(name, |tasks| tasks == kept);
         keep_asserting(|| assert_eq!(serving(&self.tasks(name).unwrap()), kept));
         assert!(kept.iter().all(Task::is_alive), "{kept:?}");
@@ -237,7 +237,7 @@ impl Fixture {
 
     /// Waits until `/services/NAME` has `count` different addresses, and returns them.
     #[track_caller]
-    pub(super) fn expect_registered(&self, name: &str, count: usize) -> BTreeSet<String> {
+    pub(crate) fn expect_registered(&self, name: &str, count: usize) -> BTreeSet<String> {
         expect_that(
             || BTreeSet::from_iter(registered_addresses(self.hosts(), 0, name)),
             |addresses| addresses.len() == count,
@@ -245,7 +245,7 @@ impl Fixture {
     }
 
     /// The page that a client outside the cluster gets at a host's port, or the error.
-    pub(super) fn fetch(&self, index: u8, port: u16) -> String {
+    pub(crate) fn fetch(&self, index: u8, port: u16) -> String {
         let address = std::net::SocketAddr::from((self.swarm.address(index), port));
         let get = || request_within(address, "GET", "/", &[], b"", REQUEST_TIMEOUT);
         match self.swarm.lan().run_in_bridge_netns(get) {
@@ -256,7 +256,7 @@ impl Fixture {
 
     /// Waits until all three hosts serve `page` at a port.
     #[track_caller]
-    pub(super) fn expect_page(&self, port: u16, page: &str) {
+    pub(crate) fn expect_page(&self, port: u16, page: &str) {
         expect_eq(|| [0, 1, 2].map(|index| self.fetch(index, port)), [page; 3]);
     }
 }

@@ -205,10 +205,8 @@ fn invalid_requests_are_rejected_and_change_nothing() {
     cluster.create("a", "--network missing app").assert_fails("missing");
     if cluster.is_berth() {
         for (flags, error) in [
-            (
-                "--placement-pref spread=node.labels.zone",
-                "Placement.Preferences is not supported",
-            ),
+            ("--placement-pref spread=zone", "zone"),
+            (r#"--container-label berth.options={"AutoRemove":true}"#, "AutoRemove"),
             ("--generic-resource gpu=1", "GenericResources is not supported"),
             ("--label berth.cron=@daily", "berth.cron"),
             ("--label berth.deadline=soon", "berth.deadline"),
@@ -219,9 +217,6 @@ fn invalid_requests_are_rejected_and_change_nothing() {
         ] {
             cluster.create("a", &format!("{flags} app")).assert_fails(error);
         }
-        cluster
-            .docker("service create -d --no-resolve-image --mode replicated-job app")
-            .assert_fails("Mode.ReplicatedJob is not supported");
     }
     assert_eq!(cluster.docker("service ls --format {{.Name}}").ok(), "web");
     assert_eq!(cluster.inspect("web"), before);

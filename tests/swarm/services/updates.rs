@@ -9,7 +9,7 @@ use super::*;
 /// Sends requests to port 8080 of every host while `work` runs. They must get exactly these pages, in sorted
 /// order, and no error.
 #[track_caller]
-fn assert_no_lost_request(cluster: &Fixture, pages: &[&str], work: impl FnOnce() + Send) {
+pub(crate) fn assert_no_lost_request(cluster: &Fixture, pages: &[&str], work: impl FnOnce() + Send) {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut send_requests = || {
         for index in 0..3 {

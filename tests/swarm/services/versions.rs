@@ -1,59 +1,134 @@
 //! A cluster never has both services and a host that is too old for them.
 
-use berth_harness::{Hosts, Swarm, is_full_run, need_root, report_skip};
+use berth_harness::{Hosts, Project, Swarm, is_full_run, need_root, report_skip};
 
 use super::*;
 use crate::join::cluster_key_request;
-use crate::rolling_upgrade::{RELEASE_COMMIT, build_commit};
+use crate::rolling_upgrade::{RELEASE_COMMIT, SERVICES_V1_COMMIT, build_commit};
 use crate::{berth, fetch_json_list, start_cluster};
+
+const CREATE_JOB: &str = "service create -q --no-resolve-image --name job --mode global-job app true";
 
 fn host_config(hosts: &Hosts, index: u8) -> Value {
     serde_json::from_slice(&std::fs::read(hosts.path(index, "data/cluster/host.json")).unwrap()).unwrap()
 }
 
-/// Waits until the first host sees `count` hosts that support services.
-#[track_caller]
-fn expect_supporting_hosts(hosts: &Hosts, count: usize) {
-    let has_support = |row: &&Value| !row["host"]["facts"]["services"].is_null();
-    expect_eq(
-        || {
-            fetch_json_list(hosts, 0, "/berth/hosts")
-                .iter()
-                .filter(has_support)
-                .count()
-        },
-        count,
-    );
+/// A host's attributes, as the first host sees them.
+fn host_attributes(hosts: &Hosts, index: u8) -> Value {
+    fetch_json_list(hosts, 0, "/berth/hosts")[usize::from(index)]["host"]["facts"].clone()
 }
 
-#[test]
-fn first_service_needs_support_on_every_host_and_then_prevents_a_downgrade() {
-    let mut cluster = Fixture::new(Swarm::berth(start_cluster(2)));
-    // Give a stopped host the record that an older version writes.
+/// Runs `check` while `host1` is stopped and has the record of a version without `attribute`.
+fn with_older_host(cluster: &mut Fixture, attribute: &str, check: impl FnOnce(&Fixture)) {
     assert!(cluster.swarm.hosts().process(1).stop().success());
     let hosts = cluster.hosts();
     let key = format!("hosts/{}", host_config(hosts, 1)["id"].as_str().unwrap());
     let stored = cluster_key_request(hosts, "GET", &key, "").json();
     let mut record: Value = serde_json::from_str(stored["node"]["value"].as_str().unwrap()).unwrap();
-    record["facts"].as_object_mut().unwrap().remove("services").unwrap();
-    cluster_key_request(
-        hosts,
-        "PUT",
-        &key,
-        &format!("value={}", percent_encode(&record.to_string())),
-    );
-    expect_supporting_hosts(hosts, 1);
-
-    cluster.create("web", IDLE).assert_fails("host1");
-    for kind in ["secret", "config"] {
-        cluster.create_data(kind, "first", "data").assert_fails("host1");
-    }
+    record["facts"].as_object_mut().unwrap().remove(attribute).unwrap();
+    let form = format!("value={}", percent_encode(&record.to_string()));
+    cluster_key_request(hosts, "PUT", &key, &form);
+    expect_eq(|| host_attributes(hosts, 1), record["facts"].clone());
+    check(cluster);
     cluster.swarm.hosts().start_host(1, "host1");
-    expect_supporting_hosts(cluster.hosts(), 2);
-    let formats = || [0, 1].map(|index| host_config(cluster.hosts(), index)["format"].as_u64().unwrap());
-    assert_eq!(formats(), [1, 1]);
+    expect_that(
+        || host_attributes(cluster.hosts(), 1),
+        |attributes| attributes[attribute].is_string(),
+    );
+}
+
+/// The format of `host.json` on the first two hosts.
+fn formats(cluster: &Fixture) -> [u64; 2] {
+    [0, 1].map(|index| host_config(cluster.hosts(), index)["format"].as_u64().unwrap())
+}
+
+/// Restarts a host with the binary that [`Hosts::set_binary`] has chosen.
+fn upgrade(hosts: &mut Hosts, index: u8) {
+    assert!(hosts.process(index).stop().success());
+    hosts.start_host(index, &format!("host{index}"));
+}
+
+/// Checks that each feature that needs the attribute `services-v2` is rejected because of `host1`.
+fn assert_later_features_are_rejected(cluster: &Fixture) {
+    let create = |flags: &str| cluster.create("later", &format!("{flags} {IDLE}"));
+    let file = "services: {web: {image: app, command: sleep 10000, deploy: {replicas: 2}}}";
+    for (feature, output) in [
+        ("a job", cluster.docker(CREATE_JOB)),
+        (
+            "berth.options",
+            create(r#"--container-label berth.options={"ShmSize":1048576}"#),
+        ),
+        (
+            "berth.volumes",
+            create("-l berth.volumes=data --mount src=data,dst=/data"),
+        ),
+        (
+            "a placement preference",
+            create("--placement-pref spread=node.labels.zone"),
+        ),
+        (
+            "a Compose stack",
+            Project::new(cluster.hosts(), "shop", file).compose("up -d"),
+        ),
+        ("moving volumes", crate::volumes::drain(cluster.hosts(), 0)),
+    ] {
+        output.assert_fails(&format!(
+            "{feature} needs a newer berth on every host: upgrade or remove host1"
+        ));
+    }
+}
+
+#[test]
+fn first_service_needs_support_on_every_host_and_then_prevents_a_downgrade() {
+    let mut cluster = Fixture::new(Swarm::berth(start_cluster(2)));
+    with_older_host(&mut cluster, "services", |cluster| {
+        cluster.create("web", IDLE).assert_fails("host1");
+        for kind in ["secret", "config"] {
+            cluster.create_data(kind, "first", "data").assert_fails("host1");
+        }
+    });
+    assert_eq!(formats(&cluster), [1, 1]);
     cluster.run_service("web", 1, IDLE);
-    expect_eq(formats, [2_u64, 2]);
+    expect_eq(|| formats(&cluster), [2_u64, 2]);
+
+    with_older_host(&mut cluster, "services-v2", assert_later_features_are_rejected);
+    assert_eq!(formats(&cluster), [2, 2]);
+    cluster.docker(CREATE_JOB).ok();
+    expect_eq(|| formats(&cluster), [3_u64, 3]);
+}
+
+#[test]
+fn version_without_jobs_runs_services_and_cannot_join_after_the_first_job() {
+    if !is_full_run() {
+        return report_skip("a host of the first version with services, without BERTH_TEST_FULL=1");
+    }
+    need_root();
+    let mut hosts = Hosts::start(&build_commit(SERVICES_V1_COMMIT), 3);
+    hosts.set_binary(&berth());
+    upgrade(&mut hosts, 0);
+    let token = hosts.run_berth(0, &["up"]);
+    hosts.run_berth(1, &["join", token.ok()]).ok();
+    crate::network::expect_published_paths(&hosts, 2);
+    let mut cluster = Fixture::new(Swarm::berth(hosts));
+    let agents = cluster.run_service("agent", 2, &format!("--mode global {IDLE}"));
+    assert_later_features_are_rejected(&cluster);
+
+    upgrade(cluster.swarm.hosts(), 1);
+    expect_that(
+        || host_attributes(cluster.hosts(), 1),
+        |attributes| attributes["services-v2"].is_string(),
+    );
+    cluster.docker(CREATE_JOB).ok();
+    cluster.expect_kept("agent", &agents);
+    cluster
+        .hosts()
+        .run_berth(2, &["join", token.ok()])
+        .assert_fails("cannot run the cluster's services");
+    upgrade(cluster.swarm.hosts(), 2);
+    cluster.hosts().run_berth(2, &["join", token.ok()]).ok();
+    cluster.expect_tasks("job", |tasks| {
+        tasks.len() == 3 && tasks.iter().all(|task| task.state == "complete")
+    });
 }
 
 #[test]
@@ -62,10 +137,6 @@ fn released_version_cannot_join_a_cluster_with_services() {
         return report_skip("a host of the released version, without BERTH_TEST_FULL=1");
     }
     need_root();
-    let upgrade = |hosts: &mut Hosts, index: u8| {
-        assert!(hosts.process(index).stop().success());
-        hosts.start_host(index, &format!("host{index}"));
-    };
     let mut hosts = Hosts::start(&build_commit(RELEASE_COMMIT), 2);
     hosts.set_binary(&berth());
     upgrade(&mut hosts, 0);

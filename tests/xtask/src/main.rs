@@ -115,10 +115,15 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
         .filter(|message| message["target"]["name"] == "berth-bench")
         .find_map(|message| message["executable"].as_str())
         .context("cargo built no berth-bench")?;
-    let status = Command::new(program)
-        .args(arguments)
-        .env("BERTH_PEERS", baselines::ensure_unpacked()?)
-        .status()?;
+    let mut command = Command::new(program);
+    command.args(arguments);
+    let status = if arguments == ["projects"] {
+        // This benchmark has no baseline, and makes an image of the tests' PostgreSQL.
+        let servers = servers::unpack(&cargo::repository_root().join("target"))?;
+        suite::sandbox::with_server_packages_mounted(&servers, || Ok(command.status()?))?
+    } else {
+        command.env("BERTH_PEERS", baselines::ensure_unpacked()?).status()?
+    };
     if !status.success() {
         bail!("berth-bench: {status}");
     }

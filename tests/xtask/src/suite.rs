@@ -6,7 +6,7 @@ mod load;
 mod machine;
 mod report;
 mod runner;
-mod sandbox;
+pub(crate) mod sandbox;
 mod schedule;
 
 use std::ffi::OsString;

@@ -17,8 +17,8 @@ type ContextDirectory = (PathBuf, Vec<Vec<u8>>);
 /// The named contexts sent in addition to the main build context.
 #[derive(Debug, Default)]
 pub(super) struct NamedBuildContexts {
-    names: BTreeMap<String, NamedContext>,
-    directories: Vec<ContextDirectory>,
+    pub(super) names: BTreeMap<String, NamedContext>,
+    pub(super) directories: Vec<ContextDirectory>,
 }
 
 impl NamedBuildContexts {

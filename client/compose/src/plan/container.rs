@@ -24,7 +24,7 @@ impl UpPlanner<'_> {
         }
         let existing = &existing[..kept];
         let hash = self.project.config_hash(service);
-        let forced = self.is_recreate_forced(service)
+        let forced = self.options.forces_recreate(&service.name)
             || (self.shares_with_recreated(service) && self.options.recreate != RecreatePolicy::Never);
         let is_old = |container: &&&ContainerSummary| {
             self.options.recreate != RecreatePolicy::Never

@@ -78,6 +78,12 @@ pub fn has_unknown_state(container: &ContainerSummary) -> bool {
 }
 
 impl ExistingResources {
+    /// Whether the project has containers other than those of `compose run`.
+    #[must_use]
+    pub fn has_service_containers(&self) -> bool {
+        !self.containers.iter().all(is_one_off)
+    }
+
     /// Finds two cluster hosts that both have the same replica of a service, which means that each runs its
     /// own Compose project under the same name.
     pub(crate) fn hosts_with_duplicate_replica(&self) -> Option<[&str; 2]> {

@@ -205,11 +205,7 @@ impl Plan {
         options: &DownOptions,
     ) -> Self {
         let dependencies = service_dependency_graph(state, project);
-        let is_known = |service: &str| {
-            project.is_none_or(|project| {
-                project.services.contains_key(service) || project.disabled_services.contains(service)
-            })
-        };
+        let is_known = |service: &str| project.is_none_or(|project| project.defines(service));
         let named = &options.services;
         let is_selected = |container: &&ContainerSummary| {
             let service = service_name_of(container);
@@ -224,6 +220,7 @@ impl Plan {
         };
         let removed = plan.add_ordered_steps(&selected, &dependencies, action);
         if !named.is_empty() {
+            plan.remove_volumes(state, name, options, &removed);
             return plan;
         }
         if !left.is_empty() {
@@ -233,31 +230,27 @@ impl Plan {
                 names.join(", ")
             ));
         }
-        plan.remove_networks_and_volumes(state, name, options, &removed);
+        plan.remove_networks(state, name, &removed);
+        plan.remove_volumes(state, name, options, &removed);
         plan.remove_images((state, &selected), project, options, &removed);
         plan
     }
 
-    fn remove_networks_and_volumes(
-        &mut self,
-        state: &ExistingResources,
-        name: &str,
-        options: &DownOptions,
-        removed: &[usize],
-    ) {
+    fn remove_networks(&mut self, state: &ExistingResources, name: &str, removed: &[usize]) {
         let networks = state.networks.iter();
         for network in networks.filter(|network| network.labels.get(names::PROJECT_LABEL).is_some_and(|of| of == name))
         {
             let call = EngineCall::RemoveNetwork(network.id.clone());
             self.add(format!("Network {}", network.name), call, removed.to_vec());
         }
-        let volumes = state.volumes.iter().filter(|_| options.volumes);
-        for volume in volumes {
-            let labels = volume.labels.as_ref();
-            if labels
-                .and_then(|labels| labels.get(names::PROJECT_LABEL))
-                .is_some_and(|of| of == name)
-            {
+    }
+
+    /// If services are named, this removes only their own volumes: those that replace anonymous ones in a stack.
+    fn remove_volumes(&mut self, state: &ExistingResources, name: &str, options: &DownOptions, removed: &[usize]) {
+        for volume in state.volumes.iter().filter(|_| options.volumes) {
+            let label = |label: &str| volume.labels.as_ref().and_then(|labels| labels.get(label));
+            let is_named = label(names::SERVICE_LABEL).is_some_and(|service| options.services.contains(service));
+            if label(names::PROJECT_LABEL).is_some_and(|of| of == name) && (options.services.is_empty() || is_named) {
                 let call = EngineCall::RemoveVolume(volume.name.clone());
                 self.add(format!("Volume {}", volume.name), call, removed.to_vec());
             }

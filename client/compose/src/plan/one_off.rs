@@ -56,7 +56,7 @@ impl Project {
     /// Builds the name and create request of a one-off container.
     ///
     /// # Errors
-    /// Fails on an unknown service or an invalid port.
+    /// Fails on an unknown service, an invalid port, or an external config or secret.
     pub fn build_one_off_request(
         &self,
         state: &ExistingResources,
@@ -66,6 +66,9 @@ impl Project {
         let Some(service) = self.services.get(&options.service) else {
             return Err(ComposeError::Usage(format!("no such service: {}", options.service)));
         };
+        if let Some(error) = &service.mounts.plain_error {
+            return Err(error.clone());
+        }
         let image = state.images.get(&service.image).map(String::as_str);
         let mut request = self.build_create_request(service, 1, image, &|other| {
             let existing = state.service_containers(other);

@@ -47,6 +47,14 @@ pub struct UpOptions {
     pub wait: bool,
 }
 
+impl UpOptions {
+    /// Whether a service's containers must be recreated even if unchanged.
+    pub(crate) fn forces_recreate(&self, service: &str) -> bool {
+        let is_named = self.services.is_empty() || self.services.iter().any(|name| name == service);
+        self.recreate == RecreatePolicy::Always && (is_named || self.recreate_dependencies)
+    }
+}
+
 /// Builds the plan for `compose up`.
 pub(super) struct UpPlanner<'a> {
     pub(super) project: &'a Project,
@@ -75,7 +83,7 @@ impl Project {
     /// Plans the steps that bring the engine in line with the Compose files.
     ///
     /// # Errors
-    /// Fails on an unknown service, or a missing external network or volume.
+    /// Fails on an unknown service, a missing external network or volume, or a key that needs a stack.
     pub fn plan_up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
         if let Some([one, other]) = existing.hosts_with_duplicate_replica() {
             return Err(ComposeError::Usage(format!(
@@ -91,6 +99,7 @@ impl Project {
         planner.handle_orphans();
         for name in scaled.dependency_order(&selected)? {
             if let Some(service) = scaled.services.get(&name) {
+                service.check_plain()?;
                 planner.plan_service(service);
             }
         }
@@ -121,7 +130,21 @@ impl Project {
         Ok(planner.plan)
     }
 
-    fn with_replica_counts(&self, scale: &BTreeMap<String, u32>) -> Result<Self> {
+    /// Plans the networks of a stack's services, as overlays that one-off containers can join.
+    pub(crate) fn plan_overlays(&self, existing: &ExistingResources, selected: &BTreeSet<String>) -> Result<Plan> {
+        let options = UpOptions::default();
+        let mut planner = UpPlanner::new(self, existing, &options);
+        planner.plan_networks(selected)?;
+        for step in &mut planner.plan.steps {
+            if let EngineCall::CreateNetwork(network) = &mut step.call {
+                "overlay".clone_into(&mut network.driver);
+                network.attachable = true;
+            }
+        }
+        Ok(planner.plan)
+    }
+
+    pub(crate) fn with_replica_counts(&self, scale: &BTreeMap<String, u32>) -> Result<Self> {
         let mut scaled = self.clone();
         for (name, number) in scale {
             let Some(service) = scaled.services.get_mut(name) else {
@@ -213,11 +236,9 @@ impl UpPlanner<'_> {
 
     /// Removes or warns about orphans: containers of services not in the Compose files.
     fn handle_orphans(&mut self) {
-        let is_known =
-            |name: &str| self.project.services.contains_key(name) || self.project.disabled_services.contains(name);
         let all = self.existing.containers.iter();
         let orphans: Vec<&ContainerSummary> = all
-            .filter(|container| !is_one_off(container) && !is_known(service_name_of(container)))
+            .filter(|container| !is_one_off(container) && !self.project.defines(service_name_of(container)))
             .collect();
         if self.options.remove_orphans {
             let action = ContainerAction::Remove {
@@ -250,13 +271,6 @@ impl UpPlanner<'_> {
             volumes,
         };
         self.plan.add(subject, call, after)
-    }
-
-    /// Whether a service's containers must be recreated even if unchanged.
-    pub(super) fn is_recreate_forced(&self, service: &Service) -> bool {
-        let named = &self.options.services;
-        let is_selected = self.options.recreate_dependencies || named.is_empty() || named.contains(&service.name);
-        self.options.recreate == RecreatePolicy::Always && is_selected
     }
 
     /// The steps that must complete before a service may start.

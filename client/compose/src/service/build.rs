@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::context::ServiceParseContext;
-use crate::definitions::ConfigOrSecretSource;
+use crate::definitions::{ConfigOrSecretSource, EXTERNAL_NEEDS_STACK};
 use crate::error::Result;
 use crate::fields::Fields;
 use crate::tree::Node;
@@ -136,10 +136,13 @@ fn parse_build_secrets(fields: &mut Fields<'_>, context: &ServiceParseContext<'_
             .or_else(|| item.get("source")?.as_text())
             .unwrap_or_default();
         let id = item.get("target").and_then(Node::as_text).unwrap_or(source);
-        let text = match context.secrets.get(source) {
+        let text = match context.secrets.get(source).map(|secret| &secret.source) {
             Some(ConfigOrSecretSource::File(file)) => BuildSecretSource::File(file.clone()),
             Some(ConfigOrSecretSource::Text(text)) => BuildSecretSource::Here(text.clone()),
             Some(ConfigOrSecretSource::Missing(why)) => return Err(item.error(format!("{path}: {source:?}: {why}"))),
+            Some(ConfigOrSecretSource::External) => {
+                return Err(item.error(format!("{path}: {source:?}: {EXTERNAL_NEEDS_STACK}")));
+            }
             None => {
                 let message = format!("{path}: there is no {source:?} in the top-level secrets");
                 return Err(item.error(message));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use berth_wire::docker::{DeviceMapping, HostConfig, LogConfig, Words};
+use berth_wire::docker::{DeviceMapping, HostConfig, LogConfig, PortMap, Words};
 use berth_wire::ports::Ports;
 
 use crate::context::ServiceParseContext;
@@ -119,20 +119,23 @@ fn parse_security_options(fields: &mut Fields<'_>, context: &ServiceParseContext
         .collect()
 }
 
-/// Parses `ports` and `expose`.
-pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<Ports> {
-    let mut ports = Ports::default();
+/// Parses `ports` and `expose`. Also returns those bindings that have `mode: host`.
+pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<(Ports, PortMap)> {
+    let (mut ports, mut host_mode) = (Ports::default(), Ports::default());
     let path = format!("{}.ports", fields.path);
     for item in fields.take_list("ports")? {
         let location = item.location.clone();
+        let is_host_mode = item.get("mode").and_then(Node::as_text) == Some("host");
         let text = match item.value {
             Value::Map(_) => long_port_to_short_syntax(fields, item, &path)?,
             Value::Text { text, .. } => text,
             Value::Null | Value::List(_) => return Err(location.error(format!("{path}: expected a port"))),
         };
-        ports
-            .publish(&text)
-            .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
+        let invalid = |why: &str| location.error(format!("{path}: {text:?}: {why}"));
+        ports.publish(&text).map_err(invalid)?;
+        if is_host_mode {
+            host_mode.publish(&text).map_err(invalid)?;
+        }
     }
     let path = format!("{}.expose", fields.path);
     for (text, location) in fields.take_located_strings("expose")? {
@@ -149,7 +152,7 @@ pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<Ports> {
             is_new
         });
     }
-    Ok(ports)
+    Ok((ports, host_mode.bindings))
 }
 
 /// Converts a long-syntax port to the short syntax.
@@ -161,7 +164,7 @@ fn long_port_to_short_syntax(fields: &Fields<'_>, item: Node, path: &str) -> Res
     let published = port.take_string("published")?.unwrap_or_default();
     let address = port.take_string("host_ip")?.unwrap_or_default();
     let protocol = port.take_string("protocol")?.unwrap_or_else(|| "tcp".to_owned());
-    // Ignore a port's `mode`, `name` and `app_protocol`, which have no effect on a single host.
+    // The caller reads `mode`; `name` and `app_protocol` only describe the port.
     for known in ["mode", "name", "app_protocol"] {
         port.take(known);
     }

@@ -5,12 +5,34 @@ use berth_wire::size;
 
 use crate::error::Result;
 use crate::fields::Fields;
-use crate::tree::Value;
+use crate::tree::{Node, Value};
 
 /// Settings from `deploy` other than resource limits.
-#[derive(Debug, Default)]
-pub(super) struct DeploySettings {
-    pub(super) replicas: Option<u32>,
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DeploySettings {
+    pub(crate) replicas: Option<u32>,
+    pub(crate) mode: Option<Mode>,
+    /// The whole section. Its other keys are parsed only for a stack, since a plain project ignores them.
+    pub(crate) node: Option<Node>,
+}
+
+/// A service's `deploy.mode`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Mode {
+    pub(crate) is_global: bool,
+    pub(crate) is_job: bool,
+}
+
+impl Mode {
+    pub(crate) fn parse(text: &str) -> std::result::Result<Self, &'static str> {
+        if !["replicated", "global", "replicated-job", "global-job"].contains(&text) {
+            return Err("it must be replicated, global, replicated-job or global-job");
+        }
+        Ok(Self {
+            is_global: text.starts_with("global"),
+            is_job: text.ends_with("-job"),
+        })
+    }
 }
 
 pub(super) fn parse_resource_limits(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
@@ -40,19 +62,16 @@ pub(super) fn parse_resource_limits(fields: &mut Fields<'_>, host: &mut HostConf
         blkio.warn_unknown_keys();
     }
     host.restart_policy = fields.take_parsed("restart", parse_restart_policy)?.unwrap_or_default();
-    match fields.take_mapping("deploy")? {
-        Some(deploy) => self::parse_deploy(deploy, host),
+    match fields.take("deploy") {
+        Some(node) => parse_deploy(fields, node, host),
         None => Ok(DeploySettings::default()),
     }
 }
 
-fn parse_deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
+fn parse_deploy(service: &Fields<'_>, node: Node, host: &mut HostConfig) -> Result<DeploySettings> {
+    let mut fields = service.nested(node.clone(), &format!("{}.deploy", service.path))?;
     let replicas = fields.take_number("replicas")?;
-    let modes = |text: &str| match text {
-        "replicated" | "global" => Ok(()),
-        _ => Err("not supported: Swarm jobs"),
-    };
-    fields.take_parsed("mode", modes)?;
+    let mode = fields.take_parsed("mode", Mode::parse)?;
     if let Some(mut resources) = fields.take_mapping("resources")? {
         if let Some(mut limits) = resources.take_mapping("limits")? {
             host.nano_cpus = limits.take_parsed("cpus", size::nano_cpus)?.unwrap_or(host.nano_cpus);
@@ -95,11 +114,15 @@ fn parse_deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeployS
         policy.warn_no_effect(&["delay", "window"]);
         policy.warn_unknown_keys();
     }
-    // Ignore `deploy.labels`, which apply only to Swarm services.
+    // Ignore `deploy.labels`, which apply only to the services of a stack.
     fields.take("labels");
     fields.warn_no_effect(&["placement", "update_config", "rollback_config", "endpoint_mode"]);
     fields.warn_unknown_keys();
-    Ok(DeploySettings { replicas })
+    Ok(DeploySettings {
+        replicas,
+        mode,
+        node: Some(node),
+    })
 }
 
 fn parse_restart_policy(text: &str) -> std::result::Result<RestartPolicy, &'static str> {
@@ -128,7 +151,7 @@ fn parse_ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
         return Err(fields.error(&node, "ulimits", "expected lines of NAME: LIMIT"));
     };
     let path = format!("{}.ulimits", fields.path);
-    let limit = |(name, node): (String, crate::tree::Node)| {
+    let limit = |(name, node): (String, Node)| {
         if let Some(text) = node.as_text() {
             let limit = text.parse::<i64>();
             let limit = limit.map_err(|_| node.error(format!("{path}.{name}: {text:?}: expected a number")))?;

@@ -240,7 +240,7 @@ fn split_image_reference(reference: &str) -> (&str, Option<&str>) {
     }
 }
 
-fn with_credentials(call: Call, credentials: Option<&str>) -> Call {
+pub(super) fn with_credentials(call: Call, credentials: Option<&str>) -> Call {
     match credentials.and_then(|credentials| HeaderValue::from_str(credentials).ok()) {
         Some(value) => call.header(HeaderName::from_static("x-registry-auth"), value),
         None => call,

@@ -4,10 +4,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use berth_scheduler::State;
-use berth_scheduler::services::{Settings, TaskSpec, TaskState, keys};
+use berth_scheduler::services::{Phase, Settings, TaskRef, TaskSpec, TaskState, keys};
+use berth_scheduler::volumes::{MovePhase, VolumeMove};
 use berth_wire::transaction::{Transaction, Write};
 use serde_json::json;
 
+use super::Workload;
 use super::requests::Origin;
 use super::world::World;
 
@@ -38,11 +40,27 @@ pub enum ServiceBug {
     WriteBack,
     /// The scheduler never deletes a revision.
     Cleanup,
+    /// The scheduler forgets that a job's slot has completed.
+    JobSlot,
+    /// The scheduler forgets the minute in which a schedule was last due.
+    Cursor,
+    /// The scheduler carries out all orders of `rebalance` at once.
+    Order,
+    /// The source commits a move without conditions.
+    Commit,
+    /// The source skips the last pass of a copy.
+    LastPass,
+    /// A reboot removes the marks of volumes.
+    VolatileMark,
+    /// The target unmarks its copy at the commit.
+    EarlyUnmark,
+    /// The scheduler aborts a committed move.
+    LateAbort,
 }
 
 impl ServiceBug {
     /// All bugs, each with the invariant that must detect it. A run with a bug checks no other one.
-    pub const ALL: [(Self, u8); 12] = [
+    pub const ALL: [(Self, u8); 20] = [
         (Self::EarlyStart, 1),
         (Self::Parallelism, 2),
         (Self::Monitor, 3),
@@ -55,7 +73,39 @@ impl ServiceBug {
         (Self::Template, 9),
         (Self::WriteBack, 9),
         (Self::Cleanup, 10),
+        (Self::JobSlot, 6),
+        (Self::Cursor, 6),
+        (Self::Order, 2),
+        (Self::Commit, 4),
+        (Self::LastPass, 12),
+        (Self::VolatileMark, 11),
+        (Self::EarlyUnmark, 11),
+        (Self::LateAbort, 13),
     ];
+
+    /// The workload that exposes the bug.
+    #[must_use]
+    pub fn workload(self) -> Workload {
+        match self {
+            Self::EarlyStart
+            | Self::Parallelism
+            | Self::Monitor
+            | Self::Fence
+            | Self::Report
+            | Self::Volume
+            | Self::Guard
+            | Self::SecretVersion
+            | Self::UserAgent
+            | Self::Template
+            | Self::WriteBack
+            | Self::Cleanup => Workload::Updates,
+            Self::JobSlot | Self::Cursor => Workload::Jobs,
+            Self::Order => Workload::Rebalance,
+            Self::Commit | Self::LastPass | Self::VolatileMark | Self::EarlyUnmark | Self::LateAbort => {
+                Workload::Volumes
+            }
+        }
+    }
 }
 
 fn distort_settings(view: &State, change: impl Fn(&mut Settings)) -> Rc<State> {
@@ -74,14 +124,53 @@ fn distort_revisions(view: &State, change: impl Fn(&mut TaskSpec)) -> Rc<State> 
     Rc::new(distorted)
 }
 
-fn end_retired_tasks(view: &State) -> Rc<State> {
+/// Makes the selected tasks look as if they had been stopped.
+fn shut_down_tasks(view: &State, is_selected: impl Fn(TaskRef<'_>) -> bool) -> Rc<State> {
     let mut distorted = view.clone();
-    for task in view.services.tasks.values().filter(|task| task.is_retired()) {
-        if let Some(report) = distorted.services.reports.get_mut(&task.id) {
-            Arc::make_mut(&mut report.value).state = TaskState::Shutdown;
+    for id in view.services.reports.keys() {
+        if view.services.task(id).is_some_and(&is_selected) {
+            Arc::make_mut(&mut distorted.services.reports[id].value).state = TaskState::Shutdown;
         }
     }
     Rc::new(distorted)
+}
+
+fn forget_cursors(view: &State) -> Rc<State> {
+    let mut distorted = view.clone();
+    for id in view.services.statuses.keys() {
+        Arc::make_mut(&mut distorted.services.statuses[id].value).cron_cursor = None;
+    }
+    Rc::new(distorted)
+}
+
+/// Lifts the parallelism of the services that have an order and no update.
+fn hurry_orders(view: &State) -> Rc<State> {
+    let (mut distorted, services) = (view.clone(), &view.services);
+    for task in services.orders.keys().filter_map(|id| services.tasks.get(id)) {
+        if let Some(service) = distorted.services.all.get_mut(&task.service)
+            && services
+                .status(&service.value)
+                .is_some_and(|status| status.phase == Phase::Completed)
+        {
+            Arc::make_mut(&mut service.value).current.settings.update.parallelism = 0;
+        }
+    }
+    Rc::new(distorted)
+}
+
+fn distort_committed_moves(view: &State, change: impl Fn(&mut VolumeMove)) -> Rc<State> {
+    let mut distorted = view.clone();
+    for (source, moving) in &view.volume_moves {
+        if moving.phase == MovePhase::Committed {
+            change(Arc::make_mut(&mut distorted.volume_moves[source].value));
+        }
+    }
+    Rc::new(distorted)
+}
+
+fn is_commit(write: &Write) -> bool {
+    let Write::Set(set) = write else { return false };
+    serde_json::from_str::<VolumeMove>(&set.value).is_ok_and(|moving| moving.phase == MovePhase::Committed)
 }
 
 impl World {
@@ -92,6 +181,7 @@ impl World {
             (Some(ServiceBug::Fence), Origin::Announcer(id)) => conditions.retain(|one| one.key != keys::task(id)),
             (Some(ServiceBug::Report), Origin::Agent(id)) => conditions.retain(|one| one.key != keys::report(id)),
             (Some(ServiceBug::Guard), Origin::Scheduler) => conditions.retain(|one| one.key != keys::guard()),
+            (Some(ServiceBug::Commit), Origin::Mover) if writes.iter().any(is_commit) => conditions.clear(),
             (Some(ServiceBug::Cleanup), Origin::Scheduler) => {
                 let prefix = keys::revision("");
                 writes.retain(|write| !matches!(write, Write::Delete(delete) if delete.key.starts_with(&prefix)));
@@ -107,7 +197,13 @@ impl World {
     pub(super) fn scheduler_view(&self, host: usize) -> Rc<State> {
         let view = &self.hosts[host].daemon.view;
         match self.bug {
-            Some(ServiceBug::EarlyStart) => end_retired_tasks(view),
+            Some(ServiceBug::EarlyStart) => shut_down_tasks(view, |one| one.task.is_retired()),
+            Some(ServiceBug::JobSlot) => shut_down_tasks(view, |one| one.state() == TaskState::Complete),
+            Some(ServiceBug::Cursor) => forget_cursors(view),
+            Some(ServiceBug::Order) => hurry_orders(view),
+            Some(ServiceBug::LateAbort) => distort_committed_moves(view, |moving| {
+                (moving.phase, moving.error) = (MovePhase::Stopping, "too late".to_owned());
+            }),
             Some(ServiceBug::Parallelism) => distort_settings(view, |settings| settings.update.parallelism = 0),
             Some(ServiceBug::Monitor) => distort_settings(view, |settings| settings.update.monitor_ms = 0),
             Some(ServiceBug::Volume) => distort_settings(view, |settings| settings.is_stateless = true),
@@ -125,6 +221,18 @@ impl World {
                 if let Some(secret) = view.services.secrets.get(&file.secret) {
                     file.version.clone_from(&secret.version);
                 }
+            }
+        })
+    }
+
+    pub(super) fn mover_view(&self, host: usize) -> Rc<State> {
+        let (id, view) = (&self.hosts[host].id, &self.hosts[host].daemon.view);
+        if self.bug != Some(ServiceBug::EarlyUnmark) {
+            return Rc::clone(view);
+        }
+        distort_committed_moves(view, |moving| {
+            if moving.target == *id {
+                moving.phase = MovePhase::Released;
             }
         })
     }

@@ -126,7 +126,11 @@ impl World {
     /// Returns whether the client keeps waiting.
     fn poll_wait(&mut self, host: usize, wait: &mut Wait) -> bool {
         let view = self.client_view(host);
-        let Some(service) = wait.service(&view) else {
+        // Docker's client follows a job with another loop.
+        let Some(service) = wait
+            .service(&view)
+            .filter(|service| service.current.settings.job.is_none())
+        else {
             return false;
         };
         let outcome = wait.poll(&view, service, self.now, self.bug != Some(ServiceBug::UserAgent));

@@ -11,10 +11,13 @@ use berth_scheduler::services::{ID_LEN, Secret, SecretKind, Service, ServiceErro
 use berth_scheduler::{Image, State};
 use serde_json::{Value, json};
 
+use super::Workload;
 use super::engine::{Behavior, is_broken};
 use super::invariants::{check_revision_is_stored, may_give_up};
+use super::jobs::{is_job_spec, schedule_of};
 use super::nemesis::{HARMLESS_START_MS, Scenario};
 use super::requests::Origin;
+use super::volumes::load::mount_volumes;
 use super::world::{Host, World};
 use crate::keyspace::transaction_command;
 use crate::world::GIB;
@@ -41,7 +44,12 @@ pub(super) struct Command {
 impl World {
     pub(super) fn generate_load(&mut self) {
         let is_setting_up = self.now < HARMLESS_START_MS / 4;
-        if !self.happens_every(if is_setting_up { 400 } else { 1_500 }) {
+        let interval = match self.workload {
+            _ if is_setting_up => 400,
+            Workload::Updates | Workload::Jobs => 1_500,
+            Workload::Rebalance | Workload::Volumes => 3_500,
+        };
+        if !self.happens_every(interval) {
             return;
         }
         let host = self.rng.usize(..self.hosts.len());
@@ -57,7 +65,13 @@ impl World {
             _ if !is_harmless && self.percent_chance(20) => self.change_secret(host, &view),
             Some(service) => self.change_service(host, &view, service),
             None => {
-                let spec = self.random_spec(&view, name);
+                let mut spec = self.random_spec(&view, name);
+                match self.workload {
+                    Workload::Updates => {}
+                    Workload::Jobs => self.make_job(&mut spec),
+                    Workload::Rebalance => self.make_spreadable(&mut spec),
+                    Workload::Volumes => mount_volumes(&mut spec, name),
+                }
                 self.deploy_new_image(host, &view, None, spec)
             }
         };
@@ -134,7 +148,7 @@ impl World {
                 let constraint = self.pick(&["disk==ssd", "disk!=ssd", "disk==tape", "disk!=tape", "disk!=tape"]);
                 spec["TaskTemplate"]["Placement"]["Constraints"] = json!([format!("node.labels.{constraint}")]);
             }
-            36..52 if service.current.settings.replicas.is_some() => {
+            36..52 if spec["Mode"]["Replicated"].is_object() => {
                 spec["Mode"]["Replicated"]["Replicas"] = json!(self.rng.u64(..=5));
             }
             _ => return self.deploy_new_image(host, view, Some(service), spec),
@@ -159,6 +173,8 @@ impl World {
         let broken_percent = if service.is_some() { 40 } else { 10 };
         let behavior = if self.scenario != Scenario::Harmless && self.percent_chance(broken_percent) {
             self.pick(&Behavior::BROKEN)
+        } else if is_job_spec(&spec) {
+            Behavior::Completes
         } else {
             Behavior::Works
         };
@@ -188,6 +204,7 @@ impl World {
         let deploy = Deploy {
             parsed: parse_spec(view, spec, &BTreeMap::new())?,
             image: image.map(|image| (image, self.hosts[host].id.clone())),
+            other_images: Vec::new(),
             revision_id: self.random_id(),
             now: self.wall_clock(),
         };
@@ -239,22 +256,25 @@ impl World {
         Ok(())
     }
 
-    /// Removes the services that restart failing tasks for ever, and so would never come to rest.
-    pub(super) fn remove_crash_loops(&mut self) {
+    /// Removes the services that have a schedule or restart failing tasks for ever, and so would never come to rest.
+    pub(super) fn remove_restless_services(&mut self) {
         let state = Rc::clone(&self.keyspace.head);
         // A host that is lost in the middle of its write-back may have had the only copy of a secret.
         let may_lack_data = self.is_restored() && self.hosts.iter().any(Host::is_gone);
         let always_fails =
             |id: &str| is_broken(&state, id) || may_lack_data && check_revision_is_stored(&state, id).is_err();
-        for service in state.services.live().filter(|service| !may_give_up(service)) {
+        for service in state.services.live() {
             let active = state
                 .services
                 .tasks_where(|task| task.service == service.id && !task.is_retired());
-            if always_fails(&service.current.revision) || active.iter().any(|one| always_fails(&one.task.revision)) {
+            let fails =
+                always_fails(&service.current.revision) || active.iter().any(|one| always_fails(&one.task.revision));
+            let is_crash_loop = fails && !may_give_up(service);
+            if is_crash_loop || schedule_of(service).is_some() {
                 let removal = remove_service(&self.keyspace.head, &service.id, self.wall_clock());
                 self.keyspace
                     .apply(transaction_command(&removal.expect("a live service")));
-                self.log("crash loops", &service.id);
+                self.log(if is_crash_loop { "crash loops" } else { "schedules" }, &service.id);
             }
         }
     }

@@ -10,10 +10,13 @@ use berth_wire::cluster::HostStatus;
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 use serde_json::json;
 
+use super::Workload;
 use super::bugs::ServiceBug;
 use super::client_wait::Wait;
 use super::engine::is_healthy;
 use super::requests::{Call, Origin, Response};
+use super::volumes::containers::ContainerStep;
+use super::volumes::mover::Mover;
 use super::world::World;
 use crate::keyspace::{SERVICES_PREFIX, lease_renewal_command};
 use crate::process::{LEASE_TTL_SECS, lease_value, set_with_ttl};
@@ -26,7 +29,7 @@ const PARTIAL_READ_PERCENT: u32 = 25;
 /// Everything that a host forgets when its daemon exits.
 #[derive(Debug)]
 pub(super) struct Daemon {
-    lease: String,
+    pub(super) lease: String,
     /// When the lease was last written; `None` until the daemon has reached the store.
     renewed_at: Option<u64>,
     /// The position in the store's history at which the lease was last acquired.
@@ -41,6 +44,13 @@ pub(super) struct Daemon {
     pub(super) calls: BTreeMap<u64, Call>,
     /// The engine steps in progress and when they end, by task ID.
     pub(super) steps: BTreeMap<String, (u64, TaskStep)>,
+    /// The same for placed containers.
+    pub(super) container_steps: BTreeMap<String, ContainerStep>,
+    pub(super) mover: Mover,
+    /// When the host next compares its status with the store's.
+    pub(super) status_due: Option<u64>,
+    /// When tasks next restart in place; `None` while the host reaches a quorum.
+    pub(super) offline_restart_due: Option<u64>,
     /// The clients that wait at this daemon's socket.
     pub(super) waits: Vec<Wait>,
 }
@@ -58,6 +68,10 @@ impl Daemon {
             is_notified: false,
             calls: BTreeMap::new(),
             steps: BTreeMap::new(),
+            container_steps: BTreeMap::new(),
+            mover: Mover::default(),
+            status_due: None,
+            offline_restart_due: None,
             waits: Vec::new(),
         }
     }
@@ -71,7 +85,7 @@ impl Daemon {
         self.position >= self.lease_position && self.renewed_at.is_some_and(|time| now < time + LEASE_TTL_SECS * 1_000)
     }
 
-    fn awaits(&self, origin: &Origin) -> bool {
+    pub(super) fn awaits(&self, origin: &Origin) -> bool {
         self.calls.values().any(|call| call.origin == *origin)
     }
 
@@ -100,14 +114,23 @@ impl World {
             self.keep_lease(host);
             self.advance_watch(host);
         }
+        self.restart_containers(host);
+        if self.workload != Workload::Updates {
+            self.restart_offline_tasks(host);
+        }
         if !self.hosts[host].daemon.has_started() {
             return;
         }
         self.hosts[host].daemon.finish_calls(self.now);
         self.finish_steps(host, self.now);
         self.run_scheduler(host);
-        if std::mem::take(&mut self.hosts[host].daemon.is_notified) {
+        if self.workload == Workload::Volumes {
+            self.run_mover(host);
+            self.publish_lagging_status(host);
+        } else if self.hosts[host].daemon.is_notified {
             self.publish_status(host);
+        }
+        if std::mem::take(&mut self.hosts[host].daemon.is_notified) {
             self.run_agent(host);
             self.run_announcer(host);
         }
@@ -162,7 +185,10 @@ impl World {
         if !is_due || daemon.awaits(&Origin::Scheduler) {
             return;
         }
-        let (view, wall_clock) = (self.scheduler_view(host), self.wall_clock());
+        let (view, wall_clock) = (
+            self.scheduler_view(host),
+            self.wall_clock() + self.hosts[host].clock_skew,
+        );
         let scheduler = &mut self.hosts[host].daemon.scheduler;
         scheduler.set_wall_clock(wall_clock);
         for transaction in scheduler.decide(&view, self.now) {
@@ -193,6 +219,9 @@ impl World {
                 self.begin_step(host, id, step);
             }
         }
+        if self.workload == Workload::Volumes {
+            return self.run_container_agent(host);
+        }
         // While the volumes are being published, the host has a call in progress and confirms nothing.
         let id = &self.hosts[host].id;
         if view.restored.contains_key(id) {
@@ -204,9 +233,10 @@ impl World {
     fn publish_status(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let stored = machine.daemon.view.status.get(&machine.id);
-        if stored.is_none_or(|status| status.inventory.volumes != machine.engine.volumes) {
+        let volumes = machine.engine.disk.inventory();
+        if stored.is_none_or(|status| status.inventory.volumes != volumes) {
             let mut status = HostStatus::default();
-            status.inventory.volumes.clone_from(&machine.engine.volumes);
+            status.inventory.volumes = volumes;
             let write = Write::set(keys::document_key("status", &machine.id), json!(status).to_string());
             self.send_under_lease(host, Origin::Host, None, write);
         }

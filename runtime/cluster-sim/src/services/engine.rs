@@ -1,18 +1,22 @@
 //! A host's engine and task records, and the effect of each step of the task agent on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use berth_scheduler::services::agent::{LocalTask, LocalTasks, Observed, TaskStep};
 use berth_scheduler::services::{Desired, Revision, Task, swarm_id};
 use berth_scheduler::{RunState, State};
 
 use super::requests::Origin;
+use super::volumes::containers::PlacedContainers;
+use super::volumes::disk::Disk;
 use super::world::World;
 
 /// The time from a container's start to its crash or first health result. Well within the monitor period.
 const STARTUP_MS: u64 = 300;
+/// How long a job runs.
+const JOB_RUN_MS: u64 = 900;
 /// Percentage of creates and starts that fail while faults are injected.
-const STEP_FAILURE_PERCENT: u32 = 3;
+pub(super) const STEP_FAILURE_PERCENT: u32 = 3;
 /// The exit code after `SIGKILL`.
 pub(super) const EXIT_KILLED: i64 = 137;
 
@@ -20,6 +24,8 @@ pub(super) const EXIT_KILLED: i64 = 137;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Behavior {
     Works,
+    /// Has no health check, and exits with 0.
+    Completes,
     /// Has no health check, so it serves before it exits.
     Crashes,
     NeverHealthy,
@@ -32,24 +38,25 @@ impl Behavior {
     pub(super) fn image_name(self) -> &'static str {
         match self {
             Self::Works => "works",
+            Self::Completes => "completes",
             Self::Crashes => "crashes",
             Self::NeverHealthy => "unhealthy",
             Self::CannotBeFetched => "missing",
         }
     }
 
-    fn of(revision: &Revision) -> Self {
-        let broken = Self::BROKEN
-            .into_iter()
-            .find(|one| one.image_name() == revision.image.name);
-        broken.unwrap_or(Self::Works)
+    pub(super) fn of(revision: &Revision) -> Self {
+        let mut others = Self::BROKEN.into_iter().chain([Self::Completes]);
+        others
+            .find(|one| one.image_name() == revision.image.name)
+            .unwrap_or(Self::Works)
     }
 }
 
 /// Whether every task of this revision fails within the monitor period.
 pub(super) fn is_broken(state: &State, revision: &str) -> bool {
     let revision = state.services.revision(revision);
-    revision.is_some_and(|revision| Behavior::of(revision) != Behavior::Works)
+    revision.is_some_and(|revision| Behavior::BROKEN.contains(&Behavior::of(revision)))
 }
 
 pub(super) fn is_running(task: &LocalTask) -> bool {
@@ -80,7 +87,8 @@ pub(super) fn end_container(task: &mut LocalTask, exit_code: i64) {
 #[derive(Debug, Default)]
 pub(super) struct Engine {
     pub(super) tasks: LocalTasks,
-    pub(super) volumes: BTreeSet<String>,
+    pub(super) placed: PlacedContainers,
+    pub(super) disk: Disk,
     /// When each new container finishes its startup, and how, by task ID.
     startups: BTreeMap<String, (u64, Behavior)>,
 }
@@ -98,6 +106,8 @@ impl Engine {
             };
             if *behavior == Behavior::Crashes {
                 end_container(task, 1);
+            } else if *behavior == Behavior::Completes {
+                end_container(task, 0);
             } else if let Some(container) = &mut task.container {
                 container.is_starting = false;
                 if *behavior == Behavior::NeverHealthy {
@@ -120,27 +130,41 @@ impl Engine {
         }
     }
 
-    fn task_mut(&mut self, id: &str) -> &mut LocalTask {
+    /// Whether the task or placed container with this ID runs.
+    pub(super) fn has_process(&self, id: &str) -> bool {
+        self.tasks.get(id).is_some_and(is_running) || self.placed.has_process(id)
+    }
+
+    pub(super) fn task_mut(&mut self, id: &str) -> &mut LocalTask {
         self.tasks.get_mut(id).expect("a record, which precedes every step")
     }
 
-    fn create(&mut self, id: &str, revision: &Revision) {
-        let task = self.task_mut(id);
-        task.container = Some(Observed::default());
-        let slot = task.record.slot_name();
-        let names = revision.spec.volumes.iter();
-        self.volumes
-            .extend(names.map(|name| name.replace("{{.Task.Slot}}", &slot)));
+    fn create(&mut self, id: &str, revision: &Revision) -> Result<(), String> {
+        let slot = self.tasks[id].record.slot_name();
+        let names = revision
+            .spec
+            .volumes
+            .iter()
+            .map(|name| name.replace("{{.Task.Slot}}", &slot));
+        self.disk
+            .attach(id, names.map(|name| (format!("/{name}"), name)).collect())?;
+        self.task_mut(id).container = Some(Observed::default());
+        Ok(())
     }
 
-    fn start(&mut self, id: &str, behavior: Behavior, now: u64) {
+    pub(super) fn start(&mut self, id: &str, behavior: Behavior, now: u64) {
         self.task_mut(id).container = Some(Observed {
             run_state: RunState::Running,
-            is_starting: behavior != Behavior::Crashes,
+            is_starting: !matches!(behavior, Behavior::Crashes | Behavior::Completes),
             pid: 1,
             ..Observed::default()
         });
-        self.startups.insert(id.to_owned(), (now + STARTUP_MS, behavior));
+        let duration = if behavior == Behavior::Completes {
+            JOB_RUN_MS
+        } else {
+            STARTUP_MS
+        };
+        self.startups.insert(id.to_owned(), (now + duration, behavior));
     }
 }
 
@@ -166,8 +190,9 @@ impl World {
 
     /// Carries out the steps that end by the time `until`.
     pub(super) fn finish_steps(&mut self, host: usize, until: u64) {
+        self.finish_container_steps(host, until);
         for (id, (end, step)) in std::mem::take(&mut self.hosts[host].daemon.steps) {
-            if end > until {
+            if end > until || matches!(step, TaskStep::Start) && self.hosts[host].has_aborted_move() {
                 self.hosts[host].daemon.steps.insert(id, (end, step));
             } else {
                 self.log("steps", format_args!("h{host} {step:?} {}", swarm_id(&id)));
@@ -182,25 +207,33 @@ impl World {
         match step {
             TaskStep::Write(_) => unreachable!("writes go to the store"),
             TaskStep::Create => {
-                if let Some(revision) = self.prepare(host, id) {
-                    self.hosts[host].engine.create(id, &revision);
+                if let Some(revision) = self.prepare(host, id)
+                    && let Err(error) = self.hosts[host].engine.create(id, &revision)
+                {
+                    self.fail_task(host, id, error);
                 }
             }
             TaskStep::Start => {
                 if machine.daemon.rules_out_failover(self.now)
                     && let Some(revision) = self.prepare(host, id)
                 {
+                    if let Err(error) = self.acquire_volumes(host, id) {
+                        return self.fail_task(host, id, error);
+                    }
                     self.check_start(host, id, &revision);
                     self.hosts[host].engine.start(id, Behavior::of(&revision), self.now);
                 }
             }
             TaskStep::Stop { .. } => end_container(machine.engine.task_mut(id), 0),
             TaskStep::Release => machine.engine.task_mut(id).record.desired = Desired::Shutdown,
-            TaskStep::Remove => drop(machine.engine.tasks.remove(id)),
+            TaskStep::Remove => {
+                machine.engine.tasks.remove(id);
+                machine.engine.disk.mounts.remove(id);
+            }
         }
     }
 
-    /// Gets a task's image and files, and returns its revision. Without a majority, an error is only retried.
+    /// Gets a task's image and files, and returns its revision.
     fn prepare(&mut self, host: usize, id: &str) -> Option<Revision> {
         let view = self.agent_view(host);
         let revision = view
@@ -216,9 +249,14 @@ impl World {
         } else {
             return Some(revision.clone());
         };
-        if self.reaches_store(host) {
-            self.hosts[host].engine.task_mut(id).failure = Some(failure.to_owned());
-        }
+        self.fail_task(host, id, failure.to_owned());
         None
+    }
+
+    /// Without a majority, an error is only retried.
+    fn fail_task(&mut self, host: usize, id: &str, error: String) {
+        if self.reaches_store(host) {
+            self.hosts[host].engine.task_mut(id).failure = Some(error);
+        }
     }
 }

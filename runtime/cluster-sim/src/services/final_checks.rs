@@ -9,8 +9,10 @@ use berth_scheduler::services::docker::task_document;
 use berth_scheduler::services::{Desired, Phase, RestartCondition, Service, TaskRef, TaskState};
 use berth_wire::cluster::Availability;
 
+use super::Workload;
 use super::engine::is_running;
 use super::invariants::{check_revision_is_stored, slots_of, used_revisions};
+use super::jobs::check_job_at_rest;
 use super::world::{Host, World};
 use crate::invariants::{CheckResult, check_invariant};
 
@@ -52,6 +54,9 @@ fn is_settled(state: &State, service: &Service, one: TaskRef<'_>) -> bool {
 }
 
 fn check_service(state: &State, service: &Service) -> CheckResult {
+    if service.current.settings.job.is_some() {
+        return check_job_at_rest(state, service, &required_slots(state, service));
+    }
     let id = &service.id;
     let status = state.services.status(service);
     let has_ended = status.is_some_and(|status| status.phase != Phase::Deploying || !status.failure.is_empty());
@@ -68,7 +73,11 @@ fn check_service(state: &State, service: &Service) -> CheckResult {
     let is_global = service.current.settings.replicas.is_none();
     check_invariant(is_global || active.is_empty(), 10, || {
         format!("service {id} has unwanted slots: {active:?}")
-    })?;
+    })
+}
+
+fn check_history(state: &State, service: &Service) -> CheckResult {
+    let id = &service.id;
     let retired = slots_of(state, service, |task| {
         task.desired == Desired::Shutdown && !state.is_host_lost(&task.host)
     });
@@ -115,8 +124,12 @@ impl World {
         let state = Rc::clone(&self.keyspace.head);
         for service in state.services.live() {
             self.record(check_service(&state, service));
+            self.record(check_history(&state, service));
         }
         self.record(check_cleanup(&state));
+        if self.workload == Workload::Volumes {
+            self.record(self.check_volumes_at_rest());
+        }
         let result = self
             .hosts
             .iter()

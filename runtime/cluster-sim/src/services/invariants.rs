@@ -3,16 +3,23 @@
 //! | number | invariant |
 //! |---|---|
 //! | 1 | A slot runs one task, or two with start-first or a lost host. An update adds at most `parallelism` tasks. |
-//! | 2 | Updates and drains stop at most `parallelism` serving slots, and none with start-first unless it fell back. |
+//! | 2 | Updates, drains and orders stop at most `parallelism` serving slots; start-first none unless it fell back. |
 //! | 3 | With timely reports, a broken revision reaches only the first batch. Other slots restart with the old one. |
-//! | 4 | States only move forward. A task is registered only while it desires `running`. |
-//! | 5 | A slot stays with its local volume while that host belongs to the cluster. |
+//! | 4 | Tasks and moves only go forward. A task is registered only while it desires `running`. |
+//! | 5 | A slot stays with its local volume while that host belongs to the cluster, and follows its moves. |
+//! | 6 | A completed job slot never runs again in its iteration. Schedules keep firing, each minute at most once. |
 //! | 7 | A task gets the image and secret versions of its deploy. Only a secret's own key holds its data. |
 //! | 8 | Docker's client never succeeds on a failed deploy, and does not wait for ever for an unfinished one. |
 //! | 9 | Restarts, quorum loss and unchanged specs replace no task. A restore reverts no service that still runs. |
 //! | 10 | At rest each slot runs, has given up or has a reason. Nothing is written, and history is bounded. |
+//! | 11 | At most one copy of a volume is usable. |
+//! | 12 | Every start sees every acknowledged write, and never a new empty volume. |
+//! | 13 | Some copy has every acknowledged write; an old copy counts only after a restore or forced removal. |
+//! | 14 | The source of a move keeps its old copy. |
+//! | 15 | At rest there is no move or mark, drains have finished, and users are with their volumes. |
 //!
-//! Number 6 is reserved for jobs. After a restore only 7, 9 and 10 hold.
+//! After a restore only 7, 9 and 10 hold. Where volumes move, only 11 and 13 outlast a restore or the forced removal
+//! of a host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -27,8 +34,10 @@ use berth_wire::transaction::Write;
 use super::bugs::ServiceBug;
 use super::clients::{Command, SEALED_PREFIX};
 use super::engine::is_running;
+use super::jobs::JobSlot;
 use super::nemesis::{HARMLESS_START_MS, Scenario};
 use super::requests::{Origin, Request};
+use super::volumes::checks::VolumeHistory;
 use super::world::World;
 use crate::invariants::{CheckResult, Violation, check_invariant};
 
@@ -36,9 +45,9 @@ use crate::invariants::{CheckResult, Violation, check_invariant};
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// Each revision as it was first written.
-    revisions: BTreeMap<String, Arc<Revision>>,
+    pub(super) revisions: BTreeMap<String, Arc<Revision>>,
     /// The host with the volume of each wanted slot, by service and slot.
-    volume_hosts: BTreeMap<(String, u64), String>,
+    pub(super) volume_hosts: BTreeMap<(String, u64), String>,
     /// The tasks that a scheduler has seen on a lost host.
     pub(super) presumed_lost: BTreeSet<String>,
     /// The tasks for which a serving task was stopped, with the service's generation at that time.
@@ -47,6 +56,11 @@ pub(super) struct History {
     pub(super) broken_slots: BTreeMap<(String, u64), BTreeSet<String>>,
     /// The hosts that ran a service at the restore, each with the version on its disk.
     pub(super) survivors: Vec<(usize, Arc<Service>)>,
+    /// The tasks that a host has restarted in place. It may have missed that their end was recorded.
+    pub(super) restarted: BTreeSet<String>,
+    /// The job slots that a scheduler has seen completed.
+    pub(super) completed_slots: BTreeSet<JobSlot>,
+    pub(super) volumes: VolumeHistory,
 }
 
 pub(super) fn tolerates_failures(service: &Service) -> bool {
@@ -103,6 +117,7 @@ pub(super) fn check_revision_is_stored(state: &State, id: &str) -> CheckResult {
 fn check_progress(old: TaskRef<'_>, new: TaskRef<'_>) -> CheckResult {
     let expected = Task {
         desired: new.task.desired,
+        volumes_moved_to: if old.has_ended() { new } else { old }.task.volumes_moved_to.clone(),
         ..Task::clone(old.task)
     };
     let holds = old.task.desired <= new.task.desired
@@ -141,10 +156,18 @@ fn check_deploy(state: &State, command: &Command) -> CheckResult {
 }
 
 impl World {
+    fn is_in_force(&self, invariant: u8) -> bool {
+        if self.may_have_stranded_data() {
+            matches!(invariant, 11 | 13)
+        } else {
+            !self.is_restored() || matches!(invariant, 7 | 9 | 10)
+        }
+    }
+
     /// Keeps the first violation of an invariant that applies to this run.
     pub(super) fn record(&mut self, result: CheckResult) {
         if let Err((invariant, description)) = result
-            && (!self.is_restored() || matches!(invariant, 7 | 9 | 10))
+            && self.is_in_force(invariant)
             && self.bug.is_none_or(|bug| ServiceBug::ALL.contains(&(bug, invariant)))
         {
             let time = self.now;
@@ -171,11 +194,17 @@ impl World {
 
     pub(super) fn check_write(&mut self, request: &Request, before: &State) {
         let after = Rc::clone(&self.keyspace.head);
+        self.check_moves(request, before, &after);
         match &request.origin {
-            Origin::Host => return,
+            Origin::Host | Origin::Mover => return,
+            Origin::Container(id) => return self.note_container_report(&after, id),
             Origin::Announcer(id) => return self.record(check_registration(&after, request, id)),
             Origin::Agent(id) => return self.check_task(before, &after, id),
-            Origin::Scheduler => self.check_rollouts(&request.view, before, &after),
+            Origin::Scheduler => {
+                self.check_rollouts(&request.view, before, &after);
+                self.check_jobs(&request.view, before, &after);
+                self.count_placements(before, &after);
+            }
             Origin::Client(command) => self.record(check_deploy(&after, command)),
             Origin::WriteBack => self.record(check_invariant(self.is_restored(), 4, || {
                 format!("a write-back without a restore: {request}")
@@ -245,7 +274,7 @@ impl World {
         }
         let slot = (task.service.clone(), task.slot);
         if let Some(host) = self.history.volume_hosts.get(&slot) {
-            return check_invariant(*host == task.host, 5, || {
+            return check_invariant(host == task.data_host(), 5, || {
                 format!("{task:?} has left its volume on {host}")
             });
         }
@@ -260,10 +289,14 @@ impl World {
     pub(super) fn check_start(&mut self, host: usize, id: &str, revision: &Revision) {
         let task = &self.hosts[host].engine.tasks[id].record;
         let may_overlap = |task: &Task| task.starts_first || self.history.presumed_lost.contains(&task.id);
+        let is_cut_off = |other: &Task| other.host != task.host && self.history.restarted.contains(&other.id);
         let local = self.hosts.iter().flat_map(|host| host.engine.tasks.values());
         let mut running = local.filter(|other| is_running(other)).map(|other| &other.record);
         let rival = running.find(|other| {
-            other.service == task.service && other.slot_name() == task.slot_name() && !may_overlap(other)
+            other.service == task.service
+                && other.slot_name() == task.slot_name()
+                && !may_overlap(other)
+                && !is_cut_off(other)
         });
         let deployed = self.history.revisions.get(&task.revision).map(Arc::as_ref);
         let results = [

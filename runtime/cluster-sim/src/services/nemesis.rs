@@ -7,6 +7,8 @@ use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 use serde_json::json;
 
+use super::Workload;
+use super::bugs::ServiceBug;
 use super::daemon::Daemon;
 use super::engine::{EXIT_KILLED, end_container, is_running};
 use super::world::{FAULTS_END_MS, Host, World};
@@ -33,11 +35,11 @@ pub(super) enum Scenario {
 }
 
 impl Scenario {
-    pub(super) fn from_seed(seed: u64) -> Self {
+    pub(super) fn from_seed(seed: u64, workload: Workload) -> Self {
         match seed % 8 {
             0 | 4 => Self::Timely,
             2 | 6 => Self::Restore,
-            3 => Self::Harmless,
+            3 if workload == Workload::Updates => Self::Harmless,
             _ => Self::Faulty,
         }
     }
@@ -82,7 +84,7 @@ impl World {
         }
     }
 
-    fn inject_host_fault(&mut self, host: usize) {
+    pub(super) fn inject_host_fault(&mut self, host: usize) {
         // Durations below, around and above the lease's TTL.
         let duration = [1..3_000, 6_000..10_500, 9_000..18_000][self.rng.usize(..3)].clone();
         let end = self.fault_end(duration.clone());
@@ -90,6 +92,9 @@ impl World {
             ..25 => return self.restart_daemon(host, duration),
             25..50 => {
                 self.hosts[host].partitioned_until = end;
+                if self.workload != Workload::Updates && self.rng.bool() {
+                    self.end_task(host);
+                }
                 "partitions"
             }
             50..65 => {
@@ -99,6 +104,12 @@ impl World {
             88.. if !self.hosts.iter().any(Host::is_gone) => {
                 self.power_off(host, u64::MAX);
                 return self.log("hosts lost permanently", format_args!("h{host}"));
+            }
+            65..73 if self.workload != Workload::Updates => {
+                let boot = self.fault_end(1..1_000);
+                self.power_off(host, boot);
+                self.hosts[host].partitioned_until = end;
+                "reboots without quorum"
             }
             _ => {
                 self.power_off(host, end);
@@ -115,6 +126,7 @@ impl World {
         let serial = self.next_serial();
         let machine = &mut self.hosts[host];
         machine.daemon = Daemon::new(&machine.id, serial);
+        machine.engine.placed.reload();
         machine.down_until = machine.down_until.max(down_until);
     }
 
@@ -130,9 +142,15 @@ impl World {
 
     fn power_off(&mut self, host: usize, down_until: u64) {
         self.kill_daemon(host, down_until);
-        for task in self.hosts[host].engine.tasks.values_mut() {
+        let engine = &mut self.hosts[host].engine;
+        for task in engine.tasks.values_mut() {
             end_container(task, EXIT_KILLED);
         }
+        engine.placed.power_off();
+        if self.bug == Some(ServiceBug::VolatileMark) {
+            engine.disk.volumes.values_mut().for_each(|volume| volume.mark = None);
+        }
+        self.record(self.check_copies());
     }
 
     fn end_task(&mut self, host: usize) {
@@ -162,19 +180,32 @@ impl World {
         if !self.reaches_store(host) {
             return;
         }
+        let availability = match (self.keyspace.head.availability(&self.hosts[host].id), self.rng.u32(..4)) {
+            (Availability::Active, 0) => Availability::Pause,
+            (Availability::Active, _) => Availability::Drain,
+            (Availability::Pause | Availability::Drain, _) => Availability::Active,
+        };
+        self.set_availability(host, availability);
+    }
+
+    /// This also ends a drain with volumes. It has no effect without quorum.
+    pub(super) fn set_availability(&mut self, host: usize, availability: Availability) {
+        if self.now < self.quorum_at {
+            return;
+        }
         let id = self.hosts[host].id.clone();
-        let (label, availability) = match (self.keyspace.head.availability(&id), self.rng.u32(..4)) {
-            (Availability::Active, 0) => ("pauses", Availability::Pause),
-            (Availability::Active, _) => ("drains", Availability::Drain),
-            (Availability::Pause | Availability::Drain, _) => ("activations", Availability::Active),
+        let label = match availability {
+            Availability::Active => "activations",
+            Availability::Pause => "pauses",
+            Availability::Drain => "drains",
         };
         let settings = json!({ "availability": availability });
         self.write_now(Write::set(keys::document_key("settings", &id), settings.to_string()));
         self.log(label, id);
     }
 
-    /// Simulates `berth hosts rm`.
-    fn remove_if_gone(&mut self, host: usize) {
+    /// Simulates `berth hosts rm --force`.
+    pub(super) fn remove_if_gone(&mut self, host: usize) {
         let (state, id) = (&self.keyspace.head, self.hosts[host].id.clone());
         let is_removable = state.is_host_lost(&id) && state.hosts.contains_key(&id);
         if self.hosts[host].is_gone() && is_removable && self.now >= self.quorum_at {

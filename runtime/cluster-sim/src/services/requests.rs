@@ -23,6 +23,9 @@ pub(super) enum Origin {
     /// The task agent, for the task with this ID.
     Agent(String),
     WriteBack,
+    /// The agent of placed containers, for the one with this ID.
+    Container(String),
+    Mover,
     /// The announcer, for the task with this ID.
     Announcer(String),
     /// The host publishes its status or confirms a restore.

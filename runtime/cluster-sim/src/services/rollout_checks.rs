@@ -1,7 +1,9 @@
 //! Invariants 1 to 3, which limit what one write of the scheduler may do to the slots of a service.
 
 use berth_scheduler::State;
+use berth_scheduler::services::constraints::task_volumes;
 use berth_scheduler::services::{Change, Desired, Service, TaskRef, TaskState};
+use berth_scheduler::volumes::MovePhase;
 use berth_wire::cluster::Reserved;
 
 use super::engine::is_broken;
@@ -67,6 +69,13 @@ impl Decision<'_> {
             || revision.is_some_and(|revision| revision.spec.reserved != Reserved::default())
     }
 
+    /// A move stops all users of its volumes at once, whatever their order and parallelism.
+    fn awaits_move(&self, one: TaskRef<'_>) -> bool {
+        self.view.volume_moves.get(one.task.data_host()).is_some_and(|moving| {
+            moving.phase >= MovePhase::Stopping && !task_volumes(self.after, one.task).is_disjoint(&moving.volumes)
+        })
+    }
+
     /// Unwanted slots, which include a global service's on a drained host, have no active task and do not count.
     fn check_availability(&self, history: &mut History) -> CheckResult {
         let mut has_stopped_slot = false;
@@ -75,7 +84,7 @@ impl Decision<'_> {
             let mut old = self.old.get(slot).into_iter().flatten();
             let is_stopped =
                 old.any(|one| one.task.sequence < successor.task.sequence && self.was_serving(&one.task.id));
-            if !is_stopped || self.was_serving(&successor.task.id) {
+            if !is_stopped || self.was_serving(&successor.task.id) || self.awaits_move(successor) {
                 continue;
             }
             let has_fallen_back = !successor.task.starts_first && self.may_fall_back(successor);
@@ -133,7 +142,11 @@ impl World {
                 self.log("tasks on lost hosts", &one.task.id);
             }
         }
-        for service in after.services.live() {
+        for service in after
+            .services
+            .live()
+            .filter(|service| service.current.settings.job.is_none())
+        {
             if service.index > before.index {
                 self.log("automatic rollbacks", &service.rollback_cause);
             }

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
 
-use berth_scheduler::services::SERVICES_ATTRIBUTE;
 use berth_scheduler::services::restore::SavedServices;
-use berth_scheduler::{HANDOVER_ATTRIBUTE, keys};
-use berth_wire::cluster::HostDocument;
+use berth_scheduler::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
+use berth_scheduler::{Agent, HANDOVER_ATTRIBUTE, keys};
+use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::transaction::Write;
 use fastrand::Rng;
 use serde_json::json;
 
-use super::ServiceOptions;
 use super::bugs::ServiceBug;
 use super::daemon::Daemon;
 use super::engine::Engine;
 use super::invariants::History;
 use super::nemesis::Scenario;
 use super::requests::Request;
+use super::{ServiceOptions, Workload};
 use crate::invariants::Violation;
 use crate::keyspace::Keyspace;
 use crate::world::GIB;
@@ -42,9 +42,18 @@ pub(super) struct Host {
     pub(super) down_until: u64,
     pub(super) partitioned_until: u64,
     pub(super) watch_stalled_until: u64,
+    /// How far its scheduler's wall clock is ahead, in nanoseconds.
+    pub(super) clock_skew: i64,
 }
 
 impl Host {
+    pub(super) fn agent(&self) -> Agent<'_> {
+        Agent {
+            host: &self.id,
+            lease: &self.daemon.lease,
+        }
+    }
+
     pub(super) fn is_gone(&self) -> bool {
         self.down_until == u64::MAX
     }
@@ -54,6 +63,7 @@ impl Host {
 pub(super) struct World {
     pub(super) now: u64,
     pub(super) rng: Rng,
+    pub(super) workload: Workload,
     pub(super) scenario: Scenario,
     /// Percentage of requests that are lost; the same rate applies to delays, duplicates and lost responses.
     pub(super) message_fault_percent: u32,
@@ -80,7 +90,8 @@ impl World {
         let host_count = rng.usize(3..=5);
         let mut world = Self {
             now: 0,
-            scenario: Scenario::from_seed(options.seed),
+            workload: options.workload,
+            scenario: Scenario::from_seed(options.seed, options.workload),
             message_fault_percent: rng.u32(..8),
             rng,
             bug: options.bug,
@@ -97,12 +108,18 @@ impl World {
             serial: 0,
         };
         (0..host_count).for_each(|number| world.add_host(number));
+        match world.workload {
+            Workload::Updates | Workload::Jobs => {}
+            Workload::Rebalance => world.set_spare_hosts(Availability::Pause),
+            Workload::Volumes => world.set_up_volumes(),
+        }
         world
     }
 
     fn add_host(&mut self, number: usize) {
         let id = format!("h{number}");
-        let attributes = [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE].map(|name| (name.to_owned(), "1".to_owned()));
+        let attributes = [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE]
+            .map(|name| (name.to_owned(), "1".to_owned()));
         let document = HostDocument {
             id: id.clone(),
             name: id.clone(),
@@ -127,6 +144,7 @@ impl World {
             down_until: 0,
             partitioned_until: 0,
             watch_stalled_until: 0,
+            clock_skew: 0,
         });
     }
 
@@ -148,6 +166,12 @@ impl World {
             if self.now < FAULTS_END_MS {
                 self.generate_load();
                 self.inject_faults();
+            }
+            match self.workload {
+                Workload::Updates => {}
+                Workload::Jobs => self.shift_clocks(),
+                Workload::Rebalance => self.rebalance(),
+                Workload::Volumes => self.use_volumes(),
             }
         }
     }

@@ -4,11 +4,13 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
 use serde_json::{Map, Value};
 
-/// Maximum number of images, volumes or networks listed in a host's status in the store. Any others can be
-/// seen only while the host is reachable.
-pub(crate) const MAX_INVENTORY_ITEMS: usize = 1_000;
+pub(crate) use berth_scheduler::volumes::mover::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_volume_reported};
+
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub(crate) const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
+
+/// Follows the path or device in the description of a request's pin.
+pub(crate) const HOST_PATH_SUFFIX: &str = " of the host that was asked";
 
 /// The driver of networks that span all hosts.
 pub(crate) const OVERLAY_DRIVER: &str = "overlay";
@@ -106,17 +108,4 @@ pub(crate) fn network_create_body(inspected: &Value) -> Value {
             "Labels",
         ],
     )
-}
-
-/// Whether the name looks like that of an anonymous volume (64 hex digits).
-pub(crate) fn is_anonymous_volume(volume: &str) -> bool {
-    volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
-}
-
-/// Whether the host's status in the store already lists the volume. Also true if it never will, because the
-/// volume is anonymous or the list is full.
-pub(crate) fn is_volume_reported(state: &berth_scheduler::State, host: &str, name: &str) -> bool {
-    let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
-    is_anonymous_volume(name)
-        || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_INVENTORY_ITEMS)
 }

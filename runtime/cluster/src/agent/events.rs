@@ -86,6 +86,7 @@ impl EngineEvents {
         match event.kind.as_str() {
             "container" if IGNORED_ACTIONS.iter().any(|idle| event.action.starts_with(idle)) => {}
             "container" => self.mark_container_changed(&event.actor.id),
+            "service" => {}
             "image" => self.record_change(|changed| changed.images = true),
             _ => match event.actor.attributes.get("container") {
                 Some(container) => self.mark_container_changed(container),

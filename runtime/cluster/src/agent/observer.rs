@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_scheduler::{Instance, LocalResource, LocalState, Request, RunState, State};
+use berth_scheduler::{Instance, LocalResource, LocalState, Request, Requirements, RunState, State};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::Value;
@@ -23,6 +23,7 @@ use crate::error::ClusterError;
 #[derive(Debug)]
 struct LocalContainer {
     name: String,
+    is_task: bool,
     reserved: Reserved,
     /// Host-local resources that a cluster container could share with this container: the container itself,
     /// its networks and its volumes.
@@ -154,11 +155,7 @@ impl EngineObserver {
             return Ok(was_neighbour);
         };
         if agent.records.get(id).is_none() {
-            let mut container = Self::summarize_local_container(&inspected);
-            if agent.tasks.contains(id) {
-                // The scheduler's ledger counts what a task reserves.
-                container.reserved = Reserved::default();
-            }
+            let container = Self::summarize_local_container(&inspected, agent.tasks.contains(id));
             self.local_containers.insert(id.to_owned(), container);
             return Ok(true);
         }
@@ -189,7 +186,7 @@ impl EngineObserver {
         }
     }
 
-    fn summarize_local_container(inspected: &ContainerInspect) -> LocalContainer {
+    fn summarize_local_container(inspected: &ContainerInspect, is_task: bool) -> LocalContainer {
         let networks = user_defined_networks(inspected).map(|(_, id)| LocalResource::Network(id.to_owned()));
         let reserved = Reserved {
             ports: fixed_host_ports(&inspected.network_settings.ports)
@@ -199,7 +196,9 @@ impl EngineObserver {
         };
         LocalContainer {
             name: inspected.name.trim_start_matches('/').to_owned(),
-            reserved: if inspected.state.running {
+            is_task,
+            // The scheduler's ledger counts what a task reserves.
+            reserved: if inspected.state.running && !is_task {
                 reserved
             } else {
                 Reserved::default()
@@ -253,6 +252,30 @@ impl EngineObserver {
         })
     }
 
+    /// Adds the pins by other containers to the container's `own`. A volume counts only if nothing else pins, except
+    /// a task, which moves with the volume too.
+    fn pin_reason(&self, inspected: &ContainerInspect, request: &Request, own: &Requirements) -> Option<String> {
+        let itself = LocalResource::Container(inspected.id.clone());
+        let shares = |entry: &LocalContainer| {
+            entry.ties.contains(&itself)
+                || !entry.ties.is_disjoint(&own.ties)
+                || mounted_volumes(inspected).any(|volume| entry.ties.contains(&volume))
+        };
+        let neighbour = |is_task: bool| {
+            let found = self
+                .local_containers
+                .values()
+                .find(|entry| entry.is_task == is_task && shares(entry));
+            found.map(|entry| format!("container {} of its own socket", entry.name))
+        };
+        let immovable = own.bound.clone().filter(|_| own.bound_volume().is_none());
+        immovable
+            .or_else(|| neighbour(false))
+            .or_else(|| self.missing_dependency(inspected, request))
+            .or_else(|| own.bound.clone())
+            .or_else(|| neighbour(true))
+    }
+
     /// Rebuilds a container's entry in the local state used for reconciliation, from its on-disk record and
     /// inspect output.
     fn refresh_container_entry(&mut self, agent: &AgentState, id: &str) {
@@ -264,19 +287,13 @@ impl EngineObserver {
         let observed = self.placed.get(id).map(|inspected| {
             let mut observed = build_container_status(inspected, &record.request, &self.networks);
             observed.warnings = self.warnings.get(id).cloned().unwrap_or_default();
-            if agent.records.is_starting(id) {
+            // A pinned container restarts without waiting for the cluster, so the mark of an aborted volume move may
+            // make that fail. It must not count as resumed before it runs.
+            let may_be_locked = record.is_bound && record.stopped_for.is_some() && !record.request.is_single_instance();
+            if agent.records.is_starting(id) && !may_be_locked {
                 observed.run_state = RunState::Running;
             }
-            let itself = LocalResource::Container(id.to_owned());
-            let shares = |entry: &&LocalContainer| {
-                entry.ties.contains(&itself)
-                    || !entry.ties.is_disjoint(&observed.requirements.ties)
-                    || mounted_volumes(inspected).any(|volume| entry.ties.contains(&volume))
-            };
-            let neighbour = self.local_containers.values().find(shares);
-            let neighbour = neighbour.map(|entry| format!("container {} of its own socket", entry.name));
-            let bound = observed.requirements.bound.take().or(neighbour);
-            observed.requirements.bound = bound.or_else(|| self.missing_dependency(inspected, &record.request));
+            observed.requirements.bound = self.pin_reason(inspected, &record.request, &observed.requirements);
             observed
         });
         let instance = Instance {

@@ -4,6 +4,7 @@
 //! image or the old host.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -121,6 +122,32 @@ impl ContainerChanges {
     }
 }
 
+/// Makes a create request mount the existing volume `name` at `path`, where it would get a new anonymous one or none.
+/// `is_inherited` says that `VolumesFrom` has a mount there, which applies unless the request has its own.
+pub(super) fn mount_by_name(body: &mut Value, path: &str, name: &str, is_read_only: bool, is_inherited: bool) {
+    let is_target = |text: Option<&str>| text.map(Path::new) == Some(Path::new(path));
+    let (host, mut needs_mount) = (&mut body["HostConfig"], !is_inherited);
+    if let Some(binds) = host.get_mut("Binds").and_then(Value::as_array_mut) {
+        if binds
+            .iter()
+            .filter_map(Value::as_str)
+            .any(|bind| is_target(bind.split(':').nth(1)))
+        {
+            return;
+        }
+        // A bind without a source asks for an anonymous volume.
+        needs_mount |= binds.iter().any(|bind| is_target(bind.as_str()));
+        binds.retain(|bind| !is_target(bind.as_str()));
+    }
+    let mut mounts = host["Mounts"].as_array().cloned().unwrap_or_default();
+    if let Some(mount) = mounts.iter_mut().find(|mount| is_target(mount["Target"].as_str())) {
+        mount["Source"] = json!(name);
+    } else if needs_mount {
+        mounts.push(json!({ "Type": "volume", "Source": name, "Target": path, "ReadOnly": is_read_only }));
+    }
+    host["Mounts"] = Value::Array(mounts);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,6 +179,21 @@ mod tests {
             body["HostConfig"]["PortBindings"],
             original["HostConfig"]["PortBindings"]
         );
+    }
+
+    #[test]
+    fn moved_volumes_are_mounted_by_name_unless_inherited() {
+        let mut body = json!({ "HostConfig": { "Binds": ["/bare/", "data:/named:ro"],
+            "Mounts": [{ "Type": "volume", "Target": "/listed", "ReadOnly": true }] } });
+        for (path, name) in [("/bare", "1"), ("/named", "data"), ("/listed", "2"), ("/from", "3")] {
+            mount_by_name(&mut body, path, name, false, true);
+        }
+        mount_by_name(&mut body, "/orphan", "4", true, false);
+        let wanted = json!({ "Binds": ["data:/named:ro"], "Mounts": [
+            { "Type": "volume", "Source": "2", "Target": "/listed", "ReadOnly": true },
+            { "Type": "volume", "Source": "1", "Target": "/bare", "ReadOnly": false },
+            { "Type": "volume", "Source": "4", "Target": "/orphan", "ReadOnly": true }] });
+        assert_eq!(body["HostConfig"], wanted);
     }
 
     #[test]

@@ -113,6 +113,7 @@ impl AgentState {
                 // `None` means that this host has left the cluster. It keeps its containers, so start without
                 // waiting for a lease.
                 if placed.await.is_some() {
+                    agent.wait_for_aborted_moves().await;
                     agent.wait_until_unfenced(&id).await;
                 }
             };

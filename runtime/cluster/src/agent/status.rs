@@ -8,8 +8,8 @@ use berth_wire::docker::ContainerInspect;
 use serde_json::{Value, json};
 
 use super::documents::{
-    fixed_host_ports, is_anonymous_volume, is_overlay, is_system_file, pick_fields, reserved_resources,
-    user_defined_networks,
+    HOST_PATH_SUFFIX, fixed_host_ports, is_anonymous_volume, is_overlay, is_system_file, pick_fields,
+    reserved_resources, user_defined_networks,
 };
 use super::recreate::{ContainerChanges, link_alias};
 
@@ -53,11 +53,7 @@ pub(super) fn build_container_status(
             ports: named.clone(),
             ..reserved_resources(&inspected.host_config)
         },
-        bound: request
-            .requirements
-            .bound
-            .clone()
-            .or_else(|| first_persistent_mount(inspected)),
+        bound: pin_reason(inspected, request),
         ties: containers
             .chain(bridges.iter().cloned().map(LocalResource::Network))
             .collect(),
@@ -144,14 +140,30 @@ pub(crate) fn are_changes_reported(inspected: &ContainerInspect, observed: &Cont
             .is_some_and(|endpoints| endpoints.keys().eq(inspected.network_settings.networks.keys()))
 }
 
-/// The first named volume or bind mount of a container, possibly inherited from a container that has since
-/// been removed.
-fn first_persistent_mount(inspected: &ContainerInspect) -> Option<String> {
-    inspected.mounts.iter().find_map(|mount| match mount.kind.as_str() {
-        "volume" if !is_anonymous_volume(&mount.name) => Some(format!("volume {}", mount.name)),
-        "bind" if mount.rw || !is_system_file(&mount.source) => Some(format!("path {}", mount.source)),
-        _ => None,
-    })
+/// What pins a container to this host. A volume comes last, because it is the only pin that a drain can move.
+fn pin_reason(inspected: &ContainerInspect, request: &Request) -> Option<String> {
+    let requested = &request.requirements;
+    if requested.bound.is_some() && requested.bound_volume().is_none() {
+        return requested.bound.clone();
+    }
+    let mut descriptions = request.pins.iter().map(|pin| pin.description.as_str());
+    let of_host = descriptions.find_map(|text| {
+        let address = text.starts_with("address ").then_some(text);
+        text.strip_suffix(HOST_PATH_SUFFIX).or(address)
+    });
+    // Mounts may be inherited from a container that has since been removed.
+    let mounts = &inspected.mounts;
+    let path = mounts
+        .iter()
+        .find(|mount| mount.kind == "bind" && (mount.rw || !is_system_file(&mount.source)));
+    let volume = mounts
+        .iter()
+        .find(|mount| mount.kind == "volume" && !is_anonymous_volume(&mount.name));
+    of_host
+        .map(str::to_owned)
+        .or_else(|| path.map(|mount| format!("path {}", mount.source)))
+        .or_else(|| requested.bound.clone())
+        .or_else(|| volume.map(|mount| format!("volume {}", mount.name)))
 }
 
 /// The container's requested endpoint settings per network, without engine-assigned values.
@@ -173,6 +185,28 @@ fn requested_endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volume_is_reported_only_if_nothing_else_pins() {
+        for (description, expected) in [
+            ("network late", "volume data"),
+            ("address 192.0.2.1", "address 192.0.2.1"),
+            ("device /dev/sda of the host that was asked", "device /dev/sda"),
+        ] {
+            let mut request = Request::default();
+            request.requirements.bound = Some("volume data".to_owned());
+            request.pins.push(berth_scheduler::ResourceLocation {
+                tie: LocalResource::Host,
+                description: description.to_owned(),
+                hosts: Vec::new(),
+                is_soft: false,
+            });
+            assert_eq!(
+                pin_reason(&ContainerInspect::default(), &request).as_deref(),
+                Some(expected)
+            );
+        }
+    }
 
     #[test]
     fn blkio_weight_is_compared_only_if_the_host_reports_it() {

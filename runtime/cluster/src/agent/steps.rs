@@ -8,9 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::{Container, Request, State, must_keep_subnet};
 use serde_json::Value;
+use tokio::sync::OwnedRwLockReadGuard;
 
 use super::documents::{COMPOSE_PROJECT_LABEL, is_overlay, user_defined_networks};
-use super::recreate::ContainerChanges;
+use super::recreate::{ContainerChanges, mount_by_name};
 use super::references::{self, ReferenceReplacements};
 use super::{AgentState, images};
 use crate::error::ClusterError;
@@ -33,14 +34,7 @@ pub(super) async fn create_container(
     container: &Container,
 ) -> Result<Vec<String>, ClusterError> {
     let request = require_create_request(container)?;
-    if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
-        // A non-cluster container has the same ID: the host kept it when it previously left the cluster. It
-        // must not be replaced.
-        return Err(ClusterError::unavailable(format!(
-            "{} has a container of its own with this id",
-            agent.identity.name()
-        )));
-    }
+    require_unused_id(agent, id).await?;
     let mut body = request.create.clone();
     let ours = body
         .as_object_mut()
@@ -61,6 +55,7 @@ pub(super) async fn create_container(
     }
     images::fetch(agent, &request.image, container).await?;
     images::tag_fetched_image(agent, &request.image, container).await?;
+    let incoming = mount_incoming_volumes(agent, id, container, &mut body).await?;
     let options = CreateOptions {
         id,
         name: container.name(),
@@ -77,11 +72,13 @@ pub(super) async fn create_container(
                 ensure_network(agent, &agent.identity.id, id, network, keeps_subnet).await?;
             }
         }
-        for (name, volume) in &request.volumes {
-            if agent.engines.local().volume(name).await?.is_none() {
-                new_volumes.push(name);
+        if incoming.is_none() {
+            for (name, volume) in &request.volumes {
+                if agent.engines.local().volume(name).await?.is_none() {
+                    new_volumes.push(name);
+                }
+                agent.engines.local().create_volume(volume).await?;
             }
-            agent.engines.local().create_volume(volume).await?;
         }
         agent.records.add(id, container, Arc::clone(request)).await?;
         agent.records.publish_fencing_conditions(&agent.store.snapshot());
@@ -97,6 +94,57 @@ pub(super) async fn create_container(
         undo_create(agent, id, &new_networks, &new_volumes).await?;
     }
     created
+}
+
+/// Fails if a non-cluster container has the ID: the host kept it when it previously left the cluster. It must not be
+/// replaced.
+async fn require_unused_id(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+    if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
+        let host = agent.identity.name();
+        return Err(ClusterError::unavailable(format!(
+            "{host} has a container of its own with this id"
+        )));
+    }
+    Ok(())
+}
+
+/// In a volume move, makes `body` mount the volumes of the old instance. The guard keeps an abort from discarding
+/// them, after which the engine would create empty ones.
+async fn mount_incoming_volumes(
+    agent: &AgentState,
+    id: &str,
+    container: &Container,
+    body: &mut Value,
+) -> Result<Option<OwnedRwLockReadGuard<()>>, ClusterError> {
+    let Some(move_id) = container.volume_handover() else {
+        return Ok(None);
+    };
+    let mut inherited = Vec::new();
+    let providers = body["HostConfig"]["VolumesFrom"].as_array().cloned();
+    for entry in providers.unwrap_or_default() {
+        let (name, _) = references::split_name_and_suffix(entry.as_str().unwrap_or_default());
+        if let Some(provider) = agent.engines.local().container(name).await? {
+            inherited.extend(provider.mounts);
+        }
+    }
+    let guard = agent.hold_incoming_volumes(move_id).await?;
+    let view = agent.store.snapshot();
+    let moving = view.volume_move(move_id);
+    let moving = moving.ok_or_else(|| ClusterError::unavailable("the move of its volumes was aborted"))?;
+    // The source's status adds the modes, and the named volumes that came from a container that is gone.
+    let old = view.containers_listed_on(&moving.source).find(|listed| listed.id == id);
+    let old = old.map(|listed| listed.mounts.as_slice()).unwrap_or_default();
+    let moved = old.iter().filter(|mount| moving.volumes.contains(&mount.name));
+    let mut volumes: BTreeMap<&String, &String> = moved.map(|mount| (&mount.destination, &mount.name)).collect();
+    volumes.extend(moving.containers.get(id).into_iter().flatten());
+    for (path, name) in volumes {
+        let is_read_only = old.iter().any(|mount| mount.destination == *path && !mount.rw);
+        let is_inherited = inherited
+            .iter()
+            .any(|mount| mount.destination == *path && mount.name == *name);
+        mount_by_name(body, path, name, is_read_only, is_inherited);
+    }
+    Ok(Some(guard))
 }
 
 /// Inspects a container's overlays. Fails, so that another host is tried, if one is missing here or a local
@@ -225,6 +273,7 @@ pub(crate) async fn ensure_network(
 }
 
 pub(super) async fn start_container(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {
+    agent.wait_for_aborted_moves().await;
     agent.engines.local().start(id).await?;
     tracing::info!(
         container = container.name(),
@@ -260,7 +309,10 @@ pub(crate) async fn remove_container(agent: &AgentState, id: &str) -> Result<(),
         let is_down = !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT_LABEL);
         let eviction = view.eviction(own, id).map(|eviction| **eviction).unwrap_or_default();
         let has_moved = is_aborted || eviction.has_moved || is_elsewhere(Container::host);
-        let is_unused = is_aborted && inspected.state.status == "created" && !shares_volumes(&view, id);
+        let plan = view.containers.get(id).and_then(|entry| entry.plan.as_ref());
+        let has_new_volumes = plan.is_none_or(|plan| plan.volume_move.is_empty());
+        let is_unused =
+            is_aborted && has_new_volumes && inspected.state.status == "created" && !shares_volumes(&view, id);
         engine.remove_container(id, is_unused || eviction.with_volumes).await?;
         for (_, network) in user_defined_networks(&inspected) {
             let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT_LABEL].is_string();

@@ -3,6 +3,7 @@
 
 mod drain;
 mod observer;
+mod offline;
 mod records;
 mod steps;
 
@@ -23,6 +24,7 @@ use crate::identity::machine::now_nanos;
 use crate::secrets::TaskFiles;
 use crate::state::view::View;
 use observer::TaskObserver;
+use offline::OfflineRestarts;
 use records::{ServiceRecords, TaskRecords};
 
 /// The task agent's state, which outlives a restart of its loop.
@@ -82,13 +84,14 @@ pub(super) fn publish_fences(agent: &AgentState) {
 pub(crate) async fn run(agent: Arc<AgentState>) {
     let mut views = agent.store.view.clone();
     let (mut observer, mut running) = (TaskObserver::default(), RunningSteps::default());
+    let mut offline = OfflineRestarts::default();
     // The version of the view that the last pass used; `None` forces another pass.
     let mut version = None;
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let has_changes = observer.collect_changes(&agent);
         if version != Some(view.version) || has_changes {
-            let is_complete = reconcile(&agent, &view, &mut observer, &mut running).await;
+            let is_complete = reconcile(&agent, &view, &mut observer, &mut running, &mut offline).await;
             version = is_complete.then_some(view.version);
             if !is_complete {
                 continue;
@@ -98,6 +101,11 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             () = agent.events.wait_for_task_change() => {}
+            Some(id) = offline.next_due() => {
+                // Within the loop, so that no successor starts before the restart has been observed.
+                offline.restart(&agent, &id).await;
+                observer.mark_changed(id);
+            }
             Some(result) = running.set.join_next_with_id() => {
                 running.finish(result, &mut observer);
                 while let Some(result) = running.set.try_join_next_with_id() {
@@ -115,6 +123,7 @@ async fn reconcile(
     view: &View,
     observer: &mut TaskObserver,
     running: &mut RunningSteps,
+    offline: &mut OfflineRestarts,
 ) -> bool {
     // First, because a retired task must lose its registration even if the engine is slow.
     publish_fences(agent);
@@ -126,6 +135,7 @@ async fn reconcile(
             return false;
         }
     };
+    offline.track(agent, view, &local);
     let (own, tasks) = (agent.identity.as_agent(), &agent.tasks);
     if !own.sees_own_lease(view) {
         return true;

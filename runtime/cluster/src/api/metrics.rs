@@ -225,7 +225,12 @@ fn write_containers(overview: &Overview, page: &mut Page) {
 fn write_services(view: &View, page: &mut Page) {
     let mut tasks = view.services.tasks_by_service();
     let mut counts = Vec::new();
-    for service in view.services.live() {
+    // A job that has finished would seem to lack its replicas.
+    for service in view
+        .services
+        .live()
+        .filter(|service| service.current.settings.job.is_none())
+    {
         let tasks = tasks.remove(service.id.as_str()).unwrap_or_default();
         counts.push(([("service", service.name.as_str())], count_slots(view, service, &tasks)));
     }

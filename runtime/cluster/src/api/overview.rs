@@ -1,10 +1,11 @@
-//! The state of hosts and containers, as metrics and the web UI show it. It has no commands, variables or
-//! container labels, which may contain secrets.
+//! The state of hosts, containers and services, as metrics and the web UI show it. It has no commands, variables
+//! or labels of containers and services, which may contain secrets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::services::stacks::summaries;
 use berth_scheduler::{Container, ContainerState, StoredStatus};
 use berth_wire::cluster::{HostDetails, HostRow};
 use berth_wire::docker::ContainerSummary;
@@ -193,7 +194,10 @@ impl Overview {
         let starts = [" /", "\"", "(", "affinity "]
             .into_iter()
             .filter_map(|marker| reason.find(marker));
-        match starts.min().filter(|_| !self.shows_details) {
+        match starts
+            .min()
+            .filter(|start| !self.shows_details && !is_exit_code(&reason[*start..]))
+        {
             Some(start) => format!("{} … (berth why has the details)", reason[..start].trim_end()),
             None => reason.to_owned(),
         }
@@ -208,6 +212,22 @@ impl Overview {
             };
             Some(json!({ "kind": "container_failing", "text": format!("{} {text}.", row.name), "container": row.id }))
         })
+    }
+
+    /// The summaries of Docker's services, whether in a stack or not.
+    pub(super) fn stacks(&self) -> Vec<Value> {
+        let redact = |text: &mut Value| *text = self.redact(text.as_str().unwrap_or_default()).into();
+        let mut services = summaries(&self.view, None);
+        for service in &mut services {
+            if let Some(fields) = service.as_object_mut() {
+                fields.remove("labels");
+            }
+            redact(&mut service["message"]);
+            for task in service["tasks"].as_array_mut().into_iter().flatten() {
+                redact(&mut task["error"]);
+            }
+        }
+        services
     }
 
     /// The services that should have an instance, once for each container that provides one.
@@ -289,6 +309,7 @@ impl Overview {
                     && expiry.is_some_and(|expiry| expiry < now().unsigned_abs() + MIN_CERTIFICATE_SECONDS)
             },
         );
+        problems.extend(self.stacks().iter().filter_map(service_problem));
         problems.extend(self.failing_containers());
         problems.extend(self.view.containers.iter().filter_map(|(id, container)| {
             let reason = self.wait_reason(container)?;
@@ -315,6 +336,31 @@ impl Overview {
         });
         rows.collect()
     }
+}
+
+/// What is wrong with a service, given its summary.
+fn service_problem(summary: &Value) -> Option<Value> {
+    let (name, message) = (summary["name"].as_str()?, summary["message"].as_str()?);
+    let (kind, text) = match (summary["state"].as_str()?, message) {
+        ("failed", _) => ("deploy_failed", format!("{name}: {message}")),
+        ("degraded", "") => {
+            let (current, desired) = (&summary["up_to_date"], &summary["desired"]);
+            (
+                "service_degraded",
+                format!("{name} has {current} of {desired} replicas."),
+            )
+        }
+        // A schedule has a message if its last run has failed or cannot start.
+        ("degraded" | "scheduled", _) if !message.is_empty() => ("service_degraded", format!("{name}: {message}")),
+        _ => return None,
+    };
+    Some(json!({ "kind": kind, "text": text, "service": name }))
+}
+
+/// Whether this is just the end of `non-zero exit (1)`, which reveals nothing.
+fn is_exit_code(text: &str) -> bool {
+    let code = text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+    code.is_some_and(|code| code.parse::<u8>().is_ok())
 }
 
 /// A container's own name, without the aliases that links give it.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use berth_scheduler::services::explain::{explain_service, explain_slots};
+use berth_scheduler::services::rebalance::{order_move, propose_moves};
+use berth_scheduler::volumes::commands::check_drainable;
 use berth_scheduler::{
     StoredHostSettings, explain_placements, explain_rejection, keys, propose_rebalance, submit_move_order,
 };
@@ -92,16 +94,10 @@ impl ClusterStore {
             let known = view.settings.get(host);
             let mut settings: StoredHostSettings = known.map(|known| (**known).clone()).unwrap_or_default();
             let sets_availability = change(&mut settings);
-            if sets_availability
-                && settings.host.availability == Availability::Drain
-                && view.restored.contains_key(host)
-            {
-                let name = view.host_name(host);
-                return Err(ClusterError::unavailable(format!(
-                    "{name} has not confirmed its containers since the store was restored: drain it when it is back. If that host \
-                     is gone for good: berth hosts rm {name}"
-                )));
+            if sets_availability && settings.host.availability == Availability::Drain {
+                check_drainable(&view, host)?;
             }
+            settings.moves_volumes &= !sets_availability;
             settings.availability_index = view.availability_index(host).filter(|_| !sets_availability);
             settings.host.labels.keys().try_for_each(|name| check_label(name))?;
             let value = serde_json::to_string(&settings).unwrap_or_default();
@@ -181,7 +177,7 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     voters().count() == 0 || 2 * left > voters().count()
 }
 
-/// Computes which containers a rebalance would move, excluding unreachable hosts. Probes every host directly,
+/// Computes which containers and slots a rebalance would move, excluding unreachable hosts. Probes every host directly,
 /// because a host reports a peer as unreachable only after trying to contact it.
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     let mut state = joined.store.wait_for_synced_state().await?.state.clone();
@@ -196,13 +192,19 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     for host in probes.join_all().await.into_iter().flatten() {
         state.leases.remove(&host);
     }
-    json_response(&propose_rebalance(&state))
+    let mut moves = propose_rebalance(&state);
+    moves.extend(propose_moves(&state));
+    json_response(&moves)
 }
 
-/// Asks the scheduler to move a container to a host.
+/// Asks the scheduler to move a container, or the slot `SERVICE_ID.SLOT`, to a host.
 pub(super) async fn request_move(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     let (view, MoveRow { id, to, .. }) = (joined.store.wait_for_synced_state().await?, parse(&body)?);
     let to = joined.host_row(&to)?.host.id;
+    if id.contains('.') {
+        let decide = |state: &berth_scheduler::State| order_move(state, &id, &to);
+        return json_response(&joined.store.commit_guarded(&decide).await?);
+    }
     let container = view.containers.get(&id);
     let container = container.ok_or_else(|| ClusterError::NotFound(format!("No such container: {id}")))?;
     match joined

@@ -9,15 +9,16 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::routing::{get, post};
+use berth_scheduler::State;
 use berth_scheduler::services::commands::{self, Deploy};
-use berth_scheduler::services::parse::parse_spec;
+use berth_scheduler::services::parse::{ParsedSpec, parse_spec};
 use berth_scheduler::services::{ServiceError, docker, guard, swarm_id};
-use berth_scheduler::{Image, State};
 use berth_wire::transaction::Transaction;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::image::{Images, Pull};
 use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -33,6 +34,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/services/{id}/update", post(update))
         .route("/tasks", get(list_tasks))
         .route("/tasks/{id}", get(inspect_task))
+        .route("/berth/plans", post(plan))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -168,6 +170,30 @@ async fn update(
     json_response(&json!({ "Warnings": warnings }))
 }
 
+#[derive(Debug, Deserialize)]
+struct PlanQuery {
+    #[serde(default)]
+    hosts: BoolQueryParam,
+}
+
+/// Says what a deploy of the spec would do to the service of its name. Writes and pulls nothing.
+async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body: Bytes) -> ApiResult {
+    let view = joined.store.services_view().await?;
+    guard::check_supported(&view)?;
+    let request = DeployRequest::read(&joined, &body).await?;
+    let view = joined.store.snapshot();
+    let parsed = request.prepare(&view, &Images::unknown())?.parsed;
+    let service = view.services.live().find(|service| service.name == parsed.name);
+    let id = service.map_or_else(new_id, |service| Ok(service.id.clone()))?;
+    let images = request.resolve_images(&joined, &id, &parsed, Pull::Never).await?;
+    let deploy = request.prepare(&view, &images)?;
+    let transaction = match service {
+        Some(service) => commands::update_service(&view, &id, service.generation, &deploy)?,
+        None => commands::create_service(&view, &id, &deploy)?,
+    };
+    json_response(&commands::plan_deploy(&view, &id, &transaction, query.hosts.0)?)
+}
+
 async fn remove(InCluster(joined): InCluster, Path(reference): Path<String>) -> Result<(), ClusterError> {
     let id = find_id(&joined, &reference).await?;
     let decide = |state: &State| commands::remove_service(state, &id, now_nanos());
@@ -193,37 +219,70 @@ async fn deploy_spec(
     body: &Bytes,
     command: &DeployCommand<'_>,
 ) -> Result<Vec<String>, ClusterError> {
-    let (spec, revision_id) = (parse::<Value>(body)?, new_id()?);
-    let builtin = builtin_networks(joined).await?;
-    // Each attempt parses the spec again, since the networks and secrets that it names may have changed.
-    let prepare = |state: &State, image: Option<(Image, String)>| {
-        parse_spec(state, &spec, &builtin).map(|parsed| Deploy {
-            parsed,
-            image,
-            revision_id: revision_id.clone(),
-            now: now_nanos(),
-        })
-    };
-    if parse_spec(&joined.store.snapshot(), &spec, &builtin).is_err_and(|error| error.status == 404) {
-        // Another host may just have created the overlay.
-        joined.network.refresh().await;
-    }
+    let request = DeployRequest::read(joined, body).await?;
     // A dry run reports conflicts before the pull, which can take minutes.
     let view = joined.store.snapshot();
-    let dry_run = prepare(&view.state, Some((Image::default(), String::new())))?;
+    let dry_run = request.prepare(&view, &Images::unknown())?;
     command(&view.state, &dry_run)?;
-    // `service scale` sends back the stored spec, with this default filled in. `stack deploy` does not, and deploys a
-    // rebuilt tag or new secret even together with a new number of replicas.
-    let is_read_back = spec["TaskTemplate"]["Runtime"] == "container";
-    let image = match view.services.all.get(id) {
-        Some(service) if is_read_back && commands::only_scales(&view, service, &dry_run.parsed) => None,
-        service => image::resolve(joined, &dry_run.parsed.image, service.map(|one| &*one.value), headers).await?,
-    };
-    let decide = |state: &State| command(state, &prepare(state, image.clone())?);
+    let images = request
+        .resolve_images(joined, id, &dry_run.parsed, Pull::WithLogin(headers))
+        .await?;
+    let decide = |state: &State| command(state, &request.prepare(state, &images)?);
     joined.store.commit_guarded(&decide).await?;
-    Ok(image
-        .map(|(image, _)| image::warnings(&view, &image))
-        .unwrap_or_default())
+    Ok(images.warnings)
+}
+
+/// A spec as the client sent it.
+#[derive(Debug)]
+struct DeployRequest {
+    spec: Value,
+    builtin_networks: BTreeMap<String, String>,
+    revision_id: String,
+}
+
+impl DeployRequest {
+    async fn read(joined: &JoinedHost, body: &Bytes) -> Result<Self, ClusterError> {
+        let (spec, revision_id) = (parse::<Value>(body)?, new_id()?);
+        let builtin_networks = builtin_networks(joined).await?;
+        if parse_spec(&joined.store.snapshot(), &spec, &builtin_networks).is_err_and(|error| error.status == 404) {
+            // Another host may just have created the overlay.
+            joined.network.refresh().await;
+        }
+        Ok(Self {
+            spec,
+            builtin_networks,
+            revision_id,
+        })
+    }
+
+    /// Each attempt parses the spec again, since the networks and secrets that it names may have changed.
+    fn prepare(&self, state: &State, images: &Images) -> Result<Deploy, ServiceError> {
+        Ok(Deploy {
+            parsed: parse_spec(state, &self.spec, &self.builtin_networks)?,
+            image: images.main.clone(),
+            other_images: images.others.clone(),
+            revision_id: self.revision_id.clone(),
+            now: now_nanos(),
+        })
+    }
+
+    async fn resolve_images(
+        &self,
+        joined: &JoinedHost,
+        id: &str,
+        parsed: &ParsedSpec,
+        pull: Pull<'_>,
+    ) -> Result<Images, ClusterError> {
+        let view = joined.store.snapshot();
+        let service = view.services.all.get(id).map(|service| &*service.value);
+        // `service scale` sends back the stored spec, with this default filled in. `stack deploy` does not, and deploys
+        // a rebuilt tag or new secret even together with a new number of replicas.
+        let is_read_back = self.spec["TaskTemplate"]["Runtime"] == "container";
+        if is_read_back && service.is_some_and(|service| commands::only_scales(&view, service, parsed)) {
+            return Ok(Images::default());
+        }
+        image::resolve(joined, &parsed.image, service, pull).await
+    }
 }
 
 /// The names `host` and `bridge` by their IDs on this host, which Docker's client sends in their place.

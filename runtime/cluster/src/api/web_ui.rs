@@ -33,6 +33,7 @@ impl Cluster {
     /// | empty | hosts with their containers |
     /// | `summary` | problems, hosts, expected services and the network |
     /// | `containers`, `containers/ID` | all containers; one, with its placement and moves |
+    /// | `stacks` | all services and jobs, with their tasks |
     /// | `HOST/logs/ID`, `HOST/logs/ID/SINCE` | the end of a container's log |
     /// | `NAME/health` | that member's `/health` result, or `unknown` |
     pub async fn web_ui_data(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
@@ -74,12 +75,14 @@ impl Cluster {
             ["summary"] => {
                 let overview = overview().await?;
                 let mut summary = json!({ "is_current": overview.is_current, "logs": may_see_secrets,
-                    "hosts": overview.hosts, "problems": overview.problems(), "services": overview.services() });
+                    "hosts": overview.hosts, "problems": overview.problems(), "services": overview.services(),
+                    "has_stacks": overview.view.services.live().next().is_some() });
                 if let Some(network) = overview.network() {
                     summary["network"] = json!(network);
                 }
                 json_body(&summary)
             }
+            ["stacks"] => json_body(&overview().await?.stacks()),
             ["containers"] => json_body(&overview().await?.containers()),
             ["containers", id] => json_body(&container_details(&overview().await?, id)?),
             _ => None,

@@ -106,6 +106,7 @@ impl Cluster {
         };
         let tasks = self.remove_tasks(&joined).await;
         let alone = self.become_standalone(&joined, was_last).await;
+        self.abandon_moves_if_standalone().await;
         let kept = self.store_control.take_archived_dirs().into_iter();
         let kept = kept.map(|path| format!("store data that is no longer in use is kept in {}", path.display()));
         let notes = tasks.into_iter().chain(warning).chain(kept);
@@ -243,8 +244,9 @@ impl Cluster {
 fn check_no_bound_replica(state: &State, host: &str) -> Result<(), ClusterError> {
     match bound_replica_on(state, host).filter(|_| state.hosts.len() > 1) {
         Some(replica) => Err(ClusterError::Conflict(format!(
-            "{replica}, and would start elsewhere without its data: scale the service to 0 and copy the volume to \
-             another host, or repeat this with --force"
+            "{replica}, and would start elsewhere without its data: let berth drain --volumes {} \
+             finish first, or repeat this with --force",
+            state.host_name(host)
         ))),
         None => Ok(()),
     }

@@ -15,7 +15,7 @@ use super::addresses::{detect_advertise_address, is_local_address};
 use super::renewal::{renew_host_certificate, sync_ca_certificate};
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
-use crate::identity::local_host::SERVICES_CONFIG_VERSION;
+use crate::identity::local_host::{SERVICES_CONFIG_VERSION, SERVICES_V2_CONFIG_VERSION};
 use crate::membership::roles::StoreRole;
 use crate::state::commit::write_host;
 use crate::transport::http::{BufferedResponse, send};
@@ -147,13 +147,18 @@ impl Cluster {
     }
 }
 
-/// Keeps a version without services from starting here once the cluster has had one. It would abandon the tasks.
+/// Keeps a version from starting here once the cluster has used what it lacks. It would abandon the tasks, or use a
+/// volume that is moving. A restore can remove a guard but not those, so the format never decreases.
 fn prevent_downgrade(joined: &JoinedHost) -> Result<(), ClusterError> {
-    if joined.store.snapshot().services.guard.is_some() {
-        joined
-            .identity
-            .update_config(|own| own.format = SERVICES_CONFIG_VERSION)?;
-    }
+    let view = joined.store.snapshot();
+    let format = match (&view.services.guard, &view.services.guard_v2) {
+        (_, Some(_)) => SERVICES_V2_CONFIG_VERSION,
+        (Some(_), None) => SERVICES_CONFIG_VERSION,
+        (None, None) => return Ok(()),
+    };
+    joined
+        .identity
+        .update_config(|own| own.format = own.format.max(format))?;
     Ok(())
 }
 

@@ -24,6 +24,8 @@ const REQUIRED_DISK_BYTES: usize = 256 << 10;
 pub(crate) const HOST_CONFIG_VERSION: u32 = 1;
 /// Its version once the cluster has had a service, secret or config. A binary without them then refuses to start.
 pub(crate) const SERVICES_CONFIG_VERSION: u32 = 2;
+/// The same once the cluster has used jobs, Compose stacks, volume moves or another feature of that version.
+pub(crate) const SERVICES_V2_CONFIG_VERSION: u32 = 3;
 
 /// This host's cluster configuration, stored in `host.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,7 +147,7 @@ impl ClusterDir {
             read => read.map_err(|error| failed(&error))?,
         };
         let host: LocalHostConfig = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
-        if host.format > SERVICES_CONFIG_VERSION {
+        if host.format > SERVICES_V2_CONFIG_VERSION {
             return Err(ClusterError::bad_request(format!(
                 "{} was written by a newer berth: install that one",
                 path.display()
@@ -222,7 +224,7 @@ mod tests {
         assert_eq!(read_host_config(scratch.path()), Ok(None));
         let dir = ClusterDir::in_data_dir(scratch.path());
         let host = LocalHostConfig {
-            format: SERVICES_CONFIG_VERSION,
+            format: SERVICES_V2_CONFIG_VERSION,
             id: "a1".to_owned(),
             ..LocalHostConfig::default()
         };
@@ -234,7 +236,7 @@ mod tests {
             .mode();
         assert_eq!(mode & 0o777, 0o600);
         let newer = LocalHostConfig {
-            format: SERVICES_CONFIG_VERSION + 1,
+            format: SERVICES_V2_CONFIG_VERSION + 1,
             ..host
         };
         dir.write_host_config(&newer).expect("written");

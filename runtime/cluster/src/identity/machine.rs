@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use berth_scheduler::services::SERVICES_ATTRIBUTE;
+use berth_scheduler::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
 use berth_wire::cluster::{FORMAT, HostDocument, SECRETS_FACT};
 
 /// Maximum length of a host name, limited because it is used in URLs and certificates.
@@ -38,7 +38,7 @@ pub(crate) fn build_host_record(id: String, name: &str, version: &str, address: 
         since: now(),
         // Declare support for cluster secrets in the initial host record, because backups are encrypted only
         // while all hosts declare it. A cluster with services admits only hosts that support them.
-        facts: [SECRETS_FACT, SERVICES_ATTRIBUTE]
+        facts: [SECRETS_FACT, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE]
             .map(|fact| (fact.to_owned(), "1".to_owned()))
             .into(),
         ..HostDocument::default()

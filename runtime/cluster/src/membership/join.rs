@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::network::NETWORK_ATTRIBUTE;
-use berth_scheduler::services::{self, SERVICES_ATTRIBUTE};
+use berth_scheduler::services::{self, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::transaction::{Condition, Transaction, Write};
@@ -293,23 +293,34 @@ fn check_network_support(state: &QuorumView, joining: &HostDocument) -> Result<O
     }))
 }
 
-/// Rejects a host with an old version once the cluster has had a service, secret or config. The condition fails if
-/// the first one is created meanwhile.
-fn check_services_support(view: &View, joining: &HostDocument) -> Result<Option<Condition>, ClusterError> {
-    if joining.facts.contains_key(SERVICES_ATTRIBUTE) {
-        return Ok(None);
+/// Rejects a host with an old version once the cluster has used a feature of services that it lacks. The conditions
+/// fail if the first use happens meanwhile.
+fn check_services_support(view: &View, joining: &HostDocument) -> Result<Vec<Condition>, ClusterError> {
+    let mut conditions = Vec::new();
+    for (attribute, key, guard) in [
+        (SERVICES_ATTRIBUTE, services::keys::guard(), &view.services.guard),
+        (
+            SERVICES_V2_ATTRIBUTE,
+            services::keys::guard_v2(),
+            &view.services.guard_v2,
+        ),
+    ] {
+        if joining.facts.contains_key(attribute) {
+            continue;
+        }
+        if guard.is_some() {
+            return Err(ClusterError::bad_request(format!(
+                "this host has berth {}, which cannot run the cluster's services: install the cluster's version",
+                joining.version
+            )));
+        }
+        conditions.push(Condition {
+            key,
+            prev_exist: Some(false),
+            ..Condition::default()
+        });
     }
-    if view.services.guard.is_some() {
-        return Err(ClusterError::bad_request(format!(
-            "this host has berth {}, which cannot run the cluster's services: install the cluster's version",
-            joining.version
-        )));
-    }
-    Ok(Some(Condition {
-        key: services::keys::guard(),
-        prev_exist: Some(false),
-        ..Condition::default()
-    }))
+    Ok(conditions)
 }
 
 fn check_cluster_accepts_join(
@@ -441,13 +452,16 @@ mod tests {
 
     #[test]
     fn old_host_joins_only_before_the_first_service() {
-        let (mut view, old) = (View::default(), HostDocument::default());
-        let condition = check_services_support(&view, &old).unwrap().unwrap();
-        assert_eq!(condition.prev_exist, Some(false));
-        view.state.apply(&condition.key, Some("true"), 1);
-        assert!(check_services_support(&view, &old).is_err());
         let new = build_host_record("x".to_owned(), "x", "1", String::new(), 1);
-        assert_eq!(check_services_support(&view, &new), Ok(None));
+        for attribute in [SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE] {
+            let (mut view, mut old) = (View::default(), new.clone());
+            old.facts.remove(attribute);
+            let condition = check_services_support(&view, &old).unwrap().remove(0);
+            assert_eq!(condition.prev_exist, Some(false));
+            view.state.apply(&condition.key, Some("true"), 1);
+            assert!(check_services_support(&view, &old).is_err());
+            assert_eq!(check_services_support(&view, &new), Ok(Vec::new()));
+        }
     }
 
     #[test]

@@ -26,6 +26,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
+use crate::agent::{AgentState, volumes};
 use crate::error::ClusterError;
 use crate::identity::Identity;
 use crate::identity::ca::CaKeyPair;
@@ -40,7 +41,7 @@ use crate::state::ClusterStore;
 use crate::transport::first_request::{FirstRequest, reject};
 use crate::transport::relay::Upstreams;
 use crate::transport::tls::PeerTransport;
-use crate::transport::tls::{PeerService, enable_keepalive, remaining_validity};
+use crate::transport::tls::{Duplex, PeerService, enable_keepalive, remaining_validity};
 
 /// Maximum peer connections to the engine, and separately to the store; further ones wait. Each container
 /// stream to a client on another host uses one.
@@ -64,6 +65,7 @@ const MAX_REQUEST_BYTES: usize = 16 << 10;
 /// Serves the cluster port.
 #[derive(Debug)]
 pub(crate) struct PeerServer {
+    pub(crate) agent: Arc<AgentState>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
@@ -150,6 +152,9 @@ impl PeerServer {
             if purpose == PeerService::Engine {
                 let _permit = timeout(HANDSHAKE_TIMEOUT, engine.acquire()).await?;
                 self.forward_to_engine(&mut stream, &host).await
+            } else if purpose == PeerService::Volume {
+                let _permit = timeout(HANDSHAKE_TIMEOUT, engine.acquire()).await?;
+                self.receive_volumes(Box::new(stream), &host).await
             } else {
                 let (_permit, request) = self.limit_store_connections(&mut stream, store).await?;
                 self.forward_to_store(&mut stream, &host, request).await
@@ -178,6 +183,16 @@ impl PeerServer {
             biased;
             () = self.store.wait_for_removal(host) => Err(unknown_host_io_error()),
             piped = proxy_until_closed(caller, engine) => piped,
+        }
+    }
+
+    async fn receive_volumes(&self, caller: Box<dyn Duplex>, host: &str) -> io::Result<()> {
+        self.require_host(host).await.map_err(io::Error::other)?;
+        tokio::select! {
+            biased;
+            () = self.store.wait_for_removal(host) => Err(unknown_host_io_error()),
+            // Boxed, so that the many other connections do not pay for the size of this future.
+            received = Box::pin(volumes::receive(&self.agent, caller, host)) => received,
         }
     }
 

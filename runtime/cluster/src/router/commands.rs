@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::volumes::commands::{main_volume, volume_moving_error};
 use berth_scheduler::{
     Container, ContainerState, ContainerStatus, RunState, cancel_start, force_remove_container, pinned_containers_on,
 };
@@ -255,15 +256,24 @@ impl Router {
         Ok(pass_through_response(&response))
     }
 
-    /// Handles `start` and `restart`. Waits for the store, because only containers recorded as running fail over.
+    /// Handles `start` and `restart`. Waits for the store, because only containers recorded as running fail over,
+    /// or start after a volume move.
     pub(super) async fn start(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
+        let view = self.store.snapshot();
+        let moving = view.volume_moves.values().find(|one| one.containers.contains_key(&id));
+        if let Some(moving) = moving
+            && view.containers.get(&id).is_some_and(Container::is_handing_over)
+        {
+            return Err(volume_moving_error(main_volume(&moving.volumes)).into());
+        }
         let fails_over = self
             .cluster_container(&id)
             .map_or(host != self.identity.id, |entry| entry.would_fail_over())
-            && !pinned_containers_on(&self.store.snapshot(), &host).contains(id.as_str());
-        if !fails_over || !self.may_be_cluster_managed(&host, &id) || head.has_body() {
+            && !pinned_containers_on(&view, &host).contains(id.as_str());
+        let may_move = fails_over || moving.is_some();
+        if !may_move || !self.may_be_cluster_managed(&host, &id) || head.has_body() {
             return Ok(Route::Forward(host, target));
         }
         let response = self

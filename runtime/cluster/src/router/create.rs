@@ -15,7 +15,7 @@ use super::pins::HostPinningResult;
 use super::request::parse_create_request;
 use super::request_head::RequestHead;
 use super::short_ids::is_short_id;
-use super::{Route, Router};
+use super::{Route, Router, stacks};
 use crate::agent::steps::remove_network_if_unused;
 use crate::error::ClusterError;
 use crate::identity::random_id;
@@ -50,6 +50,7 @@ impl Router {
         if parsed.config.image.is_empty() {
             return local_error();
         }
+        stacks::check_create(&self.store.snapshot(), &parsed.config.labels)?;
         let name = head.parameter("name").unwrap_or_default();
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
         let Some((image, source)) = self.resolve_image_and_host(&parsed.config.image).await? else {

@@ -167,7 +167,7 @@ impl Router {
             buffer.extend_from_slice(&data);
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
-                let Some((event, time)) = with_node_name(&line, &host.name) else {
+                let Some((event, time)) = with_node_name(&line, &host.name, host.id == self.identity.id) else {
                     continue;
                 };
                 if events.send(event).await.is_err() {
@@ -209,8 +209,12 @@ impl ResumePoint {
 }
 
 /// Adds the `node.name` attribute to an event, as in classic Swarm. Also returns its time in nanoseconds.
-fn with_node_name(line: &[u8], host: &str) -> Option<(String, u64)> {
+/// Drops another host's events of services, because every engine emits those.
+fn with_node_name(line: &[u8], host: &str, is_local: bool) -> Option<(String, u64)> {
     let mut event: Value = serde_json::from_slice(line).ok()?;
+    if !is_local && event["Type"] == "service" {
+        return None;
+    }
     if let Some(attributes) = event["Actor"]["Attributes"].as_object_mut() {
         attributes.insert("node.name".to_owned(), json!(host));
     }
@@ -224,11 +228,19 @@ mod tests {
     #[test]
     fn event_includes_the_node_name() {
         let line = br#"{"Action":"start","Actor":{"Attributes":{"name":"web"}}}"#;
-        let (event, _) = with_node_name(line, "b").expect("an event");
+        let (event, _) = with_node_name(line, "b", false).expect("an event");
         assert_eq!(
             event,
             "{\"Action\":\"start\",\"Actor\":{\"Attributes\":{\"name\":\"web\",\"node.name\":\"b\"}}}\n"
         );
-        assert_eq!(with_node_name(b"\r\n", "b"), None);
+        assert_eq!(with_node_name(b"\r\n", "b", false), None);
+    }
+
+    #[test]
+    fn only_the_local_host_reports_services() {
+        for is_local in [true, false] {
+            let event = with_node_name(br#"{"Type":"service"}"#, "b", is_local);
+            assert_eq!(event.is_some(), is_local);
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::Container;
+use berth_scheduler::services::stacks::find_slot_task;
 use berth_wire::docker::ContainerSummary;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -109,8 +110,8 @@ impl Router {
     }
 
     /// Resolves a container reference other than a short ID. Searches in order: local containers not replaced
-    /// by an instance on another host, cluster-managed containers, other hosts' status reports, and finally
-    /// each host's engine.
+    /// by an instance on another host, cluster-managed containers, other hosts' status reports, the slots of
+    /// services, and finally each host's engine.
     async fn find_by_name_or_long_id(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let target = format!("/containers/{}/json", url_encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
@@ -132,6 +133,9 @@ impl Router {
             Some((found, _)) => return Ok(found),
             None => None,
         };
+        if let Some(task) = find_slot_task(&view, reference.trim_start_matches('/')) {
+            return Ok((task.host.clone(), task.id.clone()));
+        }
         let responses = self.query_other_hosts(&target).await.into_iter();
         let holders = responses.filter_map(|(host, response)| Some((host.id.clone(), id_of(&response.ok()?)?)));
         let mut holders: Vec<_> = holders.collect();

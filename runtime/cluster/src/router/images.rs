@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::ContainerState;
+use berth_scheduler::services::commands::images_of;
+use berth_scheduler::{ContainerState, Image};
 use berth_wire::docker::{ImageInspect, ImageSummary};
 use http::Method;
 use serde_json::Value;
@@ -121,7 +122,12 @@ impl Router {
     /// `docker run --rm` returns before the store has recorded the removal.
     async fn is_image_in_use(&self, image: &str) -> bool {
         let view = self.store.snapshot();
-        if view.services.revisions.values().any(|one| one.image.id == image) {
+        if view
+            .services
+            .revisions
+            .values()
+            .any(|revision| images_of(revision).any(|(one, _)| one.id == image))
+        {
             return true;
         }
         for (id, entry) in view.containers.iter() {
@@ -303,6 +309,26 @@ impl Router {
             .max_by_key(|(_, image)| last_tag_time(image))
             .map(|(_, image)| image.id.clone());
         Ok(images.into_iter().find(|(_, image)| Some(&image.id) == latest.as_ref()))
+    }
+
+    /// The most recently tagged image with this name and architecture, and a ready host that has it.
+    pub(crate) async fn find_image_for(self: &Arc<Self>, name: &str, architecture: &str) -> Option<(Image, String)> {
+        let (view, target) = (self.store.snapshot(), image_path(name, "json"));
+        let responses = self
+            .query_hosts(&target, |host| view.is_host_ready(host), RESPONSE_TIMEOUT)
+            .await;
+        let images = responses.into_iter().filter_map(|(host, response)| {
+            let found: ImageInspect = response.ok()?.error_for_status().ok()?.json().ok()?;
+            let image = Image {
+                tagged: last_tag_time(&found).and_then(|time| time.unix_timestamp_nanos().try_into().ok()),
+                name: name.to_owned(),
+                id: found.id,
+                digest: found.repo_digests.into_iter().next().unwrap_or_default(),
+                architecture: found.architecture,
+            };
+            (image.architecture == architecture).then(|| (image, host.id.clone()))
+        });
+        images.max_by_key(|(image, _)| image.tagged)
     }
 
     /// The host that has an image; this one if none has it.

@@ -135,6 +135,7 @@ fn is_evicted_or_moved(view: &View, host: &str, id: &str) -> bool {
 impl Router {
     pub(super) async fn list_containers(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let requested = parse_filters(head);
+        super::stacks::check_list(&self.store.snapshot(), head.header("user-agent"), &requested)?;
         let mut filters = requested.clone();
         let is_wanted = take_host_filters(&mut filters);
         let ages = self.take_age_filters(&mut filters).await?;

@@ -14,7 +14,7 @@ use super::networks::network_id_in;
 use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{
-    COMPOSE_PROJECT_LABEL, is_overlay, is_user_network, network_create_body, referenced_containers,
+    COMPOSE_PROJECT_LABEL, HOST_PATH_SUFFIX, is_overlay, is_user_network, network_create_body, referenced_containers,
 };
 use crate::agent::references::CONTAINER_DEPENDENCY_PREFIX;
 use crate::error::ClusterError;
@@ -168,7 +168,7 @@ impl Router {
             // to the host that the constraint selects, not to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
             request.requirements.bound.get_or_insert_with(|| description.clone());
-            let description = format!("{description} of the host that was asked");
+            let description = format!("{description}{HOST_PATH_SUFFIX}");
             add_host_restriction(
                 request,
                 LocalResource::Host,

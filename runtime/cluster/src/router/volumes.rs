@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use berth_scheduler::volumes::commands::{check_not_moving, volume_moving_error};
 use berth_scheduler::{LocalResource, Request};
 use http::Method;
 use serde_json::Value;
@@ -51,7 +52,8 @@ enum VolumeLocation {
 
 impl Router {
     async fn locate_volume(self: &Arc<Self>, name: &str) -> Result<VolumeLocation, ClusterError> {
-        let path = volume_inspect_path(name);
+        let is_moving = || self.store.snapshot().move_of_volume(name).is_some();
+        let (path, was_moving) = (volume_inspect_path(name), is_moving());
         let own = self.engines.local().volume(name).await?;
         let is_placeholder = match &own {
             Some(volume) => self.is_empty_unused_volume(name, volume).await?,
@@ -68,6 +70,10 @@ impl Router {
         let mut others = self.rank_same_named_volumes(name, others.await).await;
         if others.is_empty() && (own.is_none() || is_placeholder) {
             others = self.locate_unreported_volume(&view, name).await?;
+            // For a moment neither host of a move shows the volume, which must not lead to a new, empty one.
+            if others.is_empty() && (was_moving || is_moving()) {
+                return Err(volume_moving_error(name).into());
+            }
         }
         Ok(match own {
             None if others.is_empty() => VolumeLocation::Nowhere,
@@ -196,6 +202,7 @@ impl Router {
     /// Handles `volume rm`. If this host has the volume, removes that copy, even if it is an empty duplicate.
     /// If several other hosts have it instead, fails with a conflict.
     pub(super) async fn remove_volume(self: &Arc<Self>, head: &RequestHead, name: &str) -> Result<Route, ClusterError> {
+        check_not_moving(&self.store.snapshot(), name)?;
         if self.has_volume(name).await? {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         }

@@ -112,15 +112,20 @@ impl Engines {
             let engine = engine.map_err(|error| ClusterError::internal("calling the engine of this host", &error))?;
             return Ok(Box::new(engine));
         }
+        self.connect_peer(id, PeerService::Engine).await
+    }
+
+    /// Connects to a service of another host, and checks that host's identity.
+    pub(crate) async fn connect_peer(&self, id: &str, service: PeerService) -> Result<Box<dyn Duplex>, ClusterError> {
         let host = self.view.borrow().hosts.get(id).cloned();
         let host = host.ok_or_else(|| ClusterError::unavailable("the host has left the cluster"))?;
         let endpoint = host_port(&host.address, host.port);
-        let mut called = self.transport.dial(&endpoint, PeerService::Engine).await;
+        let mut called = self.transport.dial(&endpoint, service).await;
         if called.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             && self.view.borrow().is_host_ready(id)
         {
             // Retry once after a timeout: the host is still renewing its lease, so it may just be busy.
-            called = self.transport.dial(&endpoint, PeerService::Engine).await;
+            called = self.transport.dial(&endpoint, service).await;
         }
         if called
             .as_ref()
@@ -137,7 +142,7 @@ impl Engines {
             }
         });
         match called {
-            Ok(engine) => Ok(Box::new(engine)),
+            Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(ClusterError::unavailable(format!(
                 "{}: {error}",
                 self.unreachable_message(&host)

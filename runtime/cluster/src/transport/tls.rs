@@ -45,16 +45,24 @@ pub(crate) enum PeerService {
     Engine,
     /// The store's etcd client API.
     Store,
+    /// Receives the volumes of a move.
+    Volume,
 }
 
 impl PeerService {
-    const ALL: [PeerService; 3] = [PeerService::Joining, PeerService::Engine, PeerService::Store];
+    const ALL: [PeerService; 4] = [
+        PeerService::Joining,
+        PeerService::Engine,
+        PeerService::Store,
+        PeerService::Volume,
+    ];
 
     fn protocol(self) -> &'static [u8] {
         match self {
             PeerService::Joining => b"berth-join/1",
             PeerService::Engine => b"berth-engine/1",
             PeerService::Store => b"berth-store/1",
+            PeerService::Volume => b"berth-volume/1",
         }
     }
 

@@ -97,6 +97,9 @@ fn engine_error_status(failure: &EngineFailure) -> StatusCode {
         EngineFailure::NameTaken { .. }
         | EngineFailure::StartPaused
         | EngineFailure::VolumeInUse { .. }
+        | EngineFailure::VolumeMoving { .. }
+        | EngineFailure::VolumeMoved { .. }
+        | EngineFailure::VolumeBusy(_)
         | EngineFailure::NotRunning { .. }
         | EngineFailure::ContainerNotRunning { .. }
         | EngineFailure::ExecAlreadyStarted { .. }

@@ -19,7 +19,7 @@ use crate::error::Failure;
 use crate::filters::Filters;
 
 /// Filter keys that the event stream supports.
-const FILTERS: [&str; 10] = [
+const FILTERS: [&str; 11] = [
     "container",
     "daemon",
     "event",
@@ -28,6 +28,7 @@ const FILTERS: [&str; 10] = [
     "network",
     "plugin",
     "scope",
+    "service",
     "type",
     "volume",
 ];
@@ -149,6 +150,7 @@ fn matches_filters(filters: &Filters, event: &EventMessage) -> bool {
         })
         && filters.any("network", |value| object("network", value))
         && filters.any("volume", |value| object("volume", value))
+        && filters.any("service", |value| object("service", value))
         && filters.any("plugin", |value| object("plugin", value))
         && filters.any("daemon", |value| object("daemon", value))
         && filters.any("scope", |scope| *scope == event.scope)

@@ -35,7 +35,8 @@ pub(crate) fn open_mount_source(
             volumes.release(&holder);
             root?
         }
-        MountSource::Host { .. } | MountSource::Volume(_) | MountSource::Tmpfs { .. } => return Ok(None),
+        MountSource::Volume(volume) => return volumes.check_not_moved(&volume.name).map(|()| None),
+        MountSource::Host { .. } | MountSource::Tmpfs { .. } => return Ok(None),
     };
     Ok(Some((root, rest)))
 }

@@ -5,6 +5,7 @@
 //! to the data and then moved in.
 
 mod mounted;
+mod moves;
 mod populate;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use crate::host::sizes::directory_size;
 use crate::model::clock;
 use crate::model::error::{EngineError, Failure};
 pub(crate) use mounted::validate_options as check_options;
+pub use moves::MoveMark;
 
 const METADATA_FILE: &str = "volume.json";
 const DATA_DIR: &str = "_data";
@@ -46,6 +48,9 @@ pub struct Volume {
     /// Driver options that describe what to mount, if anything.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
+    /// Set while the volume moves between hosts.
+    #[serde(skip)]
+    pub mark: Option<MoveMark>,
 }
 
 /// All volumes of an engine. Calls may block on the disk.
@@ -59,7 +64,7 @@ pub(crate) struct Volumes {
     leftovers: Mutex<Vec<PathBuf>>,
     /// Per-volume locks for populating and mounting.
     locks: populate::VolumeLocks,
-    /// The containers and file requests currently using each volume that is backed by a mount.
+    /// The containers and file requests currently using each volume.
     mount_users: mounted::MountUsers,
     /// Owner of new volumes; root if `None`.
     owner: Option<(u32, u32)>,
@@ -92,13 +97,17 @@ impl Volumes {
             let volume = bytes
                 .ok()
                 .and_then(|bytes| serde_json::from_slice::<Volume>(&bytes).ok());
-            match volume.filter(|volume| volume.name == name) {
-                Some(volume) => {
+            match volume {
+                Some(volume) if moves::original_name(&name) == Some(volume.name.as_str()) => {
+                    by_name.insert(name.clone(), volume.to_old_copy(name));
+                }
+                Some(mut volume) if volume.name == name => {
+                    volume.mark = MoveMark::read(&entry.path()).map_err(failed("reading a volume in"))?;
                     populate::recover(&entry.path());
                     by_name.insert(name, volume);
                 }
                 // Leave the volume's data on disk for manual recovery.
-                None => tracing::error!(?metadata_path, "skipping a volume with unreadable metadata"),
+                Some(_) | None => tracing::error!(?metadata_path, "skipping a volume with unreadable metadata"),
             }
         }
         Ok(Self {
@@ -137,19 +146,48 @@ impl Volumes {
         self.lock_volume_map().get(name).cloned()
     }
 
-    /// All volumes, sorted by name.
+    /// All volumes except incoming ones, sorted by name.
     pub(crate) fn list(&self) -> Vec<Volume> {
-        self.lock_volume_map().values().cloned().collect()
+        let by_name = self.lock_volume_map();
+        by_name
+            .values()
+            .filter(|volume| !volume.is_incoming())
+            .cloned()
+            .collect()
     }
 
-    /// Gets or creates a volume; the flag is true if it was created. The name must already be validated.
+    /// Gets or creates a container's volume; the flag is true if it was created. The name must already be validated.
+    /// Fails if the volume has moved away, since the container would silently run without its data.
     pub(crate) fn get_or_create(
         &self,
+        name: &str,
+        settings: (&BTreeMap<String, String>, &BTreeMap<String, String>),
+        anonymous: bool,
+    ) -> Result<(Volume, bool), Failure> {
+        let mut by_name = self.lock_volume_map();
+        moves::check_not_moved(&by_name, name)?;
+        self.get_or_insert(&mut by_name, name, settings, anonymous)
+    }
+
+    /// Like `get_or_create`, for `volume create`: it accepts a volume that has moved, but not one that is moving.
+    pub(crate) fn create(
+        &self,
+        name: &str,
+        settings: (&BTreeMap<String, String>, &BTreeMap<String, String>),
+        anonymous: bool,
+    ) -> Result<(Volume, bool), Failure> {
+        let (volume, is_new) = self.get_or_insert(&mut self.lock_volume_map(), name, settings, anonymous)?;
+        volume.check_unmarked()?;
+        Ok((volume, is_new))
+    }
+
+    fn get_or_insert(
+        &self,
+        by_name: &mut BTreeMap<String, Volume>,
         name: &str,
         (labels, options): (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
-        let mut by_name = self.lock_volume_map();
         if let Some(volume) = by_name.get(name) {
             return Ok((volume.clone(), false));
         }
@@ -159,6 +197,7 @@ impl Volumes {
             labels: labels.clone(),
             anonymous,
             options: options.clone(),
+            mark: None,
         };
         self.create_on_disk(&volume).map_err(|source| Failure::Volume {
             name: name.to_owned(),
@@ -180,6 +219,9 @@ impl Volumes {
         let mut file = File::create(temp_path.join(METADATA_FILE))?;
         file.write_all(&serde_json::to_vec(volume)?)?;
         file.sync_all()?;
+        if let Some(mark) = &volume.mark {
+            mark.write(&temp_path)?;
+        }
         File::open(&temp_path)?.sync_all()?;
         fs::rename(&temp_path, self.root.join(&volume.name))?;
         File::open(&self.root)?.sync_all()
@@ -219,9 +261,14 @@ impl Volumes {
     /// Removes a volume without fsync; after a host crash it may reappear, unused.
     pub(crate) fn move_to_trash(&self, name: &str) -> Result<RemovedVolume, Failure> {
         let mut by_name = self.lock_volume_map();
-        if !by_name.contains_key(name) {
-            return Err(Failure::NoSuchVolume(name.to_owned()));
-        }
+        let volume = by_name
+            .get(name)
+            .ok_or_else(|| Failure::NoSuchVolume(name.to_owned()))?;
+        volume.check_unmarked()?;
+        self.rename_to_trash(&mut by_name, name)
+    }
+
+    fn rename_to_trash(&self, by_name: &mut BTreeMap<String, Volume>, name: &str) -> Result<RemovedVolume, Failure> {
         let failed = |source| Failure::Volume {
             name: name.to_owned(),
             doing: "removing it",
@@ -256,9 +303,9 @@ impl Volumes {
 
     /// Fills an empty volume with its initial files. `copy` writes into the given directory and returns
     /// whether there was anything to copy from. Of concurrent callers, only the first copies. After a crash,
-    /// the copy is either discarded or finished later.
+    /// the copy is either discarded or finished later. The caller has acquired the volume, so it is not marked.
     pub(crate) fn populate(&self, name: &str, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
-        let has_mount_options = self.get(name).is_some_and(|volume| !volume.options.is_empty());
+        let has_mount_options = self.has_mount_options(name);
         self.locks.with_lock(name, || {
             if has_mount_options {
                 populate::populate_mounted(&self.data_dir(name), copy)
@@ -268,13 +315,29 @@ impl Volumes {
         })
     }
 
-    /// Mounts a volume that has mount options and records `holder`, a container or file request, as its user.
+    fn has_mount_options(&self, name: &str) -> bool {
+        self.lock_volume_map()
+            .get(name)
+            .is_some_and(|volume| !volume.options.is_empty())
+    }
+
+    /// Records `holder`, a container or file request, as a user of a volume, and mounts one that has mount options.
+    /// Fails if the volume is moving or has moved.
     pub(crate) fn acquire(&self, name: &str, holder: &str) -> Result<(), Failure> {
-        let Some(volume) = self.get(name).filter(|volume| !volume.options.is_empty()) else {
-            return Ok(());
+        let by_name = self.lock_volume_map();
+        let Some(volume) = by_name.get(name) else {
+            return moves::check_not_moved(&by_name, name);
         };
+        volume.check_unmarked()?;
+        if volume.options.is_empty() {
+            // Still under the lock, so that a volume gets a user or a mark, but never both.
+            self.mount_users.add(name, holder);
+            return Ok(());
+        }
+        let options = volume.options.clone();
+        drop(by_name);
         self.locks.with_lock(name, || {
-            let mounted = mounted::mount_volume(&self.data_dir(name), &volume.options);
+            let mounted = mounted::mount_volume(&self.data_dir(name), &options);
             mounted.map_err(|source| Failure::Volume {
                 name: name.to_owned(),
                 doing: "mounting it",
@@ -285,16 +348,18 @@ impl Volumes {
         })
     }
 
-    /// After an engine restart, records that `holder` still uses a volume that is already mounted.
+    /// After an engine restart, records that `holder` still uses a volume.
     pub(crate) fn restore_mount_user(&self, name: &str, holder: &str) {
-        if self.get(name).is_some_and(|volume| !volume.options.is_empty()) {
-            self.mount_users.add(name, holder);
-        }
+        self.mount_users.add(name, holder);
     }
 
     /// Releases all volumes used by `holder`, a container or file request, and unmounts those with no other user.
     pub(crate) fn release(&self, holder: &str) {
         for name in self.mount_users.volumes_of(holder) {
+            if !self.has_mount_options(&name) {
+                self.mount_users.remove(&name, holder);
+                continue;
+            }
             self.locks.with_lock(&name, || {
                 if self.mount_users.remove(&name, holder)
                     && let Err(error) = mounted::unmount_volume(&self.data_dir(&name))

@@ -183,6 +183,14 @@ pub enum Failure {
     NoSuchVolume(String),
     #[error("remove {name}: volume is in use - [{}]", users.join(", "))]
     VolumeInUse { name: String, users: Vec<String> },
+    #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
+    VolumeMoving { name: String, is_incoming: bool },
+    #[error(
+        "volume {name} has moved to another host; remove its old copy {old_copy}, or create the volume, to get an empty one"
+    )]
+    VolumeMoved { name: String, old_copy: String },
+    #[error("volume {0} is still in use")]
+    VolumeBusy(String),
     #[error("volume {name}: {doing}: {source}")]
     Volume {
         name: String,

@@ -146,6 +146,11 @@ impl EngineHandle {
         Volumes(self)
     }
 
+    /// Publishes an event about a service of the cluster.
+    pub fn emit_service_event(&self, action: &str, id: &str, attributes: &[(&str, &str)]) {
+        self.emit("service", action, id, attributes);
+    }
+
     fn emit(&self, kind: &str, action: &str, id: &str, attributes: &[(&str, &str)]) {
         let attributes = attributes
             .iter()

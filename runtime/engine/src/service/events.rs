@@ -110,7 +110,7 @@ fn build_event(kind: &str, action: &str, id: &str, attributes: BTreeMap<String, 
             id: id.to_owned(),
             attributes,
         },
-        scope: "local".to_owned(),
+        scope: if kind == "service" { "swarm" } else { "local" }.to_owned(),
         time: now.div_euclid(clock::NANOS_PER_SECOND),
         time_nano: now,
     }

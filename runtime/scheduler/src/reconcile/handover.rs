@@ -9,12 +9,22 @@
 //! ```
 //!
 //! Containers that must share a host take each of these steps together.
+//!
+//! In a volume move (ADR 30), the new host waits for the volumes and claims before it starts, since a container that
+//! has written to them can never return.
 
 use super::{Agent, Instance, LocalState, ReconcileStep};
-use crate::documents::{ContainerReport, Handover, PlacementFailure, RunState};
+use crate::documents::{ContainerReport, ContainerStatus, Handover, Health, PlacementFailure, RunState};
 use crate::keys;
 use crate::state::{Container, State};
+use crate::volumes::MovePhase;
 use crate::writes::TransactionBuilder;
+
+fn is_volume_move_aborted(state: &State, container: &Container) -> bool {
+    container
+        .volume_handover()
+        .is_some_and(|id| state.volume_move(id).is_none())
+}
 
 impl Agent<'_> {
     fn write_handover_progress(&self, id: &str, container: &Container, is_stopped: bool) -> TransactionBuilder {
@@ -74,7 +84,10 @@ impl Agent<'_> {
                 && (other.handover.is_some() || other.is_accepted_by_host())
                 && other.current_failure().is_none()
         };
-        if container.is_old_instance_stopped() || !state.containers_in_same_move(container).all(is_created) {
+        if container.is_old_instance_stopped()
+            || is_volume_move_aborted(state, container)
+            || !state.containers_in_same_move(container).all(is_created)
+        {
             return None;
         }
         // Check the current run state too, because a client may have restarted the container after this host
@@ -109,9 +122,11 @@ impl Agent<'_> {
                 None => self.report_failure(id, container, failure).map(ReconcileStep::Release),
             };
         }
-        if let Some(failure) = group
-            .iter()
-            .find_map(|(id, other)| local.current_failure(id, other).or(other.current_failure()))
+        // One failure aborts a whole volume move, and after its commit only the failed container is retried.
+        if container.volume_handover().is_none()
+            && let Some(failure) = group
+                .iter()
+                .find_map(|(id, other)| local.current_failure(id, other).or(other.current_failure()))
         {
             return Some(ReconcileStep::Fail(PlacementFailure {
                 placement: placement.index,
@@ -119,8 +134,9 @@ impl Agent<'_> {
             }));
         }
         let Some(instance) = instance else {
-            let is_next =
-                self.may_create(state, local, container) && !self.conflicts_with_evicted(state, local, container);
+            let is_next = self.may_create(state, local, container)
+                && !self.conflicts_with_evicted(state, local, container)
+                && !is_volume_move_aborted(state, container);
             return is_next.then_some(ReconcileStep::Create);
         };
         let Some(observed) = &instance.observed else {
@@ -130,6 +146,12 @@ impl Agent<'_> {
             return Some(ReconcileStep::Write(
                 self.write_handover_progress(id, container, false).build(),
             ));
+        }
+        if let Some(move_id) = container.volume_handover() {
+            state
+                .volume_move(move_id)
+                .filter(|moving| moving.phase == MovePhase::Arrived)?;
+            return self.claim(id, container, observed);
         }
         if !container.is_old_instance_stopped() {
             let host = &old.placement.host;
@@ -151,9 +173,17 @@ impl Agent<'_> {
         {
             return None;
         }
+        self.claim(id, container, observed)
+    }
+
+    /// Ends a handover on its target, and evicts the old instance.
+    fn claim(&self, id: &str, container: &Container, observed: &ContainerStatus) -> Option<ReconcileStep> {
+        let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
         let mut observed = observed.clone();
         if !container.plan.as_ref()?.starts {
             observed.run_state = container.run_state();
+        } else if observed.run_state == RunState::Created {
+            (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
         }
         let report = ContainerReport {
             placement: (**placement).clone(),

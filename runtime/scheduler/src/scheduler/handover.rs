@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::moves::{MAX_MOVES_PER_TRANSACTION, REASON_NO_RESTART_POLICY};
+use super::moves::{MAX_MOVES_PER_TRANSACTION, REASON_NO_RESTART_POLICY, Relocation};
 use super::round::SchedulingRound;
 use crate::documents::{MoveOrder, RunState};
 use crate::group::{ColocationGroup, GroupMember};
@@ -72,30 +72,22 @@ impl<'a> SchedulingRound<'a, '_> {
             choice
                 .reasons
                 .insert(0, format!("moved from {}, {why}", state.host_name(source)));
-            let failed = failed
+            let failed: BTreeMap<String, String> = failed
                 .into_iter()
                 .map(|(host, error)| (host.clone(), error.clone()))
                 .collect();
-            self.relocate(
-                group,
-                host,
-                &choice.reasons,
-                state.supports_handover().then_some(&failed),
-            );
+            let relocation = if state.supports_handover() {
+                Relocation::Handover(&failed)
+            } else {
+                Relocation::Recreate
+            };
+            self.relocate(group, host, &choice.reasons, relocation);
         }
     }
 
     fn reason_to_stay(&self, group: &ColocationGroup<'a>, since: u64) -> Option<String> {
-        if let Some(pin_reason) = group.pin_reason() {
-            return Some(pin_reason);
-        }
-        if let Some(temporary) = group.auto_remove_member() {
-            let name = if group.members.len() == 1 {
-                "it"
-            } else {
-                &temporary.observed.name
-            };
-            return Some(format!("a client waits for {name} (--rm)"));
+        if let Some(reason) = group.pin_reason().or_else(|| group.auto_remove_reason()) {
+            return Some(reason);
         }
         if !group.members.iter().any(GroupMember::starts_after_handover) {
             return Some(REASON_STOPPED.to_owned());
@@ -147,7 +139,10 @@ impl<'a> SchedulingRound<'a, '_> {
                 let (id, container, target) = (member.id, member.container, &member.placement.host);
                 let name = state.host_name(target);
                 let mut plan = container.aborted_plan(format!("its move to {name} was aborted: {reason}"));
-                if container.current_failure().is_some() {
+                if container.volume_handover().is_some() {
+                    // The target starts nothing before its claim, so there is no need to wait for it.
+                    writes.evict_move_target(id, container);
+                } else if container.current_failure().is_some() {
                     plan.failed.insert(target.clone(), reason.clone());
                 } else if state.is_host_lost(target) {
                     writes.if_lost_and_unregistered(target).evict_move_target(id, container);
@@ -160,6 +155,12 @@ impl<'a> SchedulingRound<'a, '_> {
 
     fn reason_to_abort(&mut self, member: &GroupMember<'a>) -> Option<String> {
         let (state, container, target) = (self.state, member.container, member.placement.value.host.as_str());
+        if let Some(id) = container.volume_handover() {
+            return state
+                .volume_move(id)
+                .is_none()
+                .then(|| "its volumes did not move".to_owned());
+        }
         if state.is_host_lost(target) {
             return self
                 .unregister_host_services(target)
@@ -187,7 +188,7 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 
     /// Whether the group's host is still creating a new container that must be colocated with this group.
-    fn has_pending_member(&self, group: &ColocationGroup<'a>) -> bool {
+    pub(super) fn has_pending_member(&self, group: &ColocationGroup<'a>) -> bool {
         let containers = self
             .ledger()
             .host_usage(group.current_host())
@@ -203,7 +204,7 @@ impl<'a> SchedulingRound<'a, '_> {
         })
     }
 
-    fn delete_move_orders(&mut self, group: &ColocationGroup<'a>) {
+    pub(super) fn delete_move_orders(&mut self, group: &ColocationGroup<'a>) {
         for member in group.members.iter().filter(|member| member.container.order.is_some()) {
             let key = keys::container(member.id, "order");
             let mut writes = self.new_transaction();

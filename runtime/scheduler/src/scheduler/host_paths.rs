@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use berth_wire::host_paths::holds_files;
+
 use crate::documents::Request;
 use crate::host_selection::{HostCheck, PlacementQuery, meets_constraints};
 use crate::state::State;
@@ -13,20 +15,6 @@ const IDENTITY_LABELS: [&str; 3] = [
     "com.docker.compose.project",
     "com.docker.compose.service",
     "com.docker.compose.container-number",
-];
-/// Paths that describe a host and hold no project's files.
-const SYSTEM_PATHS: [&str; 11] = [
-    "/dev",
-    "/proc",
-    "/sys",
-    "/run/docker.sock",
-    "/var/run/docker.sock",
-    "/run/berth",
-    "/etc/timezone",
-    "/etc/localtime",
-    "/etc/ssl/certs",
-    "/usr/share/zoneinfo",
-    "/lib/modules",
 ];
 
 /// A bind mount of an existing container.
@@ -137,12 +125,3 @@ fn project_uses<'a>(
     uses
 }
 
-fn holds_files(path: &str) -> bool {
-    let path = Path::new(path);
-    path.starts_with("/dev/shm")
-        || path.parent().is_some_and(|parent| parent.starts_with("/etc/ssl/certs"))
-            && !path.ends_with("ca-certificates.crt")
-        || !SYSTEM_PATHS
-            .iter()
-            .any(|system| path.starts_with(system) || Path::new(system).starts_with(path))
-}

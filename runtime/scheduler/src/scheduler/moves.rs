@@ -16,7 +16,8 @@ use crate::documents::{Health, Placement, Plan};
 use crate::group::{ColocationGroup, GroupMember};
 use crate::host_selection::{HostCheck, HostSelection, PlacementQuery};
 use crate::keys;
-use crate::state::{ContainerState, State};
+use crate::state::{ContainerState, State, Stored};
+use crate::volumes::VolumeMove;
 use crate::writes::TransactionBuilder;
 
 /// Maximum containers moved per transaction. The store allows 100 conditions and writes, and a container
@@ -27,8 +28,39 @@ pub(super) const REASON_NO_RESTART_POLICY: &str = "no restart policy";
 /// Milliseconds before a host retries a container that it failed to create, when no other host fits.
 const RETRY_DELAY_MS: u64 = 5_000;
 
+/// How containers get to their new host.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Relocation<'r> {
+    /// The old instances are removed first, unless their host is lost.
+    Recreate,
+    /// The handover of a drain or rebalance, with the errors of the targets that have failed so far.
+    Handover(&'r BTreeMap<String, String>),
+    /// A handover that also waits for this move.
+    WithVolumes(&'r Stored<VolumeMove>),
+}
+
+impl Relocation<'_> {
+    /// The part of the plan that all `moved` containers share.
+    fn plan(self, moved: &[&GroupMember<'_>], reasons: &[String]) -> Plan {
+        let mut plan = Plan {
+            reasons: reasons.to_vec(),
+            ..Plan::default()
+        };
+        match self {
+            Self::Recreate => return plan,
+            Self::Handover(failed) => plan.failed.clone_from(failed),
+            Self::WithVolumes(moving) => plan.volume_move.clone_from(&moving.id),
+        }
+        plan.handover = moved.iter().map(|member| member.id.to_owned()).collect();
+        plan
+    }
+}
+
 impl<'a> SchedulingRound<'a, '_> {
     pub(super) fn reconcile_group(&mut self, group: &ColocationGroup<'a>) {
+        if self.follow_volume_move(group) {
+            return;
+        }
         let (state, current_host) = (self.state, group.current_host());
         let is_settled = group.is_created_on_one_host();
         if !is_settled {
@@ -42,22 +74,21 @@ impl<'a> SchedulingRound<'a, '_> {
                 "{} was back before another host had started it",
                 state.host_name(holder)
             )];
-            return self.relocate(group, holder, &reasons, None);
+            return self.relocate(group, holder, &reasons, Relocation::Recreate);
         }
         if state.is_host_lost(current_host) {
             return self.fail_over(group);
         }
-        if let Some(member) = group
-            .members
-            .iter()
-            .find(|member| member.container.current_failure().is_some())
-        {
-            return self.handle_failure(group, *member);
+        if let Some(member) = group.failed_member() {
+            return self.handle_failure(group, member);
         }
         if group.members.iter().any(|member| member.placement.host != current_host) {
             return self.colocate_split_group(group);
         }
-        if !is_settled || group.members.iter().any(|member| member.container.handover.is_some()) {
+        if !is_settled
+            || group.members.iter().any(|member| member.container.handover.is_some())
+            || self.hold_for_volumes(group)
+        {
             return;
         }
         let order = group.members.iter().find_map(|member| member.container.order.as_ref());
@@ -137,7 +168,7 @@ impl<'a> SchedulingRound<'a, '_> {
                     "moved from a host that was removed".to_owned()
                 };
                 choice.reasons.insert(0, origin);
-                self.relocate(group, host, &choice.reasons, None);
+                self.relocate(group, host, &choice.reasons, Relocation::Recreate);
             }
             None => self.mark_waiting(group, &format!("waits: {}", choice.rejection_message())),
         }
@@ -216,20 +247,33 @@ impl<'a> SchedulingRound<'a, '_> {
             let plan = member.container.plan.as_ref();
             plan.is_some_and(|plan| plan.failed.contains_key(&member.placement.host))
         };
+        // Anonymous volumes pin nothing, but after a volume move they hold the data that it was meant to keep.
+        let has_moved_volumes = |member: &GroupMember<'_>| {
+            member
+                .container
+                .plan
+                .as_ref()
+                .is_some_and(|plan| !plan.volume_move.is_empty())
+        };
         let stays = group.pin_reason().is_some()
+            || group.members.iter().any(has_moved_volumes)
             || group.members.iter().any(is_resuming)
             || has_started && group.members.iter().any(has_retried);
         if let Some(host) = choice.host.filter(|_| !stays) {
-            return self.relocate(group, host, &choice.reasons, None);
+            return self.relocate(group, host, &choice.reasons, Relocation::Recreate);
         }
-        let is_due = self
-            .timers
-            .has_elapsed(Timer::Failed(member.placement.index), RETRY_DELAY_MS);
         // Do not retry hosts that failed earlier if the group has anonymous volumes or running containers:
         // each move would orphan those volumes and restart those containers.
         let has_volumes = |member: &GroupMember<'_>| !member.observed.anonymous_volumes.is_empty();
         let tries_others = !stays && !has_started && !group.members.iter().any(has_volumes);
-        // Retry all failed containers of the group together, so that their retry delays do not add up.
+        self.retry_when_due(group, member, tries_others);
+    }
+
+    /// Retries all failed containers of the group together with `first`, so that their retry delays do not add up.
+    pub(super) fn retry_when_due(&mut self, group: &ColocationGroup<'a>, first: GroupMember<'a>, tries_others: bool) {
+        let is_due = self
+            .timers
+            .has_elapsed(Timer::Failed(first.placement.index), RETRY_DELAY_MS);
         for member in &group.members {
             match member.container.current_failure() {
                 Some(_) if is_due => self.retry(member, tries_others),
@@ -273,7 +317,7 @@ impl<'a> SchedulingRound<'a, '_> {
             choice = self.select_host_for_group(group, Vec::new());
         }
         match choice.host {
-            Some(host) => self.relocate(group, host, &choice.reasons, None),
+            Some(host) => self.relocate(group, host, &choice.reasons, Relocation::Recreate),
             None => self.mark_waiting(
                 group,
                 &format!("waits to be on one host with its group: {}", choice.rejection_message()),
@@ -376,14 +420,13 @@ impl<'a> SchedulingRound<'a, '_> {
         member.container.unevicted_instance().filter(is_stranded)
     }
 
-    /// Moves the containers of `group` to `host`, except those already there. In a drain or rebalance,
-    /// `handover` lists the target hosts that have failed so far.
+    /// Moves the containers of `group` to `host`, except those already there.
     pub(super) fn relocate(
         &mut self,
         group: &ColocationGroup<'a>,
         host: &'a str,
         reasons: &[String],
-        handover: Option<&BTreeMap<String, String>>,
+        relocation: Relocation<'_>,
     ) {
         let state = self.state;
         self.mark_moving(group);
@@ -403,30 +446,26 @@ impl<'a> SchedulingRound<'a, '_> {
             .is_host_lost(group.current_host())
             .then(|| group.ids_to_start_on_failover());
         let query = self.group_placement_query(group);
-        let ids: Vec<String> = moved
-            .iter()
-            .filter(|_| handover.is_some())
-            .map(|member| member.id.to_owned())
-            .collect();
+        let shared = relocation.plan(&moved, reasons);
         for members in moved.chunks(MAX_MOVES_PER_TRANSACTION) {
             let mut writes = self.new_move_transaction(host);
+            if let Relocation::WithVolumes(moving) = relocation {
+                writes.if_key_unchanged(keys::volume_move(&moving.source), Some(moving));
+            }
             for member in members {
                 let chosen = HostCheck::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
                 let account = self.ledger().host_usage(host);
-                let plan = Plan {
-                    reasons: reasons
-                        .iter()
-                        .cloned()
-                        .chain(describe_abandoned_volumes(state, group, member, host))
-                        .collect(),
-                    handover: ids.clone(),
-                    failed: handover.cloned().unwrap_or_default(),
+                let mut plan = Plan {
                     starts: failed_over
                         .as_ref()
                         .map_or_else(|| member.starts_after_handover(), |started| started.contains(member.id)),
                     keeps_ports: account.is_some_and(|account| query.is_satisfied(&chosen, self.ledger(), account)),
-                    ..Plan::default()
+                    ..shared.clone()
                 };
+                if plan.volume_move.is_empty() {
+                    plan.reasons
+                        .extend(describe_abandoned_volumes(state, group, member, host));
+                }
                 self.write_move(&mut writes, member, host, plan);
                 self.ledger_mut().add(host, member.id, member.container);
             }

@@ -9,6 +9,7 @@ use crate::documents::{LocalResource, Placement, Plan, Rejection, Request, Resou
 use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::keys;
 use crate::state::{Container, Stored};
+use crate::volumes::commands::check_not_moving;
 
 /// Milliseconds that a create request waits for capacity before it is rejected. This lets the scheduler see
 /// capacity freed by a `docker rm` that has just returned.
@@ -193,6 +194,15 @@ impl<'a> SchedulingRound<'a, '_> {
 
     /// Chooses a container's initial host.
     fn schedule_initial(&mut self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<&'a str> {
+        let state = self.state;
+        if let Err(error) = pending
+            .request
+            .named_volumes()
+            .try_for_each(|name| check_not_moving(state, name))
+        {
+            self.reject(pending, error.status, error.message);
+            return None;
+        }
         let Some(query) = self.placement_query(pending, users) else {
             let waits = "waits for containers that it belongs to, which move";
             self.modify_plan(pending.id, pending.container, |plan| waits.clone_into(&mut plan.waits));
@@ -260,7 +270,7 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 
     /// The containers, with their hosts, that determine where the resource `pin` is now, since it moves with
-    /// them. Empty for a volume with data, which never moves.
+    /// them. Empty for a volume with data, which does not follow its containers.
     fn containers_using_resource(
         &self,
         pin: &'a ResourceLocation,

@@ -1,7 +1,7 @@
-//! One scheduling pass over the whole cluster: moves containers where needed, places new ones, then runs services.
+//! One scheduling pass over the whole cluster: moves volumes and containers, places new containers, then runs services.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::transaction::Transaction;
 
@@ -35,6 +35,8 @@ pub(super) struct SchedulingRound<'a, 't> {
     /// Hosts from which a drain or rebalance is currently moving containers. Each moves one colocated group
     /// at a time, so a service loses only one replica at a time.
     pub(super) handing_over: BTreeSet<&'a str>,
+    /// The groups that leave their host only with their volumes, by their first container: their `waits` and `stays`.
+    pub(super) held_by_volumes: BTreeMap<&'a str, (String, String)>,
     /// Containers that have moved, and are unhealthy or have failed since.
     pub(super) unhealthy_after_move: Vec<&'a Container>,
     /// Hosts that are down and whose service discovery entries this scheduling pass removes.
@@ -66,6 +68,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             losses,
             moving: BTreeSet::new(),
             handing_over: sources.chain(resuming.filter_map(Container::host)).collect(),
+            held_by_volumes: BTreeMap::new(),
             unhealthy_after_move: state
                 .containers
                 .values()
@@ -77,11 +80,13 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     }
 
     pub(super) fn decide(mut self, wall_clock: i64) -> Vec<Transaction> {
+        let groups = colocation_groups(self.state.containers.iter());
+        self.reconcile_volume_moves(&groups);
         self.delete_orphaned_evictions();
         self.unregister_lost_hosts();
         self.unmark_restored_hosts();
         self.delete_replaced_records();
-        for group in colocation_groups(self.state.containers.iter()) {
+        for group in groups {
             if !group.awaits_restore_confirmation(self.state) {
                 self.reconcile_group(&group);
             }

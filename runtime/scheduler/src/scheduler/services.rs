@@ -6,12 +6,15 @@
 //! ```
 //!
 //! The status and the next batch follow from the stored tasks alone, never from changes of the same round. So a full
-//! transaction can leave any slot to the next round.
+//! transaction can leave any slot to the next round. For a job, [`jobs`] decides the status, batch and replacements.
 
+mod jobs;
 mod placement;
+mod preview;
 mod replacement;
 mod rollout;
 mod slots;
+mod volume_moves;
 
 use std::collections::BTreeSet;
 
@@ -27,13 +30,15 @@ use crate::writes::TransactionBuilder;
 use rollout::Rollout;
 use slots::{Demand, Slot};
 
+pub(super) use replacement::task_id;
+
 /// The store allows 100 conditions and writes per transaction. Further writes wait for the next round.
 const MAX_WRITES: usize = 90;
 /// Milliseconds that hosts get to write back their tasks after a restore. Then the restored state counts.
 const WRITE_BACK_TIMEOUT_MS: u64 = 30_000;
 
 impl<'a> SchedulingRound<'a, '_> {
-    /// `wall_clock` is the time for timestamps, in Unix nanoseconds.
+    /// `wall_clock` is the time for timestamps and schedules, in Unix nanoseconds.
     pub(super) fn reconcile_services(&mut self, wall_clock: i64) -> Vec<Transaction> {
         let state = self.state;
         let mut transactions = Vec::new();
@@ -71,11 +76,14 @@ impl<'a> SchedulingRound<'a, '_> {
         }
         let mut slots = self.read_slots(service, tasks);
         let mut rollout = Rollout::new(state, service, wall_clock);
-        if let Some(mut rollback) = rollout.advance(&slots, self.timers) {
+        let batch = if rollout.is_job() {
+            rollout.advance_job(&slots, self.timers)
+        } else if let Some(mut rollback) = rollout.advance(&slots, self.timers) {
             rollback.conditions.extend(self.new_transaction().build().conditions);
             return Some(rollback);
-        }
-        let batch = rollout.next_batch(&slots, self.timers);
+        } else {
+            rollout.next_batch(&slots, self.timers)
+        };
         let task_writes = self.reconcile_slots(&rollout, &mut slots, &batch);
         if task_writes.is_empty() && state.services.status(service) == Some(&rollout.status) {
             return None;
@@ -101,15 +109,21 @@ impl<'a> SchedulingRound<'a, '_> {
         let mut writes = Vec::new();
         for index in 0..slots.len() {
             let slot = &mut slots[index];
-            match slot.demand {
-                Demand::AwaitsVolume => continue,
-                Demand::Unwanted => slot.remove_tasks(),
-                Demand::Wanted => {
-                    slot.replace_tasks(rollout, batch.contains(&slot.id));
-                    slot.trim_history();
-                    self.place_task(rollout.service, slots, index);
-                    slots[index].promote_task();
+            let is_in_batch = batch.contains(&slot.id);
+            if rollout.is_job() {
+                slot.run_job(rollout, is_in_batch);
+            } else {
+                match slot.demand {
+                    Demand::AwaitsVolume => {}
+                    Demand::Unwanted => slot.remove_tasks(),
+                    Demand::Wanted => slot.replace_tasks(rollout, is_in_batch),
                 }
+            }
+            slot.follow_volume_moves(rollout);
+            if slot.demand == Demand::Wanted {
+                slot.trim_history();
+                self.place_task(rollout.service, slots, index);
+                slots[index].promote_task();
             }
             let of_slot = slots[index].writes(self.state);
             if !writes.is_empty() && writes.len() + of_slot.len() > MAX_WRITES {

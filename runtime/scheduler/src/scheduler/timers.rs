@@ -104,6 +104,11 @@ impl Timers {
         self.now >= end
     }
 
+    /// Asks for a scheduling pass after this time, even if the state does not change.
+    pub(super) fn wake_after(&mut self, duration_ms: u64) {
+        self.wake_at(self.now.saturating_add(duration_ms));
+    }
+
     fn wake_at(&mut self, time: u64) {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }

@@ -12,6 +12,7 @@ use std::net::Ipv4Addr;
 
 use berth_wire::transaction::{Condition, Transaction};
 
+use super::constraints::SlotId;
 use super::{Desired, Port, Task, TaskRef, TaskReport, TaskState, keys};
 use crate::documents::RunState;
 use crate::reconcile::Agent;
@@ -52,6 +53,12 @@ pub struct LocalTask {
     pub was_interrupted: bool,
 }
 
+impl LocalTask {
+    pub(super) fn run_state(&self) -> Option<RunState> {
+        self.container.as_ref().map(|container| container.run_state)
+    }
+}
+
 /// A host's tasks, by container ID.
 pub type LocalTasks = BTreeMap<String, LocalTask>;
 
@@ -85,7 +92,7 @@ pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalTasks, now: i64)
     let assigned = state.services.tasks.iter().filter(|(_, task)| task.host == agent.host);
     let ids: BTreeSet<&String> = assigned.map(|(id, _)| id).chain(local.keys()).collect();
     let next_step = |id: &str| {
-        let local = local.get(id);
+        let (all_local, local) = (local, local.get(id));
         match state.services.task(id).filter(|stored| !stored.task.host.is_empty()) {
             None => running_container(local).is_none().then_some(TaskStep::Remove),
             Some(stored) if stored.task.host != agent.host => Some(TaskStep::Remove),
@@ -94,6 +101,7 @@ pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalTasks, now: i64)
                 agent,
                 stored,
                 local,
+                all_local,
                 now,
             }
             .next_step(),
@@ -126,6 +134,13 @@ pub fn registration_fence(state: &State, record: &Task) -> Option<Condition> {
     })
 }
 
+/// The host's other tasks of the same slot.
+pub(super) fn others_in_slot<'a>(local: &'a LocalTasks, task: &'a Task) -> impl Iterator<Item = &'a LocalTask> {
+    local.values().filter(move |LocalTask { record, .. }| {
+        record.id != task.id && record.service == task.service && SlotId::of(record) == SlotId::of(task)
+    })
+}
+
 fn running_container(local: Option<&LocalTask>) -> Option<&Observed> {
     let container = local?.container.as_ref()?;
     (container.run_state == RunState::Running).then_some(container)
@@ -137,6 +152,7 @@ struct AssignedTask<'a> {
     agent: Agent<'a>,
     stored: TaskRef<'a>,
     local: Option<&'a LocalTask>,
+    all_local: &'a LocalTasks,
     now: i64,
 }
 
@@ -262,7 +278,7 @@ impl AssignedTask<'_> {
             None
         } else if self.container().is_none() {
             Some(TaskStep::Create)
-        } else if task.desired == Desired::Running && !self.awaits_volume() {
+        } else if task.desired == Desired::Running && !self.awaits_predecessor() && !self.awaits_volume() {
             Some(TaskStep::Start)
         } else {
             self.report(TaskReport {
@@ -270,6 +286,13 @@ impl AssignedTask<'_> {
                 ..TaskReport::default()
             })
         }
+    }
+
+    /// Whether a task that must stop first runs, as after a restart without quorum that the scheduler does not know of.
+    fn awaits_predecessor(&self) -> bool {
+        let task = self.stored.task;
+        !task.starts_first
+            && others_in_slot(self.all_local, task).any(|other| other.run_state() == Some(RunState::Running))
     }
 
     /// Whether a task of a removed service is still stopping on one of this task's volumes.
@@ -489,6 +512,17 @@ mod tests {
         }
         let report = state.services.reports.get("t").unwrap();
         assert_eq!((report.running_since, report.time), (1, 3));
+    }
+
+    #[test]
+    fn stop_first_task_waits_for_a_predecessor_that_was_restarted_in_place() {
+        for (predecessor, starts) in [("running", false), ("exited", true)] {
+            let (mut local, mut old) = (host("created"), host(predecessor).remove("t").unwrap());
+            old.record = task("old", "a", Desired::Running);
+            local.insert("old".to_owned(), old);
+            let steps = plan_steps(&cluster("ready"), AGENT, &local, 1);
+            assert_eq!(steps.iter().any(|(_, step)| matches!(step, TaskStep::Start)), starts);
+        }
     }
 
     #[test]

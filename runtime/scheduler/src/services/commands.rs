@@ -1,12 +1,17 @@
 //! The transactions that create, update, roll back and remove a service.
 
+mod plan;
 mod ports;
+mod revisions;
 
 use berth_wire::transaction::Transaction;
 use serde_json::{Map, Value};
 
+pub use self::plan::plan_deploy;
+pub use self::revisions::images_of;
+use self::revisions::{build_revision, find_equal_revision};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
-use super::parse::ParsedSpec;
+use super::parse::{ParsedSpec, mode_name};
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
@@ -26,6 +31,8 @@ pub struct Deploy {
     pub parsed: ParsedSpec,
     /// Its image, with a host that has it; `None` keeps the service's current one.
     pub image: Option<(Image, String)>,
+    /// The same for each further architecture; ignored while `image` is `None`.
+    pub other_images: Vec<(Image, String)>,
     /// The ID of the new revision, if one is needed.
     pub revision_id: String,
     /// The time, in Unix nanoseconds.
@@ -77,7 +84,7 @@ pub fn update_service(state: &State, id: &str, version: u64, deploy: &Deploy) ->
     if !parsed.name.is_empty() && parsed.name != old.name {
         return Err(error(501, "renaming services is not supported"));
     }
-    if parsed.settings.replicas.is_some() != old.current.settings.replicas.is_some() {
+    if mode_name(&parsed.settings) != mode_name(&old.current.settings) {
         return Err(error(501, "service mode change is not allowed"));
     }
     let mut current = build_deployment(state, old, parsed)?;
@@ -106,10 +113,10 @@ fn check_volume_hosts(state: &State, old: &Service, new: &Service, spec: &TaskSp
         if slots.contains(&task.slot)
             && let Some(volume) =
                 pinning_volumes(state, new, task).and_then(|own| own.intersection(&spec.volumes).next())
-            && meets_constraints(state, old, &task.host)
-            && !meets_constraints(state, new, &task.host)
+            && meets_constraints(state, old, task.data_host())
+            && !meets_constraints(state, new, task.data_host())
         {
-            let (name, slot, host) = (&old.name, task.slot, state.host_name(&task.host));
+            let (name, slot, host) = (&old.name, task.slot, state.host_name(task.data_host()));
             let message = format!(
                 "the constraints exclude {host}, where {name}.{slot} has its volume {volume}; the label \
                  berth.stateless=true lets it leave the data behind"
@@ -253,26 +260,9 @@ fn build_deployment(state: &State, service: &Service, parsed: &ParsedSpec) -> Re
     })
 }
 
-fn build_revision(deploy: &Deploy, current: Option<&Revision>) -> Result<Revision, ServiceError> {
-    let kept = current.map(|current| (current.image.clone(), current.image_host.clone()));
-    let Some((image, image_host)) = deploy.image.clone().or(kept) else {
-        return Err(error(404, format!("No such image: {}", deploy.parsed.image)));
-    };
-    let spec = deploy.parsed.task.clone();
-    Ok(Revision {
-        spec,
-        image,
-        image_host,
-    })
-}
-
-/// The ID of the current or previous revision if it equals `wanted`, so that its tasks keep running.
-fn find_equal_revision<'a>(state: &State, service: &'a Service, wanted: &Revision) -> Option<&'a String> {
-    let deployments = std::iter::once(&service.current).chain(&service.previous);
-    deployments.map(|deployment| &deployment.revision).find(|id| {
-        let known = state.services.revision(id);
-        known.is_some_and(|known| known.spec == wanted.spec && known.image.id == wanted.image.id)
-    })
+/// Whether two specs mean the same, however they are written.
+fn is_equivalent(old: &Deployment, new: &Deployment) -> bool {
+    new.revision == old.revision && new.settings == old.settings && labels(&new.spec) == labels(&old.spec)
 }
 
 /// The generation that an update makes: its kind, and what a rollback of it returns to.
@@ -283,11 +273,12 @@ fn classify_update(state: &State, old: &Service, new: Deployment, is_scaling: bo
             .status(old)
             .is_some_and(|status| status.phase == Phase::Completed);
     let is_updating = old.change == Change::Update && !old.is_repeat && !is_completed;
-    let is_same = new.revision == old.current.revision
-        && new.settings == old.current.settings
-        && labels(&new.spec) == labels(&old.current.spec);
+    let is_same = is_equivalent(&old.current, &new);
     let slots = count_slots(state, old, &state.services.tasks_where(|task| task.service == old.id));
-    let change = if is_same && is_completed && slots.up_to_date == slots.desired {
+    let change = if new.settings.job.is_some() {
+        // As in Swarm, each update runs a job again.
+        Change::Update
+    } else if is_same && is_completed && slots.up_to_date == slots.desired {
         Change::Unchanged
     } else if is_scaling && (is_completed || matches!(old.change, Change::Create | Change::Scale)) {
         Change::Scale
@@ -311,6 +302,9 @@ fn write_service(state: &State, service: &Service, revision: &Revision) -> Resul
     check_slots(state, service)?;
     ports::check(state, service, &revision.spec)?;
     let mut writes = TransactionBuilder::default();
+    if let Some(feature) = guard::v2_feature(&service.current.settings, revision) {
+        guard::require_v2(state, feature, &mut writes)?;
+    }
     for overlay in revision.spec.overlays.keys() {
         if !state.network.overlays.contains_key(overlay) {
             return Err(error(404, format!("network {overlay} not found")));
@@ -348,12 +342,16 @@ fn check_slots(state: &State, service: &Service) -> Result<(), ServiceError> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use berth_wire::network::Transport;
     use berth_wire::transaction::Write;
     use serde_json::json;
 
     use super::*;
     use crate::keys::document_key;
+    use crate::services::parse::parse_spec;
+    use crate::services::parse::tests::{cluster, spec_with, spec_with_options};
     use crate::services::{Port, SERVICES_ATTRIBUTE, ServiceStatus};
     use crate::writes::to_json;
 
@@ -384,12 +382,21 @@ mod tests {
                 },
                 "a".to_owned(),
             )),
+            other_images: Vec::new(),
             revision_id: image.to_owned(),
             now: 1,
         }
     }
 
-    fn commit(state: &mut State, command: impl Fn(&State) -> Result<Transaction, ServiceError>) {
+    /// A deploy of a client's spec, whose tag means `image`.
+    pub(super) fn deploy_spec(image: &str, spec: &Value) -> Deploy {
+        Deploy {
+            parsed: parse_spec(&cluster(), spec, &BTreeMap::new()).unwrap(),
+            ..deploy(image, 0, &[])
+        }
+    }
+
+    pub(super) fn commit(state: &mut State, command: impl Fn(&State) -> Result<Transaction, ServiceError>) {
         for write in command(state).unwrap().writes {
             let Write::Set(write) = write else {
                 panic!("commands delete nothing")
@@ -484,7 +491,9 @@ mod tests {
         let (mut same_name, mut host_port) = (deploy("2", 1, &[]), deploy("2", 1, &[80]));
         same_name.parsed.name = "SERVICE-web".to_owned();
         host_port.parsed.task.host_ports = std::mem::take(&mut host_port.parsed.settings.ingress);
+        let binding = spec_with_options(&json!({ "PortBindings": { "1/tcp": [{ "HostPort": "2379" }] } }));
         for (new, wanted, is_caused_by_web) in [
+            (deploy_spec("2", &binding), "Berth's store", false),
             (same_name, "already exists", true),
             (host_port, "in use by service 'service-web'", true),
             (deploy("2", 1, &[80]), "in use by service 'service-web'", true),
@@ -503,5 +512,35 @@ mod tests {
                 "{wanted}"
             );
         }
+    }
+
+    #[test]
+    fn an_old_host_blocks_each_newer_feature() {
+        let state = cluster_with(&deploy("1", 1, &[]));
+        assert!(state.services.guard_v2.is_none());
+        let cases = json!([
+            ["Mode.GlobalJob", {}, "a job"],
+            ["Labels", { "berth.volumes": "data" }, "berth.volumes"],
+            ["TaskTemplate.ContainerSpec.Labels", { "berth.options": "{}" }, "berth.options"],
+            ["TaskTemplate.ContainerSpec.Labels", { "berth.alias": "db" }, "a Compose stack"],
+            ["TaskTemplate.ContainerSpec.Env", [r#"A={{"{{"}}"#], "an escape in a template"],
+            ["TaskTemplate.Placement.Preferences", [{ "Spread": { "SpreadDescriptor": "node.labels.a" } }],
+                "a placement preference"],
+        ]);
+        for (path, value, feature) in serde_json::from_value::<Vec<(String, Value, String)>>(cases).unwrap() {
+            let error = create_service(&state, "new", &deploy_spec("2", &spec_with(&path, value))).unwrap_err();
+            assert!(error.status == 409 && error.message.starts_with(&feature), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_keeps_its_mode_and_runs_again_when_it_is_scaled() {
+        let job = |total: u64| deploy_spec("1", &spec_with("Mode.ReplicatedJob.TotalCompletions", json!(total)));
+        let mut state = cluster();
+        commit(&mut state, |state| create_service(state, "web", &job(1)));
+        let replicated = deploy("1", 1, &[]);
+        assert_eq!(update_service(&state, "web", 1, &replicated).unwrap_err().status, 501);
+        commit(&mut state, |state| update_service(state, "web", 1, &job(2)));
+        assert_eq!(summary(&state).0, Change::Update);
     }
 }

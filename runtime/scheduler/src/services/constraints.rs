@@ -1,6 +1,8 @@
 //! What a service's spec demands of hosts and tasks. The orchestrator and the API share these rules.
 
+pub(crate) mod query;
 pub(crate) mod restart;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,6 +13,9 @@ use berth_wire::cluster::{Availability, HostDocument};
 use super::{Constraint, Revision, Service, ServiceError, Task, TaskRef, error};
 use crate::ledger::host_label;
 use crate::state::State;
+
+pub(crate) use volumes::{awaited_move, belongs_to_move, is_bound, pinning_volumes, slots_have_followed};
+pub use volumes::{bound_replica_on, task_volumes};
 
 /// The `GOARCH` names that hosts report, with the `uname` names that Swarm uses.
 const ARCHITECTURE_ALIASES: [(&str, &str); 2] = [("amd64", "x86_64"), ("arm64", "aarch64")];
@@ -146,53 +151,10 @@ pub(crate) fn meets_constraints(state: &State, service: &Service, host: &str) ->
     host.is_some_and(|host| constraints.iter().all(|constraint| constraint.holds_on(state, host)))
 }
 
-/// Whether `host` can run the revision's image, as far as both architectures are known.
+/// Whether `host` can run one of the revision's images, as far as the architectures are known.
 pub(crate) fn has_architecture(host: &HostDocument, revision: &Revision) -> bool {
-    let wanted = &revision.image.architecture;
-    wanted.is_empty() || host.facts.get("architecture").is_none_or(|own| own == wanted)
-}
-
-/// The local volumes that a task must stay with. Their names may contain templates.
-pub(crate) fn pinning_volumes<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a BTreeSet<String>> {
-    let volumes = &state.services.revision(&task.revision)?.spec.volumes;
-    (!volumes.is_empty() && !service.current.settings.is_stateless).then_some(volumes)
-}
-
-/// Whether a local volume keeps the task's slot on its host.
-pub(crate) fn is_bound(state: &State, service: &Service, task: &Task) -> bool {
-    pinning_volumes(state, service, task).is_some() && state.hosts.contains_key(&task.host)
-}
-
-/// Describes a replica that would start elsewhere with an empty volume if `host` left the cluster.
-#[must_use]
-pub fn bound_replica_on(state: &State, host: &str) -> Option<String> {
-    let tasks = state
-        .services
-        .tasks_where(|task| (task.host == host || task.host.is_empty()) && task.slot != 0 && !task.is_retired());
-    tasks.into_iter().find_map(|TaskRef { task, .. }| {
-        let service = state
-            .services
-            .all
-            .get(&task.service)
-            .filter(|service| !service.is_removed())?;
-        let is_listed = |name: &String| {
-            state
-                .status
-                .get(host)
-                .is_some_and(|status| status.inventory.volumes.contains(name))
-        };
-        let mut names = pinning_volumes(state, service, task)?
-            .iter()
-            .map(|name| super::template::expand(name, state, service, task, host));
-        let volume =
-            names.find(|name| task.host == host || task.home == host || task.home.is_empty() && is_listed(name))?;
-        Some(format!(
-            "{}.{} has its volume {volume} on {}",
-            service.name,
-            task.slot,
-            state.host_name(host)
-        ))
-    })
+    let architecture = host.facts.get("architecture").map(String::as_str);
+    revision.image_for(architecture).is_some()
 }
 
 /// The hosts that should run a global service, sorted by ID. A paused host keeps the slot that it has, and a drained

@@ -2,13 +2,18 @@
 
 mod endpoint;
 mod filters;
+mod jobs;
 mod progress;
 mod services;
 mod task_status;
 mod tasks;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
+pub(super) use endpoint::service_endpoint;
 pub use filters::Filters;
+pub(super) use jobs::job_failure;
+pub(super) use progress::{failure_message, no_host_message};
 pub use services::{list_services, service_document};
+pub(super) use task_status::{last_change, node_id, shown_state};
 pub use tasks::{find_task, list_tasks, poll_delay, task_document};

@@ -93,6 +93,19 @@ pub struct Revision {
     pub image: Image,
     /// A host that had the image then, which its status may not show yet.
     pub image_host: String,
+    /// The images of that name for other architectures, each with a host that had it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_images: Vec<(Image, String)>,
+}
+
+impl Revision {
+    /// The image for a host's `GOARCH`, with a host that had it. An unknown architecture matches any.
+    #[must_use]
+    pub fn image_for(&self, architecture: Option<&str>) -> Option<(&Image, &str)> {
+        let others = self.other_images.iter().map(|(image, host)| (image, host.as_str()));
+        let mut all = std::iter::once((&self.image, self.image_host.as_str())).chain(others);
+        all.find(|(image, _)| image.architecture.is_empty() || architecture.is_none_or(|own| own == image.architecture))
+    }
 }
 
 /// The progress of one generation of a service.
@@ -108,12 +121,18 @@ pub struct ServiceStatus {
     pub progress: usize,
     /// The names of the slots whose new task failed within the monitor period.
     pub failed_slots: BTreeSet<String>,
-    /// Whether a slot counts as deployed because its one-off task has succeeded.
+    /// Whether a slot counts as deployed because its one-off task has succeeded; for a job, whether its run is over.
     pub has_finished_tasks: bool,
     /// Why the deploy has failed; otherwise empty.
     pub failure: String,
     /// When the deploy was completed.
     pub completed: i64,
+    /// The Unix minute in which a schedule's last run began. The next generation inherits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron_run: Option<u64>,
+    /// The last Unix minute in which a run began or was skipped. The next generation inherits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron_cursor: Option<u64>,
 }
 
 /// How far a deploy is.
@@ -129,7 +148,7 @@ pub enum Phase {
     Completed,
 }
 
-/// One run of a container in a slot of a service. Once it has a host, only `desired` changes. Registrations
+/// One run of a container in a slot of a service. While it may run, only `desired` changes. Registrations
 /// compare against the exact serialized value, so a new field must be skipped while it has its default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
@@ -165,6 +184,12 @@ pub struct Task {
     pub failures: u32,
     /// When the task was created.
     pub created: i64,
+    /// A job's run: the service's generation or, with a schedule, [`ServiceStatus::cron_run`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iteration: Option<u64>,
+    /// The host to which its volumes have moved since it ended; otherwise empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub volumes_moved_to: String,
 }
 
 impl Task {
@@ -182,6 +207,16 @@ impl Task {
     #[must_use]
     pub fn name(&self, service_name: &str) -> String {
         format!("{service_name}.{}.{}", self.slot_name(), swarm_id(&self.id))
+    }
+
+    /// The host that has the task's local volumes; empty if that is still open.
+    #[must_use]
+    pub fn data_host(&self) -> &str {
+        let hosts = [&self.volumes_moved_to, &self.host, &self.home];
+        hosts
+            .into_iter()
+            .find(|host| !host.is_empty())
+            .map_or("", String::as_str)
     }
 
     /// Whether the task should never run again.

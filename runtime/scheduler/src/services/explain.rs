@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use berth_wire::cluster::{Availability, PlacementRow};
 
 use super::constraints::restart::{exit_reason, has_given_up, run_time_ms};
-use super::constraints::{SlotId, is_bound, pinning_volumes, sort_by_slot};
-use super::template::expand;
-use super::{Service, Task, TaskRef};
+use super::constraints::{SlotId, awaited_move, is_bound, sort_by_slot, task_volumes};
+use super::jobs::cron_of;
+use super::{Desired, Service, Task, TaskRef, TaskState};
 use crate::state::{State, Stored};
 
 /// Why an active task is pending, or which lost host it waits for; otherwise empty.
@@ -26,7 +26,7 @@ pub fn wait_reason(state: &State, task: TaskRef<'_>) -> String {
     if service.is_some_and(|service| has_given_up(service, task)) {
         return String::new();
     }
-    let host = state.host_name(&task.task.host);
+    let host = state.host_name(task.task.data_host());
     match service.and_then(|service| bound_volume(state, service, task.task)) {
         Some(volume) => format!("waits for host {host}, which has its volume {volume}"),
         None => format!("waits for host {host}"),
@@ -65,11 +65,15 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
             reasons.push(summarize(&row));
             is_settled &= row.is_settled;
             hosts.insert(row.host);
-        } else if let Some(reason) = slot.active().next_back().and_then(exit_reason) {
-            hosts.extend(slot.active().map(|task| state.host_name(&task.task.host).to_owned()));
-            reasons.push(format!("{} is not restarted: {reason}", slot.name()));
+        } else if let Some(reason) = slot.outcome() {
+            hosts.extend(
+                slot.active()
+                    .map(|task| state.host_name(task.task.data_host()).to_owned()),
+            );
+            reasons.push(format!("{} {reason}", slot.name()));
         }
     }
+    reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
     hosts.remove("");
     Some(PlacementRow {
         id: service.id.clone(),
@@ -100,8 +104,23 @@ fn summarize(row: &PlacementRow) -> String {
 
 /// The name of a volume that keeps the task on its host.
 fn bound_volume(state: &State, service: &Service, task: &Task) -> Option<String> {
-    let volume = pinning_volumes(state, service, task)?.first()?;
-    is_bound(state, service, task).then(|| expand(volume, state, service, task, &task.host))
+    is_bound(state, service, task)
+        .then(|| task_volumes(state, task))?
+        .pop_first()
+}
+
+/// Why `volume` keeps a task on its drained host; `None` while the drain may still move it.
+fn volume_stay_reason(state: &State, task: &Task, volume: &str) -> Option<String> {
+    let host = task.data_host();
+    if !state.drains_volumes(host) {
+        return Some(format!("volume {volume}"));
+    }
+    let drain = state.volume_drains.get(host);
+    let drain = drain.filter(|drain| Some(drain.since) == state.availability_index(host))?;
+    let reason = task_volumes(state, task)
+        .iter()
+        .find_map(|name| drain.stays.get(name).cloned());
+    reason.or_else(|| drain.is_finished.then(|| format!("volume {volume}")))
 }
 
 /// `tasks` must be sorted by slot.
@@ -123,6 +142,10 @@ enum Obstacle {
     Retried(String),
 }
 
+fn retry_message(reason: &str) -> String {
+    format!("cannot move yet and tries again: {reason}")
+}
+
 struct SlotView<'a> {
     state: &'a State,
     service: &'a Stored<Service>,
@@ -140,6 +163,19 @@ impl<'a> SlotView<'a> {
         self.tasks.iter().copied().filter(|one| !one.task.is_retired())
     }
 
+    fn is_job(&self) -> bool {
+        self.service.current.settings.job.is_some()
+    }
+
+    /// How a slot has ended for good.
+    fn outcome(&self) -> Option<String> {
+        let newest = self.active().next_back()?;
+        if self.is_job() && newest.state() == TaskState::Complete {
+            return Some("has completed".to_owned());
+        }
+        exit_reason(newest).map(|reason| format!("is not restarted: {reason}"))
+    }
+
     /// `obstacle` is what holds up the service's moves.
     fn row(&self, obstacle: Option<&Obstacle>) -> Option<PlacementRow> {
         let state = self.state;
@@ -153,31 +189,59 @@ impl<'a> SlotView<'a> {
         let oldest = present.next()?;
         let volume = bound_volume(state, self.service, oldest.task);
         let is_global = matches!(self.id, SlotId::Global(_));
-        let is_drained = state.availability(&oldest.task.host) == Availability::Drain;
-        // Only a serving replica needs a replacement before it stops.
-        let obstacle = obstacle.filter(|_| oldest.is_serving() && !is_global && is_drained);
-        let (stays, waits) = match (&volume, obstacle) {
-            (Some(volume), _) => (self.active().next().map(|_| format!("volume {volume}")), None),
-            (None, Some(Obstacle::Lasting(reason))) => (Some(format!("no host fits: {reason}")), None),
-            (None, Some(Obstacle::Retried(reason))) => {
-                (None, Some(format!("cannot move yet and tries again: {reason}")))
-            }
-            (None, None) => (None, None),
+        let is_ordered = state.services.orders.contains_key(&oldest.task.id);
+        let is_serving = oldest.is_serving() && !oldest.is_on_lost_host(state);
+        let (stays, waits) = if state.availability(&oldest.task.host) == Availability::Drain {
+            self.drain_status(oldest, volume.as_deref(), obstacle)
+        } else if is_ordered && let Some(Obstacle::Lasting(reason) | Obstacle::Retried(reason)) = obstacle {
+            (None, Some(retry_message(reason)))
+        } else {
+            (None, None)
+        };
+        // A slot belongs to the source until its volumes have arrived.
+        let host = match awaited_move(state, self.service, oldest.task) {
+            Some(_) => &oldest.task.home,
+            None => &oldest.task.host,
         };
         Some(PlacementRow {
             id: format!("{}.{}", self.service.id, self.id),
             name: self.name(),
-            host: state.host_name(&oldest.task.host).to_owned(),
-            is_settled: oldest.is_serving() && !oldest.is_on_lost_host(state) && present.next().is_none(),
+            host: state.host_name(host).to_owned(),
+            is_settled: is_serving && !is_ordered && present.next().is_none(),
             fail_over: match volume {
                 Some(volume) => format!("it waits for that host: volume {volume}"),
                 None if is_global => "it waits for that host: the service is global".to_owned(),
                 None => "it moves, as a new task, if another host fits".to_owned(),
             },
             waits: waits.or_else(|| self.waits(oldest)).unwrap_or_default(),
-            stays: stays.filter(|_| is_drained).unwrap_or_default(),
+            stays: stays.unwrap_or_default(),
             ..PlacementRow::default()
         })
+    }
+
+    /// Why the slot stays on its drained host, and what it waits for.
+    fn drain_status(
+        &self,
+        oldest: TaskRef<'a>,
+        volume: Option<&str>,
+        obstacle: Option<&Obstacle>,
+    ) -> (Option<String>, Option<String>) {
+        if self.is_job() && oldest.task.desired == Desired::Running && !oldest.has_ended() {
+            return (Some("its job runs".to_owned()), None);
+        }
+        // Only a serving replica needs a replacement before it stops.
+        let obstacle = obstacle.filter(|_| oldest.is_serving() && oldest.task.slot != 0);
+        match (volume.filter(|_| self.active().next().is_some()), obstacle) {
+            (Some(volume), _) => match volume_stay_reason(self.state, oldest.task, volume) {
+                None if self.state.is_host_ready(&oldest.task.host) => {
+                    (None, Some(format!("waits for its volume {volume}")))
+                }
+                reason => (reason, None),
+            },
+            (None, Some(Obstacle::Lasting(reason))) => (Some(format!("no host fits: {reason}")), None),
+            (None, Some(Obstacle::Retried(reason))) => (None, Some(retry_message(reason))),
+            (None, None) => (None, None),
+        }
     }
 
     fn waits(&self, oldest: TaskRef<'a>) -> Option<String> {
@@ -185,7 +249,8 @@ impl<'a> SlotView<'a> {
         let newest = self.active().next_back().unwrap_or(oldest);
         let (old_host, new_host) = (state.host_name(&oldest.task.host), state.host_name(&newest.task.host));
         if newest.task.host.is_empty() {
-            Some(format!("is pending and tries again: {}", newest.task.pending_reason))
+            awaited_move(state, self.service, newest.task)
+                .or_else(|| Some(format!("is pending and tries again: {}", newest.task.pending_reason)))
         } else if has_given_up(self.service, newest) {
             exit_reason(newest).map(|reason| format!("has a replacement that is not restarted: {reason}"))
         } else if newest.is_on_lost_host(state) {
@@ -217,7 +282,8 @@ impl<'a> SlotView<'a> {
     fn obstacle(&self) -> Option<Obstacle> {
         let newest = self.active().next_back().filter(|one| one.task.is_planned)?;
         if newest.task.host.is_empty() {
-            return Some(Obstacle::Lasting(newest.task.pending_reason.clone()));
+            let is_stuck = awaited_move(self.state, self.service, newest.task).is_none();
+            return is_stuck.then(|| Obstacle::Lasting(newest.task.pending_reason.clone()));
         }
         let is_awaited =
             self.active().count() > 1 || run_time_ms(newest).is_none() && !has_given_up(self.service, newest);

@@ -3,11 +3,13 @@
 //! | key | content | written by |
 //! |---|---|---|
 //! | `service-guard` | a condition for writes that depend on all services or secrets | each such write, last |
+//! | `service-guard-v2` | keeps out versions without jobs and volume moves | the first write that needs them |
 //! | `services/ID` | the current and previous spec | the host that received the request; the scheduler rolls back |
 //! | `service-revisions/ID` | what a task runs; immutable | the host that received the request |
 //! | `service-status/ID` | the progress of a deploy; a condition for writes of tasks | the scheduler |
 //! | `tasks/ID/task` | a task's slot, host and desired state | the scheduler |
 //! | `tasks/ID/report` | its observed state | its host, which also deletes the task |
+//! | `tasks/ID/order` | the target of a `rebalance` move | the host that received the request |
 //! | `secrets/ID` | a secret or config, without data | the host that received the request |
 //! | `secret-data/VERSION` | encrypted data; immutable | the host that received the request |
 //!
@@ -75,4 +77,16 @@ pub fn task(id: &str) -> String {
 #[must_use]
 pub fn report(id: &str) -> String {
     format!("{DIRECTORY}/tasks/{id}/report")
+}
+
+/// The key of an operator's order to replace a task on another host.
+#[must_use]
+pub fn order(id: &str) -> String {
+    format!("{DIRECTORY}/tasks/{id}/order")
+}
+
+/// The key that exists once the cluster has used a feature of [`super::SERVICES_V2_ATTRIBUTE`].
+#[must_use]
+pub fn guard_v2() -> String {
+    format!("{DIRECTORY}/service-guard-v2")
 }

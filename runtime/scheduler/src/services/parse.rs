@@ -5,9 +5,12 @@
 mod container;
 mod field;
 pub(super) mod json;
+pub(super) mod labels;
 mod log;
+mod mode;
 mod mounts;
 mod networks;
+mod options;
 mod schema;
 mod settings;
 #[cfg(test)]
@@ -20,7 +23,9 @@ use serde_json::Value;
 
 use self::field::{check_limit, invalid_value};
 use self::json::{number, remove, text};
+pub(super) use self::mode::mode_name;
 pub(super) use self::networks::port_key;
+pub(super) use self::options::Options;
 pub(super) use self::settings::{DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, DRAIN_LABEL};
 use super::template::Context;
 use super::{Port, ServiceError, Settings, TaskSpec, error};
@@ -64,7 +69,7 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
     let name = text(&spec["Name"]).to_owned();
     check_name(&name)?;
     let image = container::parse_image(&spec["TaskTemplate"]["ContainerSpec"])?;
-    settings::fill_in_mode(&mut spec)?;
+    mode::fill_in_mode(&mut spec)?;
     let endpoint = networks::parse_endpoint(&spec["EndpointSpec"])?;
     let settings = settings::parse_settings(&spec, endpoint.ingress.clone())?;
     let networks = networks::resolve_networks(state, &mut spec, builtin)?;
@@ -81,6 +86,7 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
     mounts::check_mounts(&sample["Mounts"], &files)?;
     log::check_log_options(&template["LogDriver"])?;
     networks.check_ingress(state, &endpoint)?;
+    let options = Options::parse(&template["ContainerSpec"])?;
 
     let task = TaskSpec {
         network_mode: networks.mode(state, &endpoint),
@@ -91,7 +97,7 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
             .iter()
             .map(|port| (port.target, port.protocol))
             .collect(),
-        reserved: reserved(&template["Resources"]["Reservations"], &endpoint.host_ports),
+        reserved: reserved(&template["Resources"]["Reservations"], &endpoint.host_ports, &options),
         host_ports: endpoint.host_ports,
         volumes: mounts::local_volumes(&template["ContainerSpec"]["Mounts"]),
         files,
@@ -151,11 +157,14 @@ fn canonical_template(sent: &Value) -> Value {
     template
 }
 
-fn reserved(reservations: &Value, host_ports: &[Port]) -> Reserved {
+fn reserved(reservations: &Value, host_ports: &[Port], options: &Options) -> Reserved {
     let fixed = host_ports.iter().filter(|port| port.published != 0);
     Reserved {
         memory: number(&reservations["MemoryBytes"]),
         nano_cpus: number(&reservations["NanoCPUs"]),
-        ports: fixed.map(|port| port_key(port.published, port.protocol)).collect(),
+        ports: fixed
+            .map(|port| port_key(port.published, port.protocol))
+            .chain(options.fixed_ports())
+            .collect(),
     }
 }

@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::parse::json::{entries, flag, items, texts, without_nulls};
-use super::parse::{DEFAULT_GRACE_NANOS, DRAIN_LABEL, port_key};
+use super::parse::labels::{ALIAS_LABEL, STACK_LABEL};
+use super::parse::{DEFAULT_GRACE_NANOS, DRAIN_LABEL, Options, port_key};
+use super::stacks::expand_alias;
 use super::template::Context;
 use super::{Revision, Service, Task, TaskSpec, swarm_id};
 use crate::state::State;
-
-/// The container label with which `docker stack deploy` names the stack.
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The create request for a placed task. File number N of `revision.spec.files` is bound from `{files_dir}/{N}`.
 #[must_use]
 pub fn create_body(state: &State, service: &Service, revision: &Revision, task: &Task, files_dir: &str) -> Value {
     let spec = &revision.spec;
     let mut container = spec.template["ContainerSpec"].clone();
-    // The deploy has already refused invalid templates.
+    // The deploy has already refused invalid templates and options.
     Context::new(state, service, task, &task.host).expand_container(&mut container);
+    let options = Options::parse(&container).unwrap_or_default();
     let grace = container["StopGracePeriod"].as_u64().unwrap_or(DEFAULT_GRACE_NANOS);
-    without_nulls(json!({
+    let mut body = without_nulls(json!({
         "Image": container["Image"],
         "Entrypoint": container["Command"],
         "Cmd": container["Args"],
@@ -34,11 +34,13 @@ pub fn create_body(state: &State, service: &Service, revision: &Revision, task: 
         "Healthcheck": container["Healthcheck"],
         "StopSignal": container["StopSignal"],
         "StopTimeout": grace.div_ceil(1_000_000_000),
-        "Labels": labels(&container["Labels"], service, task),
+        "Labels": labels(state, &container["Labels"], service, task),
         "ExposedPorts": exposed_ports(spec),
         "HostConfig": host_config(spec, &container, files_dir),
         "NetworkingConfig": { "EndpointsConfig": endpoints(spec) },
-    }))
+    }));
+    options.apply(&mut body);
+    body
 }
 
 /// There is no restart policy, because the scheduler replaces a task that ends.
@@ -70,7 +72,7 @@ fn host_config(spec: &TaskSpec, container: &Value, files_dir: &str) -> Value {
     }))
 }
 
-fn labels(given: &Value, service: &Service, task: &Task) -> Value {
+fn labels(state: &State, given: &Value, service: &Service, task: &Task) -> Value {
     let stack = given[STACK_LABEL].as_str();
     let short_name = stack.and_then(|stack| service.name.strip_prefix(stack)?.strip_prefix('_'));
     let task_name = task.name(&service.name);
@@ -86,7 +88,12 @@ fn labels(given: &Value, service: &Service, task: &Task) -> Value {
         // The agent drains the task, so the engine must not wait again.
         (DRAIN_LABEL, "0s"),
     ]);
-    json!(labels)
+    let mut labels = json!(labels);
+    if let Some(pattern) = given[ALIAS_LABEL].as_str() {
+        labels[ALIAS_LABEL] = expand_alias(state, pattern, task).into();
+        labels["com.docker.compose.container-number"] = task.slot.max(1).to_string().into();
+    }
+    labels
 }
 
 fn exposed_ports(spec: &TaskSpec) -> Value {
@@ -154,7 +161,7 @@ mod tests {
     use berth_wire::docker::CreateRequest;
 
     use super::*;
-    use crate::services::parse::tests::{cluster, deploy, spec_with, task};
+    use crate::services::parse::tests::{cluster, deploy, set, spec_with, spec_with_options, task};
 
     /// The request as the engine reads it, so that a misspelled field is missing.
     fn render(spec: &Value) -> Value {
@@ -184,6 +191,8 @@ mod tests {
                 "Type": "bind", "Source": "/files/0", "Target": "/run/secrets/k", "ReadOnly": true, "Consistency": "",
             }],
             ["Resources.Limits.NanoCPUs", 500_000_000, "/HostConfig/NanoCpus", 500_000_000],
+            ["ContainerSpec.Labels", { ALIAS_LABEL: "shop-web-#" }, "/Labels/berth.alias", "shop-web-2"],
+            ["ContainerSpec.Labels", { ALIAS_LABEL: "db" }, "/Labels/com.docker.compose.container-number", "2"],
             ["LogDriver.Name", "local", "/HostConfig/LogConfig/Type", "local"],
         ]);
         for (path, value, pointer, expected) in
@@ -221,5 +230,22 @@ mod tests {
         ] {
             assert_eq!(body["Labels"][name], value);
         }
+    }
+
+    /// moby/moby#25303
+    #[test]
+    fn options_extend_the_spec() {
+        let mut spec = spec_with_options(&json!({
+            "ShmSize": 9, "CapAdd": ["B"], "Sysctls": { "b": "2" }, "Domainname": "example.org",
+            "ExposedPorts": { "81/tcp": {} }, "PortBindings": { "80/tcp": [{ "HostPort": "8080" }] },
+        }));
+        set(&mut spec, "TaskTemplate.ContainerSpec.CapabilityAdd", json!(["A"]));
+        set(&mut spec, "TaskTemplate.ContainerSpec.Sysctls.a", json!("1"));
+        let body = render(&spec);
+        assert_eq!(body["HostConfig"]["ShmSize"], 9);
+        assert_eq!(body["HostConfig"]["CapAdd"], json!(["A", "B"]));
+        assert_eq!(body["HostConfig"]["Sysctls"], json!({ "a": "1", "b": "2" }));
+        assert_eq!(body["Domainname"], "example.org");
+        assert_eq!(body["ExposedPorts"], json!({ "80/tcp": {}, "81/tcp": {} }));
     }
 }

@@ -51,6 +51,14 @@ fn deployed_revisions(service: &Service) -> impl Iterator<Item = &str> {
     deployments.map(|deployment| deployment.revision.as_str())
 }
 
+fn uses_v2(saved: &SavedService) -> bool {
+    let mut deployments = saved.service.previous.iter().chain([&saved.service.current]);
+    deployments.any(|deployment| {
+        let mut revisions = saved.revisions.values();
+        revisions.any(|revision| guard::v2_feature(&deployment.settings, revision).is_some())
+    })
+}
+
 /// What the disk should hold: the services of `local` and of the host's active tasks. Keeps from `saved` what the view
 /// lacks or has older. Call it only while the view shows the host's own lease and [`write_back`] returns `None`.
 #[must_use]
@@ -200,6 +208,10 @@ fn restore_service(
     };
     if !is_lasting {
         return None;
+    }
+    if services.guard_v2.is_none() && saved.is_some_and(uses_v2) {
+        // The tasks run already, even if the backup lists hosts with an older version.
+        writes.set(keys::guard_v2(), &true);
     }
     let mut revisions: BTreeSet<&str> = lost.iter().flat_map(deployed_revisions).collect();
     revisions.extend(tasks.iter().map(|task| task.revision.as_str()));
@@ -476,5 +488,16 @@ mod tests {
         assert!(write_back(&store.state, AGENT, &local, &saved).is_some());
         store.delete("restored/a");
         assert_eq!(write_back(&store.state, AGENT, &local, &saved), None);
+    }
+
+    #[test]
+    fn second_guard_returns_only_with_a_service_that_needs_it() {
+        for is_job in [false, true] {
+            let (mut store, local, mut saved) = after_restore(100);
+            let service = Arc::make_mut(&mut saved.get_mut("s").unwrap().service);
+            service.current.settings.job = is_job.then(crate::services::Job::default);
+            settle(&mut store, &local, &saved);
+            assert_eq!(store.state.services.guard_v2.is_some(), is_job);
+        }
     }
 }

@@ -32,6 +32,24 @@ pub struct Settings {
     pub min_drain_ms: u64,
     /// How long it does so if it still has connections (`berth.drain`).
     pub max_drain_ms: u64,
+    /// Set in the job modes, where each slot runs to completion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<Job>,
+    /// The host labels over whose values tasks spread, most significant first, without `node.labels.`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spread_labels: Vec<String>,
+    /// Volumes that belong on one host, where all replicas use the same copy (`berth.volumes`).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared_volumes: BTreeSet<String>,
+}
+
+/// How a job runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// The number of slots that run at a time; 0 means all.
+    pub max_concurrent: u64,
+    /// The schedule (`berth.cron`). Without one, each generation runs once.
+    pub cron: Option<String>,
 }
 
 /// A placement constraint, such as `node.labels.disk==ssd`.

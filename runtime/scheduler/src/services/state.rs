@@ -6,6 +6,7 @@ use imbl::OrdMap;
 
 use super::documents::{Desired, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport, TaskState};
 use super::{ServiceError, error};
+use crate::documents::MoveOrder;
 use crate::state::{State, Stored, insert_or_remove, parse_document};
 
 /// The documents under [`super::keys`].
@@ -27,6 +28,10 @@ pub struct ServiceState {
     pub secrets: OrdMap<String, Stored<Secret>>,
     /// Their encrypted data in base64, by version.
     pub secret_data: OrdMap<String, Stored<String>>,
+    /// `None` in a cluster that has never used a feature of [`super::SERVICES_V2_ATTRIBUTE`].
+    pub guard_v2: Option<Stored<bool>>,
+    /// The orders of `rebalance`, by the container ID of the task to replace.
+    pub orders: OrdMap<String, Stored<MoveOrder>>,
 }
 
 /// A task with its report.
@@ -82,12 +87,15 @@ impl ServiceState {
         let id = id.to_owned();
         match (kind, document) {
             ("service-guard", "") => self.guard = parse_document(value, index),
+            ("service-guard-v2", "") => self.guard_v2 = parse_document(value, index),
             ("services", "") => insert_or_remove(&mut self.all, id, parse_document(value, index)),
             ("service-revisions", "") => insert_or_remove(&mut self.revisions, id, parse_document(value, index)),
             ("service-status", "") => insert_or_remove(&mut self.statuses, id, parse_document(value, index)),
             ("tasks", "task") => insert_or_remove(&mut self.tasks, id, parse_document(value, index)),
             ("tasks", "report") => insert_or_remove(&mut self.reports, id, parse_document(value, index)),
+            ("tasks", "order") => insert_or_remove(&mut self.orders, id, parse_document(value, index)),
             ("tasks", "") => {
+                self.orders.remove(&id);
                 self.tasks.remove(&id);
                 self.reports.remove(&id);
             }

@@ -1,4 +1,5 @@
-//! Swarm's placeholders, such as `{{.Task.Slot}}`. Of Go's templates, only fields and label lookups are supported.
+//! Swarm's placeholders, such as `{{.Task.Slot}}`. Of Go's templates, only fields, label lookups and the escape
+//! `{{"{{"}}` are supported.
 
 use serde_json::Value;
 
@@ -7,6 +8,8 @@ use crate::state::State;
 
 /// Bounds how far a spec can grow by repeating a label. A template that uses a longer one is refused.
 const MAX_LABEL_BYTES: usize = 4096;
+/// The action that gives a literal `{{`.
+const ESCAPE: &str = r#""{{""#;
 
 /// The values of the placeholders for one task.
 #[derive(Debug)]
@@ -26,6 +29,15 @@ pub(super) struct Context<'a> {
 pub(crate) fn expand(text: &str, state: &State, service: &Service, task: &Task, host: &str) -> String {
     let expanded = Context::new(state, service, task, host).expand(text);
     expanded.unwrap_or_else(|_| text.to_owned())
+}
+
+/// Whether a template of a valid `ContainerSpec` has an escape.
+pub(super) fn has_escape(container: &Value) -> bool {
+    let mut is_found = false;
+    for_each_template(&mut container.clone(), &mut |_, value| {
+        is_found |= value.as_str().is_some_and(|text| text.contains(ESCAPE));
+    });
+    is_found
 }
 
 impl<'a> Context<'a> {
@@ -102,6 +114,7 @@ impl<'a> Context<'a> {
 
     fn evaluate(&self, action: &str) -> Result<&str, String> {
         Ok(match action {
+            ESCAPE => "{{",
             ".Service.ID" => self.service_id,
             ".Service.Name" => self.service_name,
             ".Node.ID" => self.host_id,
@@ -179,6 +192,7 @@ mod tests {
         let (task, id) = (task('1', 2, ""), "1".repeat(ID_LEN));
         for (text, expected) in [
             ("{plain}}", "{plain}}"),
+            (r#"{{"{{"}}.Task.ID}} {{ "{{" }}{"#, "{{.Task.ID}} {{{"),
             ("{{.Service.ID}}/{{ .Service.Name }}-{{.Task.Slot}}!", "s1/web-2!"),
             ("{{.Node.ID}} {{.Node.Hostname}}", "id-a a"),
             ("{{.Node.Platform.OS}}/{{.Node.Platform.Architecture}}", "linux/x86_64"),

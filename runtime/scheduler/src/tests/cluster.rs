@@ -7,7 +7,7 @@ use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, 
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 
-use crate::services::SERVICES_ATTRIBUTE;
+use crate::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
 use crate::writes::to_json;
 use crate::{
     Agent, ContainerStatus, HANDOVER_ATTRIBUTE, Health, Instance, LocalResource, LocalState, PlacementFailure,
@@ -151,7 +151,7 @@ impl Cluster {
             cpus: 2,
             memory: 4 * GIB,
             takes_containers: true,
-            facts: [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE]
+            facts: [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE]
                 .map(|name| (name.to_owned(), "1".to_owned()))
                 .into(),
             ..HostDocument::default()

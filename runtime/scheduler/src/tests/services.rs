@@ -1,6 +1,11 @@
 //! The orchestrator with the real commands and task agent, on engines that act instantly.
 
+mod jobs;
+mod offline;
+mod placement;
+mod rebalance;
 mod redeploys;
+mod volume_moves;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -80,6 +85,7 @@ impl Web {
         Deploy {
             parsed: self.spec.clone(),
             image: Some((image, "a".to_owned())),
+            other_images: Vec::new(),
             revision_id: format!("r{}", self.cluster.state.index),
             now: self.wall_clock(),
         }
@@ -130,6 +136,8 @@ impl Web {
     }
 
     fn step(&mut self) -> bool {
+        let now = self.wall_clock();
+        self.cluster.scheduler.set_wall_clock(now);
         let mut has_acted = self.cluster.step();
         let state = &self.cluster.state;
         if let Some(service) = state.services.all.get("web") {

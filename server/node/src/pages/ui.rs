@@ -64,6 +64,7 @@ const STATIC_ASSETS: &[StaticAsset] = &files! {
     "new-key.js" JS_CONTENT_TYPE,
     "panel.js" JS_CONTENT_TYPE,
     "route.js" JS_CONTENT_TYPE,
+    "stacks.js" JS_CONTENT_TYPE,
     "store-status.js" JS_CONTENT_TYPE,
     "style.css" CSS_CONTENT_TYPE,
     "table.js" JS_CONTENT_TYPE,

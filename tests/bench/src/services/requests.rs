@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use berth_harness::{Swarm, request_within, until};
 
 /// The service's port on every host.
-pub(super) const PORT: u16 = 8080;
-/// What the service responds with.
-pub(super) const PAGE: &str = "hello";
+pub(crate) const PORT: u16 = 8080;
+/// How each response of the service begins.
+pub(crate) const PAGE: &str = "hello";
 /// Each client pauses between its requests, which leaves the processors to the hosts.
 const CLIENTS_PER_HOST: usize = 4;
 /// How long the mesh may take to open the port. Then the benchmark fails.
@@ -21,11 +21,11 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Counts {
-    pub(super) sent: u64,
-    pub(super) lost: u64,
+pub(crate) struct Counts {
+    pub(crate) sent: u64,
+    pub(crate) lost: u64,
     /// When a client last saw an error or a timeout.
-    pub(super) last_failure: Option<Instant>,
+    pub(crate) last_failure: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -54,13 +54,13 @@ impl Shared {
 }
 
 /// Clients that run until this is dropped.
-pub(super) struct Load {
+pub(crate) struct Load {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    pub(super) fn start(swarm: &Swarm, hosts: Range<u8>, timeout: Duration) -> Self {
+    pub(crate) fn start(swarm: &Swarm, hosts: Range<u8>, timeout: Duration) -> Self {
         let (shared, mut clients) = (Arc::new(Shared::default()), Vec::new());
         for index in hosts.flat_map(|index| [index; CLIENTS_PER_HOST]) {
             let (shared, address) = (Arc::clone(&shared), SocketAddr::from((swarm.address(index), PORT)));
@@ -71,12 +71,12 @@ impl Load {
         Self { shared, clients }
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         *self.shared.counts()
     }
 
     /// Stops the clients. The counts include the requests that were under way.
-    pub(super) fn finish(mut self) -> Counts {
+    pub(crate) fn finish(mut self) -> Counts {
         self.stop();
         self.counts()
     }
@@ -98,11 +98,11 @@ impl Drop for Load {
 }
 
 fn serves_page(address: SocketAddr, timeout: Duration) -> bool {
-    request_within(address, "GET", "/", &[], b"", timeout).is_ok_and(|response| response.text() == PAGE)
+    request_within(address, "GET", "/", &[], b"", timeout).is_ok_and(|response| response.text().starts_with(PAGE))
 }
 
 /// Waits until each host serves several requests in a row.
-pub(super) fn wait_for_port(swarm: &Swarm) {
+pub(crate) fn wait_for_port(swarm: &Swarm) {
     let addresses = [0, 1, 2].map(|index| SocketAddr::from((swarm.address(index), PORT)));
     swarm.lan().run_in_bridge_netns(|| {
         until("the port on every host", OPEN_TIMEOUT, || {

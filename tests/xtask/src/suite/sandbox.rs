@@ -60,7 +60,7 @@ fn run_in_new_namespaces<T: Send>(
 
 /// Runs `work` in a mount namespace where the third-party server packages unpacked in `dir` are overlaid so
 /// that they appear installed.
-pub(super) fn with_server_packages_mounted<T: Send>(
+pub(crate) fn with_server_packages_mounted<T: Send>(
     dir: &Path,
     work: impl FnOnce() -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {

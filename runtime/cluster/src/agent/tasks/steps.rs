@@ -72,19 +72,31 @@ async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let retired = agent.store.wait_for_cached_state(Duration::MAX, |view| {
         active_task(agent, view, id).is_none().then_some(())
     });
-    let holders = [revision.image_host.as_str()];
+    let architecture = view
+        .hosts
+        .get(&task.host)
+        .and_then(|host| host.facts.get("architecture"));
+    let Some((image, holder)) = revision.image_for(architecture.map(String::as_str)) else {
+        let message = format!(
+            "service {} has no image for the architecture of {}",
+            service.name,
+            agent.identity.name()
+        );
+        return Err(ClusterError::Conflict(message));
+    };
+    let holders = [holder];
     tokio::select! {
-        fetched = images::fetch_from(agent, &revision.image, &holders, None) => fetched?,
+        fetched = images::fetch_from(agent, image, &holders, None) => fetched?,
         _ = retired => return Ok(()),
     }
-    images::tag_unless_taken(agent, &revision.image).await?;
+    images::tag_unless_taken(agent, image).await?;
     wait_for_overlays(agent, &view, revision).await?;
     tasks.files.write(&view, id, &revision.spec.files).await?;
     let body = create_body(&view, service, revision, task, &tasks.files.directory(id));
     let options = CreateOptions {
         id,
         name: &task.name(&service.name),
-        image_id: &revision.image.id,
+        image_id: &image.id,
         platform: "",
     };
     for warning in agent.engines.local().create_container(&options, &body).await? {
@@ -117,6 +129,7 @@ async fn start(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     };
     // A reboot since the create has emptied the tmpfs.
     agent.tasks.files.write(&view, id, &revision.spec.files).await?;
+    agent.wait_for_aborted_moves().await;
     // After a partition, the view may still show a task that has long been replaced.
     if !agent.fencing.rules_out_failover(&agent.store.snapshot()) {
         sleep(RETRY_INTERVAL).await;

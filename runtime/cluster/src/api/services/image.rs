@@ -1,8 +1,10 @@
-//! Resolves the image of a deploy. Tasks copy it from a host, so the client's registry login is never stored.
+//! Resolves the images of a deploy. Tasks copy them from a host, so the client's registry login is never stored.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use berth_scheduler::services::Service;
+use berth_scheduler::services::commands::images_of;
+use berth_scheduler::services::{Service, guard};
 use berth_scheduler::{Image, State};
 use http::{HeaderMap, Request};
 use http_body_util::Full;
@@ -16,31 +18,128 @@ const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
 /// A longer pull fails the deploy. Generous, because images can be large.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The image that `name` means now and a host that has it, after a pull if no host had it. `None` if that fails
-/// and `service` already runs an image of this name.
+/// Whether an image that no host has is pulled.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Pull<'a> {
+    Never,
+    /// With the login in the client's headers, if it has sent one.
+    WithLogin(&'a HeaderMap),
+}
+
+/// What an image's name means now. Each image comes with a host that has it.
+#[derive(Debug, Default)]
+pub(super) struct Images {
+    /// `None` keeps the service's current images.
+    pub(super) main: Option<(Image, String)>,
+    /// Those for further architectures.
+    pub(super) others: Vec<(Image, String)>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Images {
+    /// Stands in for an image that is not pulled yet. It differs from every other, and runs on any host.
+    pub(super) fn unknown() -> Self {
+        Self {
+            main: Some((Image::default(), String::new())),
+            ..Self::default()
+        }
+    }
+}
+
+/// Resolves `name`. If its pull fails and `service` already runs an image of this name, it keeps that one.
 pub(super) async fn resolve(
     joined: &JoinedHost,
     name: &str,
     service: Option<&Service>,
-    headers: &HeaderMap,
-) -> Result<Option<(Image, String)>, ClusterError> {
+    pull: Pull<'_>,
+) -> Result<Images, ClusterError> {
     let reference = without_pinned_tag(name);
     if let Some(found) = joined.router.resolve_image_and_host(&reference).await? {
-        return Ok(Some(
-            later_deployed(&joined.store.snapshot(), &found.0).unwrap_or(found),
-        ));
+        let main = later_deployed(&joined.store.snapshot(), &found.0).unwrap_or(found);
+        return Ok(with_other_architectures(joined, main, pull).await);
     }
-    let cause = match pull(joined, &reference, headers).await {
+    let Pull::WithLogin(headers) = pull else {
+        return Ok(Images::unknown());
+    };
+    let cause = match pull_on(joined, &joined.identity.id, &reference, headers).await {
         Ok(()) => match joined.router.resolve_image_and_host(&reference).await? {
-            Some(found) => return Ok(Some(found)),
+            Some(main) => return Ok(with_other_architectures(joined, main, pull).await),
             None => "it was removed after the pull".to_owned(),
         },
         Err(error) => error.to_string(),
     };
     if service.is_some_and(|service| service.current.spec["TaskTemplate"]["ContainerSpec"]["Image"] == name) {
-        return Ok(None);
+        return Ok(Images::default());
     }
     Err(ClusterError::NotFound(format!("No such image: {name}: {cause}")))
+}
+
+/// Adds the newest image of the same name for each further architecture of the hosts.
+async fn with_other_architectures(joined: &JoinedHost, main: (Image, String), pull: Pull<'_>) -> Images {
+    let (view, image) = (joined.store.snapshot(), &main.0);
+    let (mut others, mut warnings) = (Vec::new(), warnings(&view, image));
+    for architecture in other_architectures(&view, image) {
+        let mut found = joined.router.find_image_for(&image.name, architecture).await;
+        if let Pull::WithLogin(headers) = pull
+            && needs_pull(image, found.as_ref().map(|(other, _)| other))
+        {
+            match pull_for(joined, &image.name, architecture, headers).await {
+                Ok(pulled) => found = Some(pulled),
+                Err(error) => warnings.push(format!("cannot pull {} for {architecture}: {error}", image.name)),
+            }
+        }
+        others.extend(found.map(|found| later_deployed(&view, &found.0).unwrap_or(found)));
+    }
+    Images {
+        main: Some(main),
+        others,
+        warnings,
+    }
+}
+
+fn architecture_of<'a>(state: &'a State, host: &str) -> Option<&'a str> {
+    state.hosts.get(host)?.facts.get("architecture").map(String::as_str)
+}
+
+/// The architectures besides that of `main` for which a revision can have an image.
+fn other_architectures<'a>(state: &'a State, main: &Image) -> BTreeSet<&'a str> {
+    let mut all: BTreeSet<&str> = state
+        .hosts
+        .keys()
+        .filter_map(|host| architecture_of(state, host))
+        .collect();
+    let has_no_variants = main.name == main.id || main.architecture.is_empty();
+    if all.len() < 2 || has_no_variants || guard::check_v2(state, "an image for several architectures").is_err() {
+        return BTreeSet::new();
+    }
+    all.remove(main.architecture.as_str());
+    all
+}
+
+/// Whether `main` is from a registry, and another architecture has no image or one of an earlier pull. A local build
+/// is never replaced.
+fn needs_pull(main: &Image, other: Option<&Image>) -> bool {
+    let is_outdated =
+        |other: &Image| !other.digest.is_empty() && other.digest != main.digest && other.tagged < main.tagged;
+    !main.digest.is_empty() && other.is_none_or(is_outdated)
+}
+
+/// Pulls on a host of that architecture, so that the name means the right image there.
+async fn pull_for(
+    joined: &JoinedHost,
+    reference: &str,
+    architecture: &str,
+    headers: &HeaderMap,
+) -> Result<(Image, String), ClusterError> {
+    let view = joined.store.snapshot();
+    let host = view
+        .hosts
+        .keys()
+        .find(|host| view.is_host_ready(host) && architecture_of(&view, host) == Some(architecture))
+        .ok_or_else(|| ClusterError::unavailable("no host of that architecture is ready"))?;
+    pull_on(joined, host, reference, headers).await?;
+    let pulled = joined.router.find_image_for(reference, architecture).await;
+    pulled.ok_or_else(|| ClusterError::NotFound("the registry has no such image".to_owned()))
 }
 
 /// The deployed image that got the name of `found` last, if that was later. Hosts that copied an earlier build keep its
@@ -51,19 +150,18 @@ fn later_deployed(state: &State, found: &Image) -> Option<(Image, String)> {
         .services
         .live()
         .filter_map(|service| state.services.revision(&service.current.revision));
-    let revisions = current.filter(|revision| {
-        let image = &revision.image;
+    let later = current.flat_map(images_of).filter(|(image, _)| {
         image.tagged > found.tagged
             && image.id != found.id
             && image.architecture == found.architecture
             && familiar_name(&image.name) == name
     });
-    let latest = revisions.max_by_key(|revision| revision.image.tagged)?;
-    Some((latest.image.clone(), latest.image_host.clone()))
+    let (image, host) = later.max_by_key(|(image, _)| image.tagged)?;
+    Some((image.clone(), host.to_owned()))
 }
 
 /// Names the hosts that could not be asked whether their image of this name is newer.
-pub(super) fn warnings(state: &State, image: &Image) -> Vec<String> {
+fn warnings(state: &State, image: &Image) -> Vec<String> {
     let name = familiar_name(&image.name);
     let hosts = state.status.iter().filter(|(host, status)| {
         let mut images = status.inventory.images.iter();
@@ -79,7 +177,7 @@ pub(super) fn warnings(state: &State, image: &Image) -> Vec<String> {
         .collect()
 }
 
-async fn pull(joined: &JoinedHost, reference: &str, headers: &HeaderMap) -> Result<(), ClusterError> {
+async fn pull_on(joined: &JoinedHost, host: &str, reference: &str, headers: &HeaderMap) -> Result<(), ClusterError> {
     // Without a tag, the engine would pull all tags.
     let mut request = Request::post(format!(
         "/images/create?fromImage={}",
@@ -91,7 +189,7 @@ async fn pull(joined: &JoinedHost, reference: &str, headers: &HeaderMap) -> Resu
     let request = request
         .body(Full::default())
         .map_err(|error| ClusterError::internal("pulling it", &error))?;
-    let engine = joined.engines.connect(&joined.identity.id).await?;
+    let engine = joined.engines.connect(host).await?;
     let response = send(engine, request, PULL_TIMEOUT).await;
     response
         .map_err(|error| ClusterError::internal("pulling it", &error))?
@@ -111,7 +209,7 @@ fn without_pinned_tag(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::without_pinned_tag;
+    use super::{Image, needs_pull, without_pinned_tag};
 
     #[test]
     fn a_digest_replaces_the_tag() {
@@ -122,6 +220,20 @@ mod tests {
             ("registry:5000/app:1@sha256:ab", "registry:5000/app@sha256:ab"),
         ] {
             assert_eq!(without_pinned_tag(name), wanted);
+        }
+    }
+
+    #[test]
+    fn another_architecture_is_pulled_if_it_is_missing_or_outdated() {
+        let image = |digest: &str, tagged: i64| Image {
+            digest: digest.to_owned(),
+            tagged: Some(tagged),
+            ..Image::default()
+        };
+        assert!(needs_pull(&image("a", 2), None) && !needs_pull(&image("", 2), None));
+        for (digest, tagged, expected) in [("b", 1, true), ("b", 3, false), ("a", 1, false), ("", 1, false)] {
+            let other = image(digest, tagged);
+            assert_eq!(needs_pull(&image("a", 2), Some(&other)), expected, "{other:?}");
         }
     }
 }

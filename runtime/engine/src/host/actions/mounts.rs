@@ -13,7 +13,7 @@ use super::Actions;
 use super::launch::failure_from_host_error;
 use crate::host::volumes::RemovedVolume;
 use crate::model::container::Container;
-use crate::model::error::{LaunchFailure, LaunchFailureKind};
+use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 
 /// The `--init` binary and its dependencies, installed on first use.
 #[derive(Debug)]
@@ -84,10 +84,7 @@ impl Actions {
                     volumes
                         .get_or_create(&volume.name, (&volume.labels, &volume.options), volume.anonymous)
                         .and_then(|_| volumes.acquire(&volume.name, &container.id))
-                        .map_err(|error| LaunchFailure {
-                            message: error.to_string(),
-                            kind: LaunchFailureKind::Host,
-                        })?;
+                        .map_err(|error| volume_failure(&error))?;
                     if volume.copy && container.run.started_at == 0 {
                         self.populate_volume(&volume.name, root, &mount.target)
                             .map_err(|error| mount_failure(mount, &error))?;
@@ -152,6 +149,18 @@ fn create_missing_dirs(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()>
     created
         .into_iter()
         .try_for_each(|directory| std::os::unix::fs::lchown(directory, Some(user), Some(group)))
+}
+
+fn volume_failure(error: &Failure) -> LaunchFailure {
+    let is_conflict = matches!(error, Failure::VolumeMoving { .. } | Failure::VolumeMoved { .. });
+    LaunchFailure {
+        message: error.to_string(),
+        kind: if is_conflict {
+            LaunchFailureKind::Conflict
+        } else {
+            LaunchFailureKind::Host
+        },
+    }
 }
 
 fn mount_failure(mount: &UserMount, error: &io::Error) -> LaunchFailure {

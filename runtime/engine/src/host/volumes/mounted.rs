@@ -75,7 +75,7 @@ pub(crate) fn validate_options(name: &str, options: &BTreeMap<String, String>) -
     Ok(())
 }
 
-/// For each mounted volume, the containers and file requests that are using it.
+/// For each volume, the containers and file requests that are using it.
 #[derive(Debug, Default)]
 pub(super) struct MountUsers(Mutex<BTreeMap<String, BTreeSet<String>>>);
 
@@ -87,6 +87,10 @@ impl MountUsers {
 
     pub(super) fn add(&self, volume: &str, holder: &str) {
         self.with_lock(|all| all.entry(volume.to_owned()).or_default().insert(holder.to_owned()));
+    }
+
+    pub(super) fn is_used(&self, volume: &str) -> bool {
+        self.with_lock(|all| all.contains_key(volume))
     }
 
     /// The volumes used by `holder`, a container or file request.

@@ -1,5 +1,7 @@
 //! Volume operations.
 
+mod moves;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ const DRIVER: &str = "local";
 pub struct Volumes<'a>(pub(super) &'a EngineHandle);
 
 impl Volumes<'_> {
-    /// Lists all volumes, sorted by name.
+    /// Lists all volumes except incoming ones, sorted by name.
     #[must_use]
     pub fn list(self) -> Vec<Volume> {
         self.0.actions.shared.volumes.list()
@@ -29,7 +31,9 @@ impl Volumes<'_> {
     /// If there is no such volume.
     pub fn find(self, name: &str) -> Result<Volume, Failure> {
         let found = self.0.actions.shared.volumes.get(name);
-        found.ok_or_else(|| Failure::NoSuchVolume(name.to_owned()))
+        found
+            .filter(|volume| !volume.is_incoming())
+            .ok_or_else(|| Failure::NoSuchVolume(name.to_owned()))
     }
 
     /// A volume's data directory.
@@ -41,7 +45,7 @@ impl Volumes<'_> {
     /// Creates a volume unless it exists. An empty name creates an anonymous volume.
     ///
     /// # Errors
-    /// If the name or an option is invalid, or on I/O errors.
+    /// If the name or an option is invalid, if the volume is moving, or on I/O errors.
     pub async fn create(
         self,
         name: &str,
@@ -56,7 +60,7 @@ impl Volumes<'_> {
             berth_plan::validate_volume_name(name)?
         };
         let (volume, new) = self
-            .run_blocking(move |volumes| volumes.get_or_create(&name, (&labels, &options), anonymous))
+            .run_blocking(move |volumes| volumes.create(&name, (&labels, &options), anonymous))
             .await?;
         if new {
             self.emit("create", &volume.name);
@@ -67,8 +71,11 @@ impl Volumes<'_> {
     /// Removes a volume and its files.
     ///
     /// # Errors
-    /// If there is no such volume or a container uses it.
+    /// If there is no such volume, it is moving, or a container uses it.
     pub async fn remove(self, name: &str) -> Result<(), Failure> {
+        if let Some(volume) = self.0.actions.shared.volumes.get(name) {
+            volume.check_unmarked()?;
+        }
         // Block the creation of containers that might use the volume.
         let guard = self.0.removal_lock.write().await;
         if let Some(users) = self.containers_by_volume().await?.remove(name) {
@@ -96,7 +103,7 @@ impl Volumes<'_> {
         let guard = self.0.removal_lock.write().await;
         let used = self.containers_by_volume().await?;
         let mut candidates = self.list();
-        candidates.retain(|volume| !used.contains_key(&volume.name) && should_prune(volume));
+        candidates.retain(|volume| !used.contains_key(&volume.name) && volume.is_prunable() && should_prune(volume));
         let removed = self
             .run_blocking(move |volumes| Ok(volumes.remove_all(&candidates)))
             .await?;

@@ -108,7 +108,7 @@ impl EventLoop {
                     let attributes = [("driver".to_owned(), "local".to_owned())].into();
                     self.events.publish("volume", "destroy", &name, attributes);
                 }
-                Err(Failure::NoSuchVolume(_)) => {}
+                Err(Failure::NoSuchVolume(_) | Failure::VolumeMoving { .. }) => {}
                 Err(error) => tracing::error!(volume = name, %error, "cannot remove an anonymous volume"),
             }
         }

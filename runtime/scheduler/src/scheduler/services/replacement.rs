@@ -23,11 +23,14 @@ impl Slot<'_> {
         match self.newest_index() {
             Some(index) if is_in_batch => self.plan_replacement(rollout, index),
             Some(index) => self.restart_if_due(rollout, index),
-            None => {
-                let task = self.new_task(rollout, &rollout.service.current.revision, self.tasks.last());
-                self.push(task);
-            }
+            None => self.add_first_task(rollout),
         }
+    }
+
+    /// Fills a slot that has no active task.
+    pub(super) fn add_first_task(&mut self, rollout: &Rollout<'_>) {
+        let task = self.new_task(rollout, &rollout.service.current.revision, self.tasks.last());
+        self.push(task);
     }
 
     /// Of several active tasks, the index of one that should retire now.
@@ -64,26 +67,30 @@ impl Slot<'_> {
         self.push(task);
     }
 
-    /// A restart keeps the revision, so that only planned replacements spread a new one.
-    fn restart_if_due(&mut self, rollout: &Rollout<'_>, index: usize) {
+    pub(super) fn restart_if_due(&mut self, rollout: &Rollout<'_>, index: usize) {
         let old = &self.tasks[index];
-        let Some(Restart { attempts, failures }) = due_restart(old) else {
-            return;
-        };
-        let has_pair = self.has_pair();
-        let is_unfinished = has_pair || !rollout.status.is_proven || old.stored.and_then(run_time_ms).is_none();
-        let task = Task {
-            is_planned: old.is_planned && is_unfinished,
-            starts_first: old.starts_first && has_pair,
-            attempts,
-            failures,
-            ..self.new_task(rollout, &old.revision, Some(old))
-        };
-        self.tasks[index].desire(Desired::Shutdown);
-        self.push(task);
+        if let Some(restart) = due_restart(old) {
+            let task = self.successor(rollout, old, restart);
+            self.tasks[index].desire(Desired::Shutdown);
+            self.push(task);
+        }
     }
 
-    fn new_task(&self, rollout: &Rollout<'_>, revision: &str, predecessor: Option<&SlotTask<'_>>) -> Task {
+    /// A restart keeps the revision, so that only planned replacements spread a new one.
+    pub(super) fn successor(&self, rollout: &Rollout<'_>, old: &SlotTask<'_>, restart: Restart) -> Task {
+        let has_pair = self.has_pair();
+        let is_unfinished = has_pair || !rollout.status.is_proven || old.stored.and_then(run_time_ms).is_none();
+        Task {
+            is_planned: old.is_planned && is_unfinished,
+            starts_first: old.starts_first && has_pair,
+            attempts: restart.attempts,
+            failures: restart.failures,
+            iteration: old.iteration,
+            ..self.new_task(rollout, &old.revision, Some(old))
+        }
+    }
+
+    pub(super) fn new_task(&self, rollout: &Rollout<'_>, revision: &str, predecessor: Option<&SlotTask<'_>>) -> Task {
         let (state, service) = (rollout.state, rollout.service);
         // A restore can bring back tasks from before the slot was last empty, which must sort first.
         let sequence = self
@@ -110,7 +117,9 @@ impl Slot<'_> {
             revision: revision.to_owned(),
             generation: service.generation,
             home: home.unwrap_or_default().to_owned(),
-            must_keep_running: predecessor.is_some_and(|old| old.serves || old.must_keep_running && !old.has_succeeded),
+            iteration: rollout.iteration(),
+            must_keep_running: !rollout.is_job()
+                && predecessor.is_some_and(|old| old.serves || old.must_keep_running && !old.has_succeeded),
             created: rollout.wall_clock,
             ..Task::default()
         }
@@ -176,18 +185,13 @@ fn due_restart(task: &SlotTask<'_>) -> Option<Restart> {
 /// The host on which a task of `revision` finds the data of its predecessor `old`; `None` or empty if there is none.
 fn volume_host<'t>(rollout: &Rollout<'_>, revision: &str, old: &'t SlotTask<'_>) -> Option<&'t str> {
     let volumes = &rollout.state.services.revision(revision)?.spec.volumes;
-    if pinning_volumes(rollout.state, rollout.service, old)?.is_disjoint(volumes) {
-        None
-    } else if old.host.is_empty() || old.state() == TaskState::Rejected {
-        Some(&old.home)
-    } else {
-        Some(&old.host)
-    }
+    let shares_volume = !pinning_volumes(rollout.state, rollout.service, old)?.is_disjoint(volumes);
+    shares_volume.then(|| old.known_data_host())
 }
 
 /// Hashes `seed` to 64 hexadecimal digits. Each quarter is FNV-1a, continued from the previous quarter, with the
 /// finalizer of splitmix64 so that short prefixes differ too.
-fn task_id(seed: &str) -> String {
+pub(in crate::scheduler) fn task_id(seed: &str) -> String {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     let quarters: [String; 4] = std::array::from_fn(|_| {
         for byte in seed.bytes() {

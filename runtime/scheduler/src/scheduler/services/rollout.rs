@@ -8,10 +8,11 @@ use berth_wire::transaction::Transaction;
 use super::slots::{Demand, Slot, SlotTask};
 use crate::scheduler::timers::{Timer, Timers};
 use crate::services::commands::roll_back_service;
-use crate::services::constraints::restart::{ended_before_deploy, exit_reason, run_time_ms};
-use crate::services::constraints::{SlotId, is_up_to_date};
+use crate::services::constraints::restart::{describe_failure, ended_before_deploy, run_time_ms};
+use crate::services::constraints::{SlotId, awaited_move, is_up_to_date};
 use crate::services::explain::wait_reason;
-use crate::services::{Change, FailureAction, Phase, Service, ServiceStatus, Task, TaskRef, UpdatePolicy, swarm_id};
+use crate::services::jobs::current_iteration;
+use crate::services::{Change, FailureAction, Phase, Service, ServiceStatus, Task, UpdatePolicy};
 use crate::state::{State, Stored};
 
 const PARTS_PER_MILLION: u64 = 1_000_000;
@@ -30,9 +31,12 @@ pub(super) struct Rollout<'a> {
 impl<'a> Rollout<'a> {
     pub(super) fn new(state: &'a State, service: &'a Stored<Service>, wall_clock: i64) -> Self {
         let stored = state.services.status(service);
+        let earlier = state.services.statuses.get(&service.id);
         let status = stored.cloned().unwrap_or_else(|| ServiceStatus {
             generation: service.generation,
             is_proven: service.change != Change::Update,
+            cron_run: earlier.and_then(|earlier| earlier.cron_run),
+            cron_cursor: earlier.and_then(|earlier| earlier.cron_cursor),
             ..ServiceStatus::default()
         });
         let mut rollout = Self {
@@ -47,7 +51,23 @@ impl<'a> Rollout<'a> {
         rollout
     }
 
-    fn is_deploying(&self) -> bool {
+    /// Whether the service is a job that is not removed.
+    pub(super) fn is_job(&self) -> bool {
+        self.service.current.settings.job.is_some() && !self.service.is_removed()
+    }
+
+    /// Identifies a job's current run.
+    pub(super) fn iteration(&self) -> Option<u64> {
+        current_iteration(self.service, Some(&self.status))
+    }
+
+    /// Whether a volume move holds up the slot, which must not run down the deadline.
+    pub(super) fn awaits_move(&self, slot: &Slot<'_>) -> bool {
+        slot.newest()
+            .is_some_and(|task| awaited_move(self.state, self.service, task).is_some())
+    }
+
+    pub(super) fn is_deploying(&self) -> bool {
         self.status.phase == Phase::Deploying
     }
 
@@ -164,6 +184,9 @@ impl<'a> Rollout<'a> {
 
     /// Returns the cause if the deploy has made no progress for too long.
     fn check_deadline(&self, slots: &[&Slot<'_>], timers: &mut Timers) -> Option<String> {
+        if slots.iter().any(|slot| self.awaits_move(slot)) {
+            return None;
+        }
         let (policy, deadline_ms) = (self.policy(), self.service.current.settings.deadline_ms);
         let timeout = deadline_ms
             .saturating_add(policy.delay_ms)
@@ -173,10 +196,12 @@ impl<'a> Rollout<'a> {
         }
         let mut behind = slots.to_vec();
         behind.retain(|slot| !self.has_converged(slot) && !self.has_failed(slot));
-        if behind.is_empty() {
-            // Old tasks that are slow to stop are no reason to undo a deploy.
-            return None;
-        }
+        // Old tasks that are slow to stop are no reason to undo a deploy.
+        (!behind.is_empty()).then(|| self.describe_stall(&behind))
+    }
+
+    /// The failure of a deploy whose deadline has passed while these slots were behind.
+    pub(super) fn describe_stall(&self, behind: &[&Slot<'_>]) -> String {
         let tasks = || {
             behind
                 .iter()
@@ -188,7 +213,8 @@ impl<'a> Rollout<'a> {
             .find(|reason| !reason.is_empty());
         let reason = waits.or_else(|| tasks().filter(|task| self.is_own(task.task)).find_map(describe_failure));
         let detail = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-        Some(format!("no progress for {}s{detail}", deadline_ms.div_ceil(1_000)))
+        let seconds = self.service.current.settings.deadline_ms.div_ceil(1_000);
+        format!("no progress for {seconds}s{detail}")
     }
 
     fn fail(&mut self, mut cause: String) -> Option<Transaction> {
@@ -234,7 +260,7 @@ impl<'a> Rollout<'a> {
             && timers.has_elapsed(Timer::Converged(self.service.index), monitor_ms)
     }
 
-    fn complete(&mut self) {
+    pub(super) fn complete(&mut self) {
         self.status.phase = Phase::Completed;
         self.status.is_proven = true;
         self.status.failure.clear();
@@ -310,8 +336,4 @@ impl<'a> Rollout<'a> {
             .is_some_and(|task| task.is_planned && !task.serves && !task.has_given_up() && !self.is_outdated(task));
         counts && (is_starting || slot.is_in_transition() || self.is_on_trial(slot)) && !self.has_failed(slot)
     }
-}
-
-fn describe_failure(task: TaskRef<'_>) -> Option<String> {
-    exit_reason(task).map(|reason| format!("task {} failed: {reason}", swarm_id(&task.task.id)))
 }

@@ -25,8 +25,11 @@ pub(super) struct SlotTask<'a> {
     pub(super) serves: bool,
     /// Its host has left the cluster, or has been without a lease for long enough to fail over.
     pub(super) is_lost: bool,
-    /// It can and should leave its host, which is drained, fails a constraint or has too many tasks of the service.
+    /// It can and should leave its host: by order, or since that is drained, fails a constraint or has too many tasks
+    /// of the service.
     pub(super) is_misplaced: bool,
+    /// The target of its `rebalance` order. The round deletes a stored order for which this is `None`.
+    pub(super) ordered_to: Option<&'a str>,
     /// The restart delay holds back its start or, if it was rejected, its replacement.
     pub(super) is_delayed: bool,
     /// It has exited with 0, and was not meant to keep running.
@@ -53,6 +56,21 @@ impl SlotTask<'_> {
     pub(super) fn desire(&mut self, desired: Desired) {
         if self.desired < desired {
             self.edit().desired = desired;
+        }
+    }
+
+    pub(super) fn keep_pending(&mut self, reason: String) {
+        if self.pending_reason != reason {
+            self.edit().pending_reason = reason;
+        }
+    }
+
+    /// Like [`Task::data_host`], but a host has no data of a task that it rejected.
+    pub(super) fn known_data_host(&self) -> &str {
+        if self.state() == TaskState::Rejected && self.volumes_moved_to.is_empty() {
+            &self.home
+        } else {
+            self.data_host()
         }
     }
 
@@ -116,6 +134,10 @@ impl<'a> Slot<'a> {
         self.tasks.iter().filter(|task| !task.is_retired())
     }
 
+    pub(super) fn stored_tasks(&self) -> impl Iterator<Item = TaskRef<'a>> {
+        self.tasks.iter().filter_map(|task| task.stored)
+    }
+
     /// The newest active task.
     pub(super) fn newest(&self) -> Option<&SlotTask<'a>> {
         self.active().next_back()
@@ -151,14 +173,41 @@ impl<'a> Slot<'a> {
         });
     }
 
+    /// Accepts the `rebalance` order of a task that can move, unless its replacement has failed.
+    fn read_order(&mut self, state: &'a State, service: &Service) {
+        let mut active = self.tasks.iter_mut().filter(|task| !task.is_retired());
+        if let Some(task) = active.next()
+            && let Some(order) = state.services.orders.get(&task.id)
+            && task.serves
+            && task.host != order.to
+            && !is_bound(state, service, task)
+            && active.all(|new| !new.is_gone() && !new.is_misplaced)
+        {
+            task.ordered_to = Some(order.value.to.as_str());
+            task.is_misplaced = true;
+        }
+    }
+
+    /// The next round then cancels the replacement, unless it has another purpose.
+    pub(super) fn cancel_orders(&mut self) {
+        for task in &mut self.tasks {
+            task.ordered_to = None;
+        }
+    }
+
     /// The round's changes. A retired task is deleted here if it has no host that could do so.
     pub(super) fn writes(&self, state: &State) -> Vec<Write> {
         let mut writes = TransactionBuilder::default();
         for task in &self.tasks {
             if task.is_retired() && !state.hosts.contains_key(&task.host) {
                 writes.delete_directory(keys::task_directory(&task.id));
-            } else if let Cow::Owned(changed) = &task.task {
+                continue;
+            }
+            if let Cow::Owned(changed) = &task.task {
                 writes.set(keys::task(&task.id), changed);
+            }
+            if task.ordered_to.is_none() && state.services.orders.contains_key(&task.id) {
+                writes.delete(keys::order(&task.id));
             }
         }
         writes.build().writes
@@ -192,6 +241,7 @@ impl<'a> SchedulingRound<'a, '_> {
             if slot.is_wanted() && awaits_volume(state, service, &slot) {
                 slot.demand = Demand::AwaitsVolume;
             }
+            slot.read_order(state, service);
             slots.push(slot);
         }
         slots.extend(vacant.into_iter().map(|id| Slot::new(id, Demand::Wanted)));
@@ -224,8 +274,9 @@ impl<'a> SchedulingRound<'a, '_> {
                 state.availability(host) == Availability::Drain || !meets_constraints(state, service, host);
             read.is_lost = !may_be_up || !state.hosts.contains_key(host);
             read.serves = stored.is_serving() && has_lease && !read.is_lost;
+            let is_started_job = service.current.settings.job.is_some() && task.desired >= Desired::Running;
             // A global slot cannot move; it becomes unwanted instead.
-            read.is_misplaced = should_leave && task.slot != 0 && !is_bound(state, service, task);
+            read.is_misplaced = should_leave && task.slot != 0 && !is_started_job && !is_bound(state, service, task);
         }
         read.restart = next_restart(service, stored);
         read.has_succeeded = has_succeeded(service, stored);
@@ -250,13 +301,13 @@ fn is_awaited(state: &State, host: &str) -> bool {
 fn awaits_volume(state: &State, service: &Service, slot: &Slot<'_>) -> bool {
     let mut placed = slot.active().filter(|task| !task.host.is_empty()).peekable();
     placed.peek().is_some()
-        && placed.all(|task| !task.serves && is_awaited(state, &task.host) && is_bound(state, service, task))
+        && placed.all(|task| !task.serves && is_awaited(state, task.data_host()) && is_bound(state, service, task))
 }
 
 /// Marks the tasks beyond `max_per_host` as misplaced. Slots that cannot move stay, and then the lowest.
 fn mark_excess_tasks(state: &State, service: &Service, slots: &mut [Slot<'_>]) {
     let limit = service.current.settings.max_per_host;
-    if limit == 0 {
+    if limit == 0 || service.current.settings.job.is_some() {
         return;
     }
     let mut staying = BTreeMap::new();

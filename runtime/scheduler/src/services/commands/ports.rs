@@ -30,7 +30,7 @@ enum Owner<'a> {
 }
 
 impl Owner<'_> {
-    fn conflict(self, port: &Port) -> ServiceError {
+    fn conflict(self, number: u16) -> ServiceError {
         let owner = match self {
             Self::Ingress(Service { name, id, .. }) => format!("service '{name}' ({id}) as an ingress port"),
             Self::Tasks(Service { name, id, .. }) => format!("service '{name}' ({id}) as a host-published port"),
@@ -39,14 +39,14 @@ impl Owner<'_> {
             Self::Host(host) => format!("host {host} as its cluster port"),
             Self::Store => "Berth's store".to_owned(),
         };
-        error(400, format!("port '{}' is already in use by {owner}", port.published))
+        error(400, format!("port '{number}' is already in use by {owner}"))
     }
 }
 
 /// The ingress ports of a new spec for `service`, sorted, each with a number.
 pub(super) fn assign(state: &State, service: &Service, parsed: &ParsedSpec) -> Result<Vec<Port>, ServiceError> {
     let mut ports = parsed.settings.ingress.clone();
-    let mut taken: BTreeSet<PortKey> = ports.iter().chain(&parsed.task.host_ports).map(key).collect();
+    let mut taken: BTreeSet<PortKey> = ports.iter().map(key).chain(host_ports(&parsed.task)).collect();
     // Known ports come first, so that a new one cannot take their number.
     for port in ports.iter_mut().filter(|port| port.published == 0) {
         let mut known = service.current.settings.ingress.iter();
@@ -77,13 +77,13 @@ pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result
     }
     for port in &service.current.settings.ingress {
         if let Some(owner) = owners.get(&key(port)) {
-            return Err(owner.conflict(port));
+            return Err(owner.conflict(port.published));
         }
     }
     // Containers and tasks occupy only some hosts, which placement avoids.
-    for port in &task.host_ports {
-        if let Some(owner @ (Owner::Ingress(_) | Owner::Store | Owner::Host(_))) = owners.get(&key(port)) {
-            return Err(owner.conflict(port));
+    for port in host_ports(task) {
+        if let Some(owner @ (Owner::Ingress(_) | Owner::Store | Owner::Host(_))) = owners.get(&port) {
+            return Err(owner.conflict(port.0));
         }
     }
     Ok(())
@@ -106,12 +106,18 @@ fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
     }
     for service in state.services.live().filter(|service| service.id != own) {
         let revision = state.services.revision(&service.current.revision).into_iter();
-        let host_ports = revision.flat_map(|revision| &revision.spec.host_ports);
-        owners.extend(host_ports.map(|port| (key(port), Owner::Tasks(&service.value))));
+        let on_hosts = revision.flat_map(|revision| host_ports(&revision.spec));
+        owners.extend(on_hosts.map(|port| (port, Owner::Tasks(&service.value))));
         let ingress = service.current.settings.ingress.iter();
         owners.extend(ingress.map(|port| (key(port), Owner::Ingress(&service.value))));
     }
     owners
+}
+
+/// The ports on a task's host. Those of `berth.options` are only among its reservations.
+fn host_ports(task: &TaskSpec) -> impl Iterator<Item = PortKey> {
+    let reserved = task.reserved.ports.iter().filter_map(|port| parse_key(port));
+    task.host_ports.iter().map(key).chain(reserved)
 }
 
 fn key(port: &Port) -> PortKey {

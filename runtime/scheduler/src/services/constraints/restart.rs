@@ -1,6 +1,6 @@
 //! The restart policy: whether an ended task is replaced, and after which delay.
 
-use crate::services::{RestartCondition, Service, TaskRef, TaskState};
+use crate::services::{RestartCondition, Service, Settings, TaskRef, TaskState, swarm_id};
 use crate::state::Stored;
 
 /// A run of this many milliseconds ends a crash loop.
@@ -29,6 +29,13 @@ impl Restart {
 
 /// The restart that an active task gets; `None` if it has not ended or has given up.
 pub(crate) fn next_restart(service: &Stored<Service>, task: TaskRef<'_>) -> Option<Restart> {
+    // A deploy gives a failed slot another chance. A job gets that with its next run.
+    let is_redeployed = service.current.settings.job.is_none() && ended_before_deploy(service, task);
+    restart_by_policy(service, task).or_else(|| (is_redeployed && !has_succeeded(service, task)).then(Restart::default))
+}
+
+/// The restart that the policy alone grants a task; `None` if it has not ended.
+pub(crate) fn restart_by_policy(service: &Service, task: TaskRef<'_>) -> Option<Restart> {
     let report = task.report.filter(|_| task.has_ended())?;
     if report.state == TaskState::Shutdown {
         return Some(Restart::blameless(task.task.attempts));
@@ -46,16 +53,18 @@ pub(crate) fn next_restart(service: &Stored<Service>, task: TaskRef<'_>) -> Opti
     } else {
         task.task.failures.saturating_add(1)
     };
-    let has_failed = report.state != TaskState::Complete;
-    let is_covered = match policy.condition {
-        RestartCondition::Any => true,
+    let is_covered = covers_exit(&service.current.settings, report.state != TaskState::Complete);
+    let has_attempts = policy.max_attempts == 0 || attempts <= policy.max_attempts;
+    (is_covered && has_attempts).then_some(Restart { attempts, failures })
+}
+
+/// Whether the restart condition applies to an exit. A job that has succeeded is done under any condition.
+pub(crate) fn covers_exit(settings: &Settings, has_failed: bool) -> bool {
+    match settings.restart.condition {
+        RestartCondition::Any => has_failed || settings.job.is_none(),
         RestartCondition::OnFailure => has_failed,
         RestartCondition::Never => false,
-    };
-    if is_covered && (policy.max_attempts == 0 || attempts <= policy.max_attempts) {
-        return Some(Restart { attempts, failures });
     }
-    (!has_succeeded(service, task) && ended_before_deploy(service, task)).then(Restart::default)
 }
 
 /// Whether a task has exited with 0, and is not a server that exited right after an update.
@@ -90,6 +99,11 @@ pub(crate) fn exit_reason(task: TaskRef<'_>) -> Option<&str> {
     } else {
         Some(task.error())
     }
+}
+
+/// The [`exit_reason`] with the task's ID.
+pub(crate) fn describe_failure(task: TaskRef<'_>) -> Option<String> {
+    exit_reason(task).map(|reason| format!("task {} failed: {reason}", swarm_id(&task.task.id)))
 }
 
 /// How long a slot waits for its next start after `failures` short runs in a row.

@@ -10,7 +10,7 @@ use crate::services::{Port, Service, TaskReport};
 use crate::state::State;
 
 /// A service's `Endpoint`. Its ports have the order and names of the spec.
-pub(super) fn service_endpoint(state: &State, service: &Service) -> Value {
+pub(crate) fn service_endpoint(state: &State, service: &Service) -> Value {
     let current = &service.current;
     let spec = current.spec.get("EndpointSpec").cloned();
     let spec = spec.unwrap_or_else(|| json!({ "Mode": "vip" }));

@@ -10,6 +10,9 @@ use crate::state::State;
 
 /// A service's `UpdateStatus`. It never shows an earlier generation, since `completed` ends the client's wait.
 pub(super) fn update_status(state: &State, service: &Service) -> Option<Value> {
+    if service.current.settings.job.is_some() {
+        return None;
+    }
     let status = state.services.status(service);
     let (phase, completed) = if service.change == Change::Unchanged {
         (Phase::Completed, service.updated)
@@ -67,7 +70,8 @@ fn has_finished_tasks(status: Option<&ServiceStatus>) -> bool {
     status.is_some_and(|status| status.has_finished_tasks)
 }
 
-fn failure_message(service: &Service, status: Option<&ServiceStatus>) -> Option<String> {
+/// Why the update was rolled back, why the current generation has failed, or both.
+pub(crate) fn failure_message(service: &Service, status: Option<&ServiceStatus>) -> Option<String> {
     let failure = status.map_or("", |status| status.failure.as_str());
     match (service.rollback_cause.as_str(), failure) {
         ("", "") => None,
@@ -77,7 +81,8 @@ fn failure_message(service: &Service, status: Option<&ServiceStatus>) -> Option<
     }
 }
 
-fn no_host_message(service: &Service) -> String {
+/// Why a global service has no slot.
+pub(crate) fn no_host_message(service: &Service) -> String {
     let constraints = texts(&service.current.spec["TaskTemplate"]["Placement"]["Constraints"]);
     let requirements: Vec<&str> = constraints.chain(["the image's architecture"]).collect();
     format!("no suitable node (no active host has {})", requirements.join(" and "))

@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 
 use super::endpoint::service_endpoint;
 use super::filters::{Filters, check_names, has_labels, passes};
+use super::jobs::{job_counts, job_status};
 use super::progress::update_status;
 use crate::services::constraints::count_slots;
 use crate::services::parse::json::without_nulls;
-use crate::services::parse::{DEFAULT_GRACE_NANOS, DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS};
-use crate::services::{Deployment, Service, ServiceError};
+use crate::services::parse::{DEFAULT_GRACE_NANOS, DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, mode_name};
+use crate::services::{Deployment, Service, ServiceError, TaskRef};
 use crate::state::State;
 
 /// The response to `GET /services/ID`. Sending its spec back changes nothing, with or without `insert_defaults`.
@@ -28,6 +29,7 @@ pub fn service_document(state: &State, service: &Service, insert_defaults: bool)
         "PreviousSpec": service.previous.as_ref().map(spec_document),
         "Endpoint": service_endpoint(state, service),
         "UpdateStatus": update_status(state, service),
+        "JobStatus": job_status(state, service),
     }))
 }
 
@@ -43,17 +45,22 @@ pub fn list_services(state: &State, filters: &Filters, with_status: bool) -> Res
         let mut document = service_document(state, service, false);
         if let Some(groups) = &tasks_by_service {
             let tasks = groups.get(service.id.as_str()).map(Vec::as_slice).unwrap_or_default();
-            let slots = count_slots(state, service, tasks);
-            document["ServiceStatus"] =
-                json!({ "RunningTasks": slots.running, "DesiredTasks": slots.desired, "CompletedTasks": 0 });
+            document["ServiceStatus"] = task_counts(state, service, tasks);
         }
         documents.push(document);
     }
     Ok(documents)
 }
 
+fn task_counts(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> Value {
+    job_counts(state, service, tasks).unwrap_or_else(|| {
+        let slots = count_slots(state, service, tasks);
+        json!({ "RunningTasks": slots.running, "DesiredTasks": slots.desired, "CompletedTasks": 0 })
+    })
+}
+
 fn is_selected(filters: &Filters, service: &Service) -> bool {
-    let mode = service.current.settings.replicas.map_or("global", |_| "replicated");
+    let mode = mode_name(&service.current.settings);
     passes(filters, "id", |prefix| service.id.starts_with(prefix))
         && passes(filters, "name", |prefix| service.name.starts_with(prefix))
         && passes(filters, "mode", |wanted| wanted == mode)

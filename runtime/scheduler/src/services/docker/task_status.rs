@@ -50,7 +50,7 @@ pub(super) fn task_status(state: &State, task: TaskRef<'_>) -> Value {
 }
 
 /// A lost host's last report is outdated, and proxies would keep sending requests to a `running` task.
-fn shown_state(state: &State, task: TaskRef<'_>) -> TaskState {
+pub(crate) fn shown_state(state: &State, task: TaskRef<'_>) -> TaskState {
     if task.has_ended() || !task.is_on_lost_host(state) {
         task.state()
     } else if task.task.is_retired() {
@@ -74,6 +74,9 @@ fn message(state: TaskState) -> &'static str {
 
 /// A task's `DesiredState`. As in Swarm, it is `shutdown` after a failure even if no other task follows.
 pub(super) fn desired_state(task: TaskRef<'_>) -> &'static str {
+    if task.task.iteration.is_some() && !task.task.is_retired() && task.state() <= TaskState::Complete {
+        return "complete";
+    }
     if task.has_ended() || !task.error().is_empty() {
         return "shutdown";
     }
@@ -86,7 +89,7 @@ pub(super) fn desired_state(task: TaskRef<'_>) -> &'static str {
 }
 
 /// A task's `NodeID`. Clients identify a global slot by it, even while the task is pending.
-pub(super) fn node_id(task: &Task) -> Option<&str> {
+pub(crate) fn node_id(task: &Task) -> Option<&str> {
     let host = if task.host.is_empty() && task.slot == 0 {
         &task.home
     } else {
@@ -96,6 +99,6 @@ pub(super) fn node_id(task: &Task) -> Option<&str> {
 }
 
 /// When the task's state last changed, in Unix nanoseconds.
-pub(super) fn last_change(task: TaskRef<'_>) -> i64 {
+pub(crate) fn last_change(task: TaskRef<'_>) -> i64 {
     task.report.map_or(task.task.created, |report| report.time)
 }

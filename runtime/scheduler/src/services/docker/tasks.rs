@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::endpoint::attachments;
 use super::filters::{Filters, check_names, has_labels, passes, values};
+use super::jobs::poll_job;
 use super::progress::deploy_failure;
 use super::task_status::{SWARM_STATES, desired_state, last_change, node_id, task_status};
 use crate::services::constraints::{global_hosts, is_up_to_date};
@@ -49,6 +50,8 @@ pub fn find_task<'a>(state: &'a State, reference: &str) -> Result<TaskRef<'a>, S
 #[must_use]
 pub fn task_document(state: &State, task: TaskRef<'_>) -> Value {
     let (stored, report) = (task.task, task.report);
+    // Swarm counts a job's slots from 0.
+    let slot_offset = u64::from(stored.iteration.is_some());
     without_nulls(json!({
         "ID": swarm_id(&stored.id),
         "Version": { "Index": stored.index.max(report.map_or(0, |report| report.index)) },
@@ -57,7 +60,8 @@ pub fn task_document(state: &State, task: TaskRef<'_>) -> Value {
         "Labels": {},
         "Spec": task_spec(state, &stored.service, &stored.revision),
         "ServiceID": stored.service,
-        "Slot": (stored.slot != 0).then_some(stored.slot),
+        "Slot": (stored.slot != 0).then(|| stored.slot - slot_offset),
+        "JobIteration": stored.iteration.map(|index| json!({ "Index": index })),
         "NodeID": node_id(stored),
         "Status": task_status(state, task),
         "DesiredState": desired_state(task),
@@ -93,7 +97,8 @@ pub fn list_tasks(state: &State, filters: &Filters, is_docker_cli: bool) -> Resu
 pub fn poll_delay(state: &State, filters: &Filters, now: i64) -> Duration {
     let service = values(filters, "service")
         .first()
-        .and_then(|reference| state.services.find(reference).ok());
+        .and_then(|reference| state.services.find(reference).ok())
+        .filter(|service| service.current.settings.job.is_none());
     let Some(service) = service.filter(|service| filters.contains_key(UP_TO_DATE) && service.change == Change::Update)
     else {
         return Duration::ZERO;
@@ -106,6 +111,11 @@ pub fn poll_delay(state: &State, filters: &Filters, now: i64) -> Duration {
 /// Responds to the poll of a client that waits for a deploy, with exactly the tasks that it should wait for.
 fn poll_deploy(state: &State, service: &Service) -> Result<Vec<Value>, ServiceError> {
     let mut tasks = state.services.tasks_where(|task| task.service == service.id);
+    if service.current.settings.job.is_some() {
+        let (tasks, stand_ins) = poll_job(state, service, tasks)?;
+        let documents = tasks.into_iter().map(|task| task_document(state, task));
+        return Ok(documents.chain(stand_ins).collect());
+    }
     if let Some(message) = deploy_failure(state, service, &tasks) {
         return Err(error(409, message));
     }

@@ -20,7 +20,7 @@ fn filters(pairs: &str) -> Filters {
     filters
 }
 
-fn add_task(state: &mut State, task: &Task, reported: TaskState) {
+pub(crate) fn add_task(state: &mut State, task: &Task, reported: TaskState) {
     let report = TaskReport {
         state: reported,
         addresses: [("n2".to_owned(), Ipv4Addr::new(10, 58, 2, 9))].into(),
@@ -32,7 +32,7 @@ fn add_task(state: &mut State, task: &Task, reported: TaskState) {
     }
 }
 
-fn set_status(state: &mut State, generation: u64, phase: Phase, failure: &str) {
+pub(crate) fn set_status(state: &mut State, generation: u64, phase: Phase, failure: &str) {
     let status = ServiceStatus {
         generation,
         phase,
@@ -196,4 +196,62 @@ fn the_client_waits_for_every_host_of_a_global_service() {
     assert_eq!(shown.collect::<Vec<_>>(), [["id-a", "running"], ["id-b", "new"]]);
     state.leases.clear();
     assert!(listed(&state, POLL).starts_with("409 no suitable node"));
+}
+
+fn job_task(digit: char, slot: u64, host: &str, iteration: u64) -> Task {
+    Task {
+        iteration: Some(iteration),
+        generation: iteration,
+        ..task(digit, slot, host)
+    }
+}
+
+/// One field of each task in the client's poll.
+fn polled(state: &State, pointer: &str) -> Value {
+    let tasks = list_tasks(state, &filters(POLL), true).unwrap();
+    tasks.iter().map(|task| json!(task.pointer(pointer))).collect()
+}
+
+/// docker/cli#2979
+#[test]
+fn the_client_follows_the_current_run_of_a_job() {
+    let mut state = cluster();
+    deploy(&mut state, &spec_with("Mode.ReplicatedJob.TotalCompletions", json!(2)));
+    add_task(&mut state, &job_task('1', 1, "id-a", 2), TaskState::Complete);
+    add_task(&mut state, &job_task('2', 2, "id-a", 1), TaskState::Complete);
+    assert_eq!(polled(&state, "/Slot"), json!([0]));
+    assert_eq!(polled(&state, "/DesiredState"), json!(["complete"]));
+    assert_eq!(polled(&state, "/JobIteration/Index"), json!([2]));
+    let job = &list_services(&state, &filters("mode=replicated-job"), true).unwrap()[0];
+    assert_eq!(job["JobStatus"]["JobIteration"]["Index"], 2);
+    assert_eq!(job["ServiceStatus"]["CompletedTasks"], 1);
+    set_status(&mut state, 2, Phase::Deploying, "task 3 failed");
+    assert_eq!(listed(&state, POLL), "409 task 3 failed");
+}
+
+#[test]
+fn the_client_waits_for_the_hosts_of_a_global_job_until_it_is_completed() {
+    let mut state = cluster();
+    deploy(&mut state, &spec_with("Mode.GlobalJob", json!({})));
+    add_task(&mut state, &job_task('1', 0, "id-a", 2), TaskState::Complete);
+    assert_eq!(polled(&state, "/Status/State"), json!(["complete", "new"]));
+    add_task(&mut state, &job_task('2', 0, "id-b", 2), TaskState::Running);
+    state.leases.remove("id-b");
+    set_status(&mut state, 2, Phase::Completed, "");
+    assert_eq!(polled(&state, "/Status/State"), json!(["complete", "complete"]));
+}
+
+#[test]
+fn the_client_does_not_wait_for_a_schedule() {
+    let (mut state, mut spec) = (cluster(), spec_with("Mode.ReplicatedJob", json!({})));
+    spec["Labels"] = json!({ "berth.cron": "* * * * *" });
+    deploy(&mut state, &spec);
+    assert_eq!(polled(&state, "/Status/State"), json!(["complete"]));
+    assert_eq!(listed(&state, "service=s1"), "");
+    let first_run = ServiceStatus {
+        cron_run: Some(7),
+        ..ServiceStatus::default()
+    };
+    put(&mut state, &keys::status("s1"), &json!(first_run));
+    assert_eq!(polled(&state, "/JobIteration/Index"), json!([0, 7]));
 }

@@ -30,8 +30,6 @@ pub(super) enum Field {
     List(&'static Field),
     /// Other fields than these are unsupported, unless they are empty.
     Object(&'static [(&'static str, Field)]),
-    /// Unsupported even if it is empty.
-    Refused,
 }
 
 impl Field {
@@ -73,7 +71,6 @@ impl Field {
                 list.iter().map(|value| item.normalize(path, value)).collect()
             }
             Self::Object(fields) => normalize_object(path, object()?, fields),
-            Self::Refused => Err(unsupported(path)),
         }
     }
 

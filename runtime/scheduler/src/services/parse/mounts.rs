@@ -205,7 +205,7 @@ fn check_options(mount: &Value) -> Result<(), ServiceError> {
     Ok(())
 }
 
-fn is_volume_name(name: &str) -> bool {
+pub(super) fn is_volume_name(name: &str) -> bool {
     (2..=MAX_VOLUME_NAME_BYTES).contains(&name.len())
         && name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
         && is_alphanumeric_or(name, "_.-")

@@ -1,7 +1,7 @@
 //! The supported fields of Docker's `ServiceSpec`.
 
 use super::field::Field::{
-    self, Choice, Defaulted, Flag, List, Object, Plugin, Ratio, Refused, Signed, Text, TextMap, Unsigned,
+    self, Choice, Defaulted, Flag, List, Object, Plugin, Ratio, Signed, Text, TextMap, Unsigned,
 };
 
 const TEXTS: Field = List(&Text);
@@ -27,8 +27,11 @@ pub(super) const SERVICE: Field = Object(&[
 const MODE: Field = Object(&[
     ("Replicated", Object(&[("Replicas", COUNT)])),
     ("Global", Object(&[])),
-    ("ReplicatedJob", Refused),
-    ("GlobalJob", Refused),
+    (
+        "ReplicatedJob",
+        Object(&[("MaxConcurrent", AMOUNT), ("TotalCompletions", COUNT)]),
+    ),
+    ("GlobalJob", Object(&[])),
 ]);
 
 const UPDATE_CONFIG: Field = Object(&[
@@ -84,10 +87,13 @@ const RESTART_POLICY: Field = Object(&[
 
 const PLACEMENT: Field = Object(&[
     ("Constraints", TEXTS),
+    ("Preferences", List(&PREFERENCE)),
     ("MaxReplicas", COUNT),
     // Clients copy these from the registry. The image's own architecture decides.
     ("Platforms", List(&Object(&[("Architecture", Text), ("OS", Text)]))),
 ]);
+
+const PREFERENCE: Field = Object(&[("Spread", Object(&[("SpreadDescriptor", Text)]))]);
 
 const LOG_DRIVER: Field = Object(&[
     ("Name", Plugin(&["json-file", "local", "journald", "syslog", "none"])),

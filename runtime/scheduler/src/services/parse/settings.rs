@@ -1,16 +1,17 @@
-//! Reads a spec's mode, placement, policies and `berth.` labels, with Swarm's defaults.
+//! Reads a spec's placement, policies and `berth.` labels, with Swarm's defaults.
 
 use berth_wire::duration::nanoseconds;
 use serde_json::Value;
 
-use super::field::{check_limit, invalid, invalid_value, unsupported};
+use super::field::{check_limit, invalid, invalid_value};
 use super::json::{entries, items, number, text, texts};
-use crate::SINGLE_INSTANCE_LABEL;
+use super::labels::{check_labels, parse_shared_volumes};
+use super::mode::{parse_job, slot_count};
 use crate::services::constraints::parse_constraint;
 use crate::services::{FailureAction, Port, RestartCondition, RestartPolicy, ServiceError, Settings, UpdatePolicy};
 
-/// During an update, twice as many tasks must fit into an overlay of the default size. More are refused.
-const MAX_REPLICAS: usize = 500;
+/// Each preference is a pass over the hosts for each task. More are refused.
+const MAX_PREFERENCES: usize = 8;
 /// Each constraint is checked for each task. More are refused.
 const MAX_CONSTRAINTS: usize = 100;
 
@@ -31,30 +32,15 @@ const MAX_DRAIN_MS: u64 = 600_000;
 pub(crate) const DRAIN_LABEL: &str = "berth.drain";
 const DEADLINE_LABEL: &str = "berth.deadline";
 const STATELESS_LABEL: &str = "berth.stateless";
-const UNSUPPORTED_LABELS: [&str; 3] = ["berth.cron", "berth.options", SINGLE_INSTANCE_LABEL];
-
-/// Gives the spec a mode and, unless that is global, a number of replicas. Docker's client requires both.
-pub(super) fn fill_in_mode(spec: &mut Value) -> Result<(), ServiceError> {
-    let mode = &mut spec["Mode"];
-    if mode["Global"].is_null() {
-        let replicas = mode["Replicated"]["Replicas"].as_u64().unwrap_or(1);
-        check_limit(
-            "replicas",
-            usize::try_from(replicas).unwrap_or(usize::MAX),
-            MAX_REPLICAS,
-        )?;
-        mode["Replicated"]["Replicas"] = replicas.into();
-    } else if !mode["Replicated"].is_null() {
-        return Err(invalid("Mode", "must specify only one service mode"));
-    }
-    Ok(())
-}
 
 pub(super) fn parse_settings(spec: &Value, ingress: Vec<Port>) -> Result<Settings, ServiceError> {
     let (labels, template) = (&spec["Labels"], &spec["TaskTemplate"]);
     let container_labels = &template["ContainerSpec"]["Labels"];
-    check_labels("Labels", labels)?;
-    check_labels("TaskTemplate.ContainerSpec.Labels", container_labels)?;
+    check_labels(labels, container_labels)?;
+    let job = parse_job(spec)?;
+    if job.is_some() && !ingress.is_empty() {
+        return Err(invalid("EndpointSpec.Ports", "a job cannot publish ingress ports"));
+    }
     let constraints = &template["Placement"]["Constraints"];
     check_limit("constraints", items(constraints).len(), MAX_CONSTRAINTS)?;
     let rollback = update_policy(&spec["RollbackConfig"]);
@@ -63,7 +49,7 @@ pub(super) fn parse_settings(spec: &Value, ingress: Vec<Port>) -> Result<Setting
     }
     let (min_drain_ms, max_drain_ms) = parse_drain(labels, container_labels)?;
     Ok(Settings {
-        replicas: spec["Mode"]["Replicated"]["Replicas"].as_u64(),
+        replicas: slot_count(&spec["Mode"]),
         constraints: texts(constraints).map(parse_constraint).collect::<Result<_, _>>()?,
         max_per_host: number(&template["Placement"]["MaxReplicas"]),
         restart: restart_policy(&template["RestartPolicy"]),
@@ -74,6 +60,9 @@ pub(super) fn parse_settings(spec: &Value, ingress: Vec<Port>) -> Result<Setting
         deadline_ms: parse_deadline(labels)?,
         min_drain_ms,
         max_drain_ms,
+        job,
+        spread_labels: parse_preferences(&template["Placement"]["Preferences"])?,
+        shared_volumes: parse_shared_volumes(labels)?,
     })
 }
 
@@ -106,11 +95,22 @@ fn update_policy(config: &Value) -> UpdatePolicy {
     }
 }
 
-fn check_labels(path: &str, labels: &Value) -> Result<(), ServiceError> {
-    match entries(labels).find(|(name, _)| UNSUPPORTED_LABELS.contains(name)) {
-        Some((name, _)) => Err(unsupported(&format!("{path}.{name}"))),
-        None => Ok(()),
-    }
+fn parse_preferences(list: &Value) -> Result<Vec<String>, ServiceError> {
+    check_limit("placement preferences", items(list).len(), MAX_PREFERENCES)?;
+    let descriptors = items(list).iter().map(|one| text(&one["Spread"]["SpreadDescriptor"]));
+    descriptors
+        .filter(|one| !one.is_empty())
+        .map(parse_spread_label)
+        .collect()
+}
+
+fn parse_spread_label(descriptor: &str) -> Result<String, ServiceError> {
+    let label = ["node.labels.", "engine.labels."].into_iter().find_map(|prefix| {
+        let (start, name) = descriptor.split_at_checked(prefix.len())?;
+        (start.eq_ignore_ascii_case(prefix) && !name.is_empty()).then(|| name.to_owned())
+    });
+    let expected = "expected node.labels.NAME or engine.labels.NAME";
+    label.ok_or_else(|| invalid_value("TaskTemplate.Placement.Preferences", descriptor, expected))
 }
 
 fn parse_stateless(labels: &Value) -> Result<bool, ServiceError> {

@@ -9,7 +9,8 @@ use super::{ParsedSpec, parse_spec};
 use crate::keys::document_key;
 use crate::services::docker::service_document;
 use crate::services::{
-    Deployment, Desired, Revision, SERVICES_ATTRIBUTE, Secret, SecretKind, Service, ServiceError, Task, keys,
+    Deployment, Desired, Revision, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE, Secret, SecretKind, Service,
+    ServiceError, Task, keys,
 };
 use crate::state::State;
 
@@ -21,7 +22,8 @@ pub(crate) fn put(state: &mut State, key: &str, document: &Value) {
 pub(crate) fn cluster() -> State {
     let mut state = State::default();
     for (id, name) in [("id-a", "a"), ("id-b", "b")] {
-        let host = json!({ "id": id, "name": name, "facts": { "architecture": "amd64", SERVICES_ATTRIBUTE: "1" } });
+        let facts = json!({ "architecture": "amd64", SERVICES_ATTRIBUTE: "1", SERVICES_V2_ATTRIBUTE: "1" });
+        let host = json!({ "id": id, "name": name, "takes_containers": true, "facts": facts });
         put(&mut state, &document_key("hosts", id), &host);
         put(&mut state, &document_key("leases", id), &json!(1));
     }
@@ -57,6 +59,14 @@ pub(crate) fn spec_with(path: &str, value: Value) -> Value {
     let mut spec = json!({ "Name": "web", "TaskTemplate": { "ContainerSpec": { "Image": "app" } } });
     set(&mut spec, path, value);
     spec
+}
+
+/// That spec with the label `berth.options`.
+pub(crate) fn spec_with_options(options: &Value) -> Value {
+    spec_with(
+        "TaskTemplate.ContainerSpec.Labels",
+        json!({ "berth.options": options.to_string() }),
+    )
 }
 
 /// Stores a spec as the service `s1` with the revision `r1`.
@@ -121,11 +131,14 @@ fn refuses_service_fields_by_name() {
         ["Color", { "Red": 1 }, 501, "Color is not supported"],
         ["TaskTemplate", [], 400, "TaskTemplate: expected an object"],
         ["TaskTemplate", null, 400, "image reference must be provided"],
-        ["Mode.GlobalJob", {}, 501, "Mode.GlobalJob is not supported"],
+        ["Mode", { "GlobalJob": {}, "ReplicatedJob": {} }, 400, "only one"],
         ["Mode", { "Global": {}, "Replicated": {} }, 400, "only one"],
         ["Mode.Replicated.Replicas", -1, 400, "Mode.Replicated.Replicas"],
         ["Labels.a", 1, 400, "Labels.a"],
-        ["Labels", { "berth.cron": "" }, 501, "berth.cron is not supported"],
+        ["Labels", { "berth.cron": "61 * * * *" }, 400, "invalid berth.cron \"61 * * * *\": minute: "],
+        ["Labels", { "berth.cron": "* * * * *" }, 400, "it needs a job mode"],
+        ["Labels", { "berth.options": "{}" }, 400, "must be a container label"],
+        ["Labels", { "berth.volumes": "data,/srv" }, 400, "berth.volumes \"/srv\""],
         ["Labels", { "berth.drain": "11m" }, 400, "berth.drain"],
         ["Labels", { "berth.deadline": "0" }, 400, "berth.deadline"],
         ["Labels", { "berth.stateless": "maybe" }, 400, "berth.stateless"],
@@ -140,7 +153,7 @@ fn refuses_service_fields_by_name() {
         ["EndpointSpec.Ports", [{ "TargetPort": 1, "PublishedPort": 8 }, { "TargetPort": 2, "PublishedPort": 8 }],
             400, "8/tcp"],
         ["EndpointSpec", { "Mode": "dnsrr", "Ports": [{ "TargetPort": 80 }] }, 400, "dnsrr"],
-        ["TaskTemplate.Placement.Preferences", [{ "Spread": { "SpreadDescriptor": "a" } }], 501, "Preferences"],
+        ["TaskTemplate.Placement.Preferences", [{ "Spread": { "SpreadDescriptor": "a" } }], 400, "Preferences"],
         ["TaskTemplate.Resources.Limits.MemoryBytes", 1, 400, "6 MiB"],
         ["TaskTemplate.LogDriver.Name", "gelf", 501, "LogDriver.Name is not supported"],
         ["TaskTemplate.LogDriver.Options.max-size", "big", 400, "max-size"],
@@ -159,6 +172,8 @@ fn refuses_container_fields_by_name() {
         ["DNSConfig.Nameservers", ["dns"], 400, "Nameservers"],
         ["Healthcheck.Interval", 5, 400, "1ms"],
         ["Labels", { "berth.single": "true" }, 501, "berth.single"],
+        ["Labels", { "berth.cron": "* * * * *" }, 400, "must be a service label"],
+        ["Labels", { "berth.alias": "a/#" }, 400, "berth.alias"],
         ["Privileges.CredentialSpec.File", "f", 501, "CredentialSpec"],
         ["Mounts", [{ "Type": "cluster" }], 501, "Mounts.Type"],
         ["Mounts", [{ "Source": "data", "Target": "/d" }], 400, "Mounts.Source"],
@@ -182,6 +197,8 @@ fn names_the_exceeded_limit() {
         ["Name", "a".repeat(64), 400, "limit is 63"],
         ["Labels.a", "a".repeat(128 * 1024), 400, "limit is 131072"],
         ["Mode.Replicated.Replicas", 501, 400, "limit is 500"],
+        ["Mode.ReplicatedJob.TotalCompletions", 501, 400, "limit is 500"],
+        ["TaskTemplate.Placement.Preferences", objects(9), 400, "limit is 8"],
         ["Networks", objects(17), 400, "limit is 16"],
         ["EndpointSpec.Ports", objects(257), 400, "limit is 256"],
         ["TaskTemplate.ContainerSpec.Configs", objects(65), 400, "limit is 64"],
@@ -208,6 +225,12 @@ fn reads_settings_with_swarms_defaults() {
         ["Mode", null, "/replicas", 1],
         ["mode.replicated.replicas", 0, "/replicas", 0],
         ["Mode.global", {}, "/replicas", null],
+        ["Mode.GlobalJob", {}, "/job/max_concurrent", 0],
+        ["Mode.ReplicatedJob.MaxConcurrent", 3, "/replicas", 3],
+        ["Mode.ReplicatedJob.TotalCompletions", 3, "/job/max_concurrent", 1],
+        ["Labels", { "berth.volumes": "logs, data" }, "/shared_volumes", ["data", "logs"]],
+        ["TaskTemplate.Placement.Preferences", [{}, { "Spread": { "SpreadDescriptor": "node.labels.zone" } }],
+            "/spread_labels", ["zone"]],
         ["UpdateConfig", {}, "/update/parallelism", 1],
         ["UpdateConfig.Parallelism", 0, "/update/parallelism", 0],
         ["UpdateConfig.Monitor", 0, "/update/monitor_ms", 5000],
@@ -305,4 +328,38 @@ fn a_round_trip_through_a_client_changes_nothing() {
     assert_eq!(before.settings, after.settings);
     assert_eq!(after.task.template["ContainerSpec"]["Labels"], json!({ "empty": "" }));
     assert_eq!(parse(&before.spec).unwrap().spec, before.spec);
+}
+
+#[test]
+fn a_job_has_no_ingress_ports() {
+    let mut spec = spec_with("Mode.GlobalJob", json!({}));
+    set(&mut spec, "EndpointSpec.Ports", json!([{ "TargetPort": 80 }]));
+    assert!(parse(&spec).unwrap_err().message.contains("a job cannot"));
+}
+
+#[test]
+fn refuses_options_by_name() {
+    let cases = json!([
+        [[], "expected a JSON object"],
+        [{ "privileged": true }, "privileged: HostConfig has no such field"],
+        [{ "ShmSize": "1g" }, "ShmSize: invalid type"],
+        [{ "NetworkMode": "host" }, "NetworkMode"],
+        [{ "PidMode": "container:db" }, "PidMode"],
+        [{ "Binds": ["data:/data"] }, "Binds"],
+        [{ "Binds": ["/anonymous"] }, "Binds"],
+        [{ "PortBindings": { "80/tcp": [{ "HostPort": "65536" }] } }, "PortBindings"],
+        [{ "ExposedPorts": [] }, "ExposedPorts"],
+    ]);
+    for case in items(&cases) {
+        let error = parse(&spec_with_options(&case[0])).unwrap_err();
+        let expected = format!("invalid berth.options: {}", text(&case[1]));
+        assert!(error.status == 400 && error.message.starts_with(&expected), "{error:?}");
+    }
+}
+
+#[test]
+fn only_fixed_port_bindings_are_reserved() {
+    let bindings = ["53", "", "0", "60-70"].map(|port| json!({ "HostPort": port }));
+    let spec = spec_with_options(&json!({ "PortBindings": { "5353/udp": bindings } }));
+    assert_eq!(json!(parse(&spec).unwrap().task.reserved.ports), json!(["53/udp"]));
 }

@@ -2,7 +2,7 @@
 
 import { el, icon, sync, untrusted, update } from './dom.js';
 import { count, pluralize } from './format.js';
-import { containerLink, hostLink } from './route.js';
+import { containerLink, hostLink, serviceLink } from './route.js';
 
 /** The problems of one kind that are spelled out. A link leads to the view with the others. */
 const MAX_EXAMPLES = 2;
@@ -16,11 +16,13 @@ const KINDS = {
   network: ['bad', 'network', (total) => pluralize(total, 'network problem')],
   service_missing: ['bad', 'services', (total) => `${pluralize(total, 'service')} without instances`],
   service_unhealthy: ['bad', 'services', (total) => `${pluralize(total, 'service')} unhealthy`],
+  deploy_failed: ['bad', 'stacks', (total) => `${pluralize(total, 'deploy')} failed`],
   disk_full: ['bad', 'members', () => 'Disk full'],
   member_dead: ['bad', 'members', (total) => `${pluralize(total, 'member')} unreachable`],
   member_unhealthy: ['bad', 'members', () => 'Unhealthy member'],
   hosts_unknown: ['mild', 'hosts', () => 'State of the hosts unknown'],
   host_stopped: ['mild', 'hosts', (total) => `${pluralize(total, 'host')} stopped`],
+  service_degraded: ['mild', 'stacks', (total) => `${pluralize(total, 'service')} degraded`],
   container_failing: ['mild', 'containers', (total) => `${pluralize(total, 'container')} failing`],
   container_waiting: ['mild', 'containers', (total) => `${pluralize(total, 'container')} waiting`],
   certificate: ['mild', 'hosts', (total) => pluralize(total, 'certificate problem')],
@@ -40,8 +42,9 @@ function grouped(problems) {
 
 /** @param {object} group @returns {HTMLElement} */
 function groupLine({ tone, href, title, examples, total }) {
-  const example = ({ text, host, container }) =>
-    el('a', { href: container ? containerLink(container) : host ? hostLink(host) : href }, untrusted(text));
+  const link = ({ host, container, service }) =>
+    (service && serviceLink(service)) || (container && containerLink(container)) || (host && hostLink(host)) || href;
+  const example = (problem) => el('a', { href: link(problem) }, untrusted(problem.text));
   const more = total > MAX_EXAMPLES && el('a', { href, class: 'rest' }, `and ${count(total - MAX_EXAMPLES)} more`);
   return el('li', {}, el('a', { href, class: `badge ${tone}` }, title), el('p', {}, examples.map(example), more));
 }

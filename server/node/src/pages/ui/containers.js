@@ -47,7 +47,7 @@ const stateOf = (container) => badge(STATES[shownState(container)] ?? 'dim', sho
 const shownState = (container) => (container.is_unhealthy ? 'unhealthy' : container.state);
 
 /** @type {(unixSeconds: number) => any} */
-const age = (unixSeconds) => (unixSeconds ? [since(new Date(1000 * unixSeconds).toJSON()), ' ago'] : '–');
+export const age = (unixSeconds) => (unixSeconds ? [since(new Date(1000 * unixSeconds).toJSON()), ' ago'] : '–');
 
 /** @type {import('./table.js').Column[]} */
 const COLUMNS = [
@@ -173,7 +173,7 @@ function containerDetails(container) {
 }
 
 /** @type {(container: Container) => HTMLElement} Users paste the command, so it gets only the id's digits. */
-const logCommand = ({ id }) =>
+export const logCommand = ({ id }) =>
   card(
     'Log',
     el('p', { class: 'dim' }, 'Only root can follow logs here, once authentication is enabled. On a host, run:'),

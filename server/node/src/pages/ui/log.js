@@ -39,6 +39,12 @@ function logLine({ time, text }) {
   );
 }
 
+/** @param {string} path `HOST/logs/CONTAINER` @param {number} length @returns {Promise<HTMLElement[]>} */
+export async function readLogTail(path, length) {
+  const body = await (await poll(`../berth/hosts/${path}`)).text();
+  return parse(body).slice(-length).map(logLine);
+}
+
 export class Log {
   /** @param {string} path `HOST/logs/CONTAINER` */
   constructor(path) {

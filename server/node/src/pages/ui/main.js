@@ -17,6 +17,7 @@ import { Members } from './members.js';
 import { Monitor } from './monitor.js';
 import { Network } from './network.js';
 import { VIEWS, goTo, linkTo, route } from './route.js';
+import { Stacks } from './stacks.js';
 import { Tree, minIndex } from './tree.js';
 import { V3Keys } from './v3-keys.js';
 
@@ -64,6 +65,7 @@ const views = {
   members: new Members(monitor, draw),
   containers: new Containers(monitor, draw),
   network: new Network(monitor),
+  stacks: new Stacks(monitor, draw),
   v3: new V3Keys(draw),
 };
 const { panel } = views.keys;
@@ -89,6 +91,7 @@ function render() {
   drawing = false;
   monitor.isWatchLost = streams.state === 'lost';
   banner.render();
+  byId('stacks').hidden = !monitor.summary.value?.has_stacks && route().view !== 'stacks';
   updateStatus();
   views[route().view].render(search.value);
   cost = performance.now() - begin;
@@ -188,7 +191,7 @@ function navigate() {
   if (!isShown || name !== 'keys') {
     search.value = '';
     search.disabled = view === 'members' || (view === 'containers' && id !== '');
-    search.placeholder = `Search ${view === 'hosts' && id ? 'containers' : name}`;
+    search.placeholder = `Search ${(id && { hosts: 'containers', stacks: 'tasks' }[view]) || name}`;
     window.scrollTo(0, 0);
   }
   document.title = `${name[0].toUpperCase()}${name.slice(1)} · Berth`;

@@ -3,13 +3,16 @@
 import { parts } from './api.js';
 import { escapeKey, unescapeKey } from './bytes.js';
 
-export const VIEWS = ['services', 'keys', 'hosts', 'members', 'containers', 'v3', 'network'];
+export const VIEWS = ['services', 'keys', 'hosts', 'members', 'containers', 'v3', 'network', 'stacks'];
 
 /** @type {(id: string) => string} */
 export const hostLink = (id) => `#/hosts/${encodeURIComponent(id)}`;
 
 /** @type {(id: string) => string} */
 export const containerLink = (id) => `#/containers/${encodeURIComponent(id)}`;
+
+/** @type {(name: string) => string} */
+export const serviceLink = (name) => `#/stacks/${encodeURIComponent(name)}`;
 
 /** @type {(key: import('./bytes.js').Bytes) => string} */
 export const v3Link = (key) => `#/v3/${encodeURIComponent(escapeKey(key)).replaceAll('%2F', '/')}`;
@@ -20,7 +23,7 @@ export const linkTo = (key) =>
     .map((part) => `/${encodeURIComponent(part)}`)
     .join('')}`;
 
-/** Parses the URL: the view (services by default), and a v2 `key` or the `id` of a host, container or v3 key. */
+/** Parses the URL: the view (services by default), and a v2 `key` or the `id` of what the view shows. */
 export function route() {
   const [, view, ...rest] = window.location.hash.split('/');
   try {

@@ -3,7 +3,7 @@
 import { call, poll } from './api.js';
 
 /**
- * @typedef {{kind: string, text: string, host?: string, container?: string}} Problem
+ * @typedef {{kind: string, text: string, host?: string, container?: string, service?: string}} Problem
  * @typedef {{id: string, name: string, clientURLs?: string[], peerURLs?: string[], isOwn: boolean, isDead: boolean,
  *   isLearner: boolean, roundTrip?: number}} Member
  * @typedef {{members: Member[], problems: Problem[], metrics: Map<string, number>, isHealthy: boolean}} StoreStatus

@@ -1,0 +1,146 @@
+//! The Compose commands that change a stack: `up`, `scale`, `restart` and `down`.
+
+mod changes;
+mod dry_run;
+mod removal;
+mod rollout;
+mod secrets;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_compose::stack::{DeployAction, StackService, StackStatus, Target, removal_order};
+use berth_compose::{Project, UpOptions, names};
+use berth_sdk::EngineClient;
+
+use super::executor::PlanExecutor;
+use super::images::ImageWork;
+use super::state::ProjectState;
+use crate::args::ContainerCreationArgs;
+use crate::exit::{Failure, Outcome};
+use crate::terminal::print_diagnostic;
+use changes::{plan_changes, stored_spec};
+pub(super) use dry_run::dry_run;
+pub(super) use removal::down;
+use rollout::Deploy;
+
+/// Deploys the selected services and waits until they are well. No service changes unless all specs are valid.
+pub(super) async fn up(
+    client: &EngineClient,
+    project: &Project,
+    mut state: ProjectState,
+    options: &UpOptions,
+    args: &ContainerCreationArgs,
+    timeout: Option<Duration>,
+) -> Result<(), Failure> {
+    // An error in the files should not wait for a build.
+    project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    let selected = project.with_dependencies(&options.services, options.no_deps)?;
+    let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
+    work.run(client, &mut state, args.quiet_pull).await?;
+    let plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    PlanExecutor::new(client).execute(plan.networks).await?;
+    secrets::store(client, &project.name, &plan.files).await?;
+    let orphans = orphans_to_remove(project, &state.stack, options.remove_orphans);
+    let mut deploy = Deploy::new(client, &project.name);
+    for (service, _) in plan_changes(client, &state.stack, plan.services, &orphans, false).await? {
+        deploy.add(service.target, Some(service.spec));
+    }
+    removal::remove_services(client, &project.name, orphans).await?;
+    deploy.run(timeout).await
+}
+
+/// The services that no file defines if `removes` is set. Otherwise it warns about them.
+fn orphans_to_remove<'a>(project: &Project, stack: &'a StackStatus, removes: bool) -> Vec<&'a StackService> {
+    let orphans = stack
+        .services()
+        .filter(|service| !project.defines(service.compose_name()));
+    if removes {
+        return orphans.collect();
+    }
+    let names = orphans
+        .map(|service| service.name.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
+    if !names.is_empty() {
+        print_diagnostic(&format!(
+            "warning: no file defines these services: {names}; --remove-orphans removes them"
+        ));
+    }
+    Vec::new()
+}
+
+/// `berth compose scale`: changes the stored specs, so that edits to the files are not deployed along with it.
+pub(super) async fn scale(
+    client: &EngineClient,
+    project: &str,
+    stack: &StackStatus,
+    counts: &BTreeMap<String, u32>,
+) -> Outcome {
+    let mut deploy = Deploy::new(client, project);
+    for service in in_start_order(stack, counts.keys())? {
+        let name = service.compose_name();
+        let (count, mut spec) = (counts[name], stored_spec(client, &service.id).await?);
+        let alias = spec["TaskTemplate"]["ContainerSpec"]["Labels"][names::ALIAS_LABEL].as_str();
+        if let Some(alias) = alias.filter(|alias| count > 1 && !alias.contains('#')) {
+            return Err(Failure::usage(format!(
+                "{name}: {count} containers cannot all be called {alias:?} (container_name)"
+            )));
+        }
+        let Some(replicas) = spec.pointer_mut("/Mode/Replicated/Replicas") else {
+            return Err(Failure::usage(format!(
+                "service {name}: a job or global service cannot be scaled"
+            )));
+        };
+        if *replicas == count {
+            // With the same number, the cluster would take the spec for an update, and deploy a rebuilt image.
+            deploy.add(Target::of(service, DeployAction::None), None);
+        } else {
+            *replicas = count.into();
+            deploy.add(Target::of(service, DeployAction::Scale), Some(spec));
+        }
+    }
+    deploy.run(None).await.map(|()| 0)
+}
+
+/// `berth compose restart`: replaces the tasks as an update would. A job runs again only if it is named.
+pub(super) async fn restart(client: &EngineClient, project: &str, stack: &StackStatus, named: &[String]) -> Outcome {
+    let mut names = named.to_vec();
+    if names.is_empty() {
+        let services = stack.services().filter(|service| !service.is_job());
+        names.extend(services.map(|service| service.compose_name().to_owned()));
+    }
+    let mut deploy = Deploy::new(client, project);
+    for service in in_start_order(stack, names.iter())? {
+        let target = Target {
+            is_forced: true,
+            ..Target::of(service, DeployAction::Update)
+        };
+        deploy.add(target, Some(stored_spec(client, &service.id).await?));
+    }
+    deploy.run(None).await.map(|()| 0)
+}
+
+/// The named services, each once and after its dependencies.
+fn in_start_order<'a, 'n>(
+    stack: &'a StackStatus,
+    names: impl Iterator<Item = &'n String>,
+) -> Result<Vec<&'a StackService>, Failure> {
+    let mut services = BTreeMap::new();
+    for name in names {
+        let missing = || Failure::usage(format!("service {name} is not deployed: compose up deploys it"));
+        services.insert(name, stack.service(name).ok_or_else(missing)?);
+    }
+    Ok(removal_order(services.into_values().collect())
+        .into_iter()
+        .rev()
+        .flatten()
+        .collect())
+}
+
+/// The agents stop a stack's tasks, so `--timeout` does not reach them.
+pub(super) fn warn_about_stop_timeout(timeout: Option<i64>) {
+    if timeout.is_some() {
+        print_diagnostic("warning: --timeout does not apply to the tasks of a stack: set stop_grace_period");
+    }
+}

@@ -1,0 +1,161 @@
+//! `berth compose up --dry-run` for a stack: prints what would change and where.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_compose::stack::{DeployAction, ServicePlan, ServiceState, StackPlan, Target};
+use berth_compose::{EngineCall, Project, UpOptions};
+use berth_sdk::EngineClient;
+use serde_json::Value;
+
+use super::changes::{Change, plan_changes};
+use super::{orphans_to_remove, secrets};
+use crate::args::ContainerCreationArgs;
+use crate::compose::images::ImageWork;
+use crate::compose::state::ProjectState;
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::terminal::{print_diagnostic, print_line};
+
+/// A list in a spec that refers to other objects by name.
+struct References {
+    parent: &'static str,
+    list: &'static str,
+    name_field: &'static str,
+}
+
+const NETWORKS: References = References {
+    parent: "/TaskTemplate",
+    list: "Networks",
+    name_field: "Target",
+};
+const SECRETS: References = References {
+    parent: "/TaskTemplate/ContainerSpec",
+    list: "Secrets",
+    name_field: "SecretName",
+};
+const CONFIGS: References = References {
+    list: "Configs",
+    name_field: "ConfigName",
+    ..SECRETS
+};
+
+/// By service, the changes that the cluster cannot see, because a dry run creates nothing.
+type HiddenChanges = BTreeMap<String, BTreeSet<&'static str>>;
+
+/// Exits with 1 if a task would find no host.
+pub(in crate::compose) async fn dry_run(
+    client: &EngineClient,
+    project: &Project,
+    state: &ProjectState,
+    options: &UpOptions,
+    args: &ContainerCreationArgs,
+) -> Outcome {
+    let mut plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    let selected = project.with_dependencies(&options.services, options.no_deps)?;
+    let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
+    work.print()?;
+    let mut hidden = leave_out_missing(client, &project.name, &mut plan).await?;
+    let orphans = orphans_to_remove(project, &state.stack, options.remove_orphans);
+    for orphan in &orphans {
+        print_line(&format!("remove {}", orphan.name))?;
+    }
+    let (mut updated, mut code) = (BTreeSet::new(), 0);
+    for (ServicePlan { target, .. }, mut change) in
+        plan_changes(client, &state.stack, plan.services, &orphans, true).await?
+    {
+        let name = &target.name;
+        let mut more = hidden.remove(name).unwrap_or_default();
+        let restarts = target
+            .depends_on
+            .iter()
+            .any(|(other, dependency)| dependency.restart && updated.contains(other));
+        let stored = state.stack.service(name).map(|stored| stored.state);
+        let is_broken = matches!(stored, Some(ServiceState::Failed | ServiceState::Degraded));
+        more.extend(work.builds(&project.services[name].image).then_some("image"));
+        more.extend((target.is_forced || restarts).then_some("ForceUpdate"));
+        if more.is_empty() && is_broken && target.action == DeployAction::None {
+            more.insert("retry");
+        }
+        let verb = verb(&target, &more);
+        change.changes.extend(more.into_iter().map(str::to_owned));
+        print_line(&describe(verb, &format!("{}_{name}", project.name), &change))?;
+        for problem in &change.problems {
+            print_diagnostic(&format!("service {name}: {problem}"));
+            code = FAILED;
+        }
+        if matches!(verb, "create" | "update") {
+            updated.insert(target.name);
+        }
+    }
+    Ok(code)
+}
+
+/// Prints the networks, secrets and configs to create, and takes them out of the specs, which would be refused.
+async fn leave_out_missing(
+    client: &EngineClient,
+    project: &str,
+    plan: &mut StackPlan,
+) -> Result<HiddenChanges, Failure> {
+    let mut hidden = HiddenChanges::new();
+    for warning in &plan.networks.warnings {
+        print_diagnostic(&format!("warning: {warning}"));
+    }
+    for step in &plan.networks.steps {
+        if let EngineCall::CreateNetwork(network) = &step.call {
+            print_line(&format!("create network {}", network.name))?;
+            NETWORKS.remove(&network.name, &mut plan.services, &mut hidden);
+        }
+    }
+    for (section, references) in [("secrets", SECRETS), ("configs", CONFIGS)] {
+        let stored = secrets::versions(client, project, section).await?;
+        for file in plan.files.iter().filter(|file| file.section == section) {
+            secrets::read(file)?;
+            if !stored.contains_key(&file.name) {
+                print_line(&format!("create {}", secrets::describe(file)))?;
+                references.remove(&file.name, &mut plan.services, &mut hidden);
+            }
+        }
+    }
+    if !plan.files.is_empty() {
+        print_diagnostic("the data of secrets and configs is not compared: new data also updates their services");
+    }
+    Ok(hidden)
+}
+
+impl References {
+    fn remove(&self, name: &str, services: &mut [ServicePlan], hidden: &mut HiddenChanges) {
+        let pointer = format!("{}/{}", self.parent, self.list);
+        for service in services {
+            if let Some(Value::Array(entries)) = service.spec.pointer_mut(&pointer)
+                && entries.iter().any(|entry| entry[self.name_field] == name)
+            {
+                entries.retain(|entry| entry[self.name_field] != name);
+                hidden.entry(service.target.name.clone()).or_default().insert(self.list);
+            }
+        }
+    }
+}
+
+fn verb(target: &Target, hidden: &BTreeSet<&str>) -> &'static str {
+    match target.action {
+        DeployAction::Create => "create",
+        DeployAction::None if hidden.is_empty() => "keep",
+        DeployAction::Scale if hidden.is_empty() => "scale",
+        DeployAction::None | DeployAction::Scale | DeployAction::Update => "update",
+    }
+}
+
+/// A line such as `update shop_web (image, Env) on a, b`.
+fn describe(verb: &str, service: &str, change: &Change) -> String {
+    let (mut changes, mut hosts) = (change.changes.clone(), change.hosts.clone());
+    changes.sort_by_cached_key(|name| (name != "image", name.clone()));
+    changes.dedup();
+    hosts.sort();
+    let mut line = format!("{verb} {service}");
+    if verb == "update" && !changes.is_empty() {
+        line += &format!(" ({})", changes.join(", "));
+    }
+    if verb != "keep" && !hosts.is_empty() {
+        line += &format!(" on {}", hosts.join(", "));
+    }
+    line
+}

@@ -1,0 +1,102 @@
+//! Removes the services of a stack.
+
+use std::time::{Duration, Instant};
+
+use berth_compose::stack::{StackService, is_task, removal_order};
+use berth_compose::{has_unknown_state, names, service_name_of};
+use berth_sdk::EngineClient;
+use berth_wire::docker::ContainerSummary;
+
+use super::{orphans_to_remove, secrets, warn_about_stop_timeout};
+use crate::args::DownArgs;
+use crate::compose::ProjectContext;
+use crate::compose::executor::ignore_not_found;
+use crate::compose::operations::container_display_name;
+use crate::compose::state::{ProjectState, list_containers};
+use crate::exit::Failure;
+use crate::progress::Progress;
+
+/// How often the hosts are asked whether the tasks are gone.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Allows for the longest drain and a long grace period. After it the command fails, and can be repeated.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The stack's part of `down`. It also cleans up after an interrupted `up` or `down`, when no service is left.
+pub(in crate::compose) async fn down(
+    context: &ProjectContext,
+    state: &ProjectState,
+    args: &DownArgs,
+) -> Result<(), Failure> {
+    let (client, stack) = (&context.client, &state.stack);
+    let mut services: Vec<&StackService> = stack.services().collect();
+    if !args.services.is_empty() {
+        services.retain(|service| args.services.iter().any(|name| name == service.compose_name()));
+    } else if let Some(project) = &context.project {
+        services.retain(|service| project.defines(service.compose_name()));
+        services.extend(orphans_to_remove(project, stack, args.remove_orphans));
+    }
+    warn_about_stop_timeout(args.timeout.filter(|_| !services.is_empty()));
+    remove_services(client, &context.name, services).await?;
+    let is_removed = |service: &str| stack.service(service).is_none();
+    if state.tasks.iter().any(|task| is_removed(service_name_of(task))) {
+        wait_for_tasks(client, &context.name, is_removed).await?;
+    }
+    if args.services.is_empty() {
+        secrets::remove(client, &context.name).await?;
+    }
+    Ok(())
+}
+
+/// Removes services, each only when the tasks of its dependents are gone.
+pub(super) async fn remove_services(
+    client: &EngineClient,
+    project: &str,
+    services: Vec<&StackService>,
+) -> Result<(), Failure> {
+    let mut progress = Progress::new(false);
+    for batch in removal_order(services) {
+        for service in &batch {
+            progress.show_pending(&format!("Service {}", service.name), "Removing");
+            ignore_not_found(
+                client
+                    .delete_value(&format!("/services/{}", service.id))
+                    .await
+                    .map(drop),
+            )?;
+        }
+        wait_for_tasks(client, project, |name| {
+            batch.iter().any(|service| service.compose_name() == name)
+        })
+        .await?;
+        for service in &batch {
+            progress.set_state(&format!("Service {}", service.name), "Removed");
+        }
+    }
+    progress.finish();
+    Ok(())
+}
+
+/// Waits until the hosts that respond have no task of the removed services. The others remove theirs when they return.
+async fn wait_for_tasks(
+    client: &EngineClient,
+    project: &str,
+    is_removed: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    let is_left = |row: &ContainerSummary| {
+        is_task(row)
+            && row.labels.contains_key(names::ALIAS_LABEL)
+            && !has_unknown_state(row)
+            && is_removed(service_name_of(row))
+    };
+    let started = Instant::now();
+    while let Some(task) = list_containers(client, project).await?.into_iter().find(is_left) {
+        if started.elapsed() >= REMOVAL_TIMEOUT {
+            let (name, seconds) = (container_display_name(&task), REMOVAL_TIMEOUT.as_secs());
+            return Err(Failure::usage(format!(
+                "task {name} has not been removed after {seconds} s"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Drives a rollout: polls the stack, sends the specs that are due, and shows progress and failures.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use berth_compose::stack::{Rollout, ServiceWrite, StackService, StackStatus, Target};
+use berth_sdk::{EngineClient, LogsOptions};
+use serde_json::Value;
+
+use crate::compose::state::stack_status;
+use crate::docker::registry::{credentials_for, parse_reference};
+use crate::exit::{FAILED, Failure};
+use crate::progress::Progress;
+use crate::terminal::{eprint_line, print_diagnostic};
+
+/// A poll reads only the host's view of the store, so it can be frequent.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Outlasts a restart of the daemon. If polls fail for longer, the command fails.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The task's host may be down. After this time, a failure is reported without the log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much of a failed task's log is shown.
+const LOG_TAIL_LINES: u64 = 10;
+
+/// A deploy of some of a stack's services.
+pub(super) struct Deploy<'a> {
+    client: &'a EngineClient,
+    project: &'a str,
+    targets: Vec<Target>,
+    specs: BTreeMap<String, Value>,
+}
+
+impl<'a> Deploy<'a> {
+    pub(super) fn new(client: &'a EngineClient, project: &'a str) -> Self {
+        Self {
+            client,
+            project,
+            targets: Vec::new(),
+            specs: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a service after its dependencies. Without a spec it is only awaited.
+    pub(super) fn add(&mut self, target: Target, spec: Option<Value>) {
+        self.specs.extend(spec.map(|spec| (target.name.clone(), spec)));
+        self.targets.push(target);
+    }
+
+    /// Succeeds once all services are well. Without `timeout`, their own deadlines end the wait.
+    pub(super) async fn run(self, timeout: Option<Duration>) -> Result<(), Failure> {
+        let (mut rollout, mut progress) = (Rollout::new(self.targets.clone()), Progress::new(false));
+        let started = Instant::now();
+        loop {
+            let status = self.poll().await?;
+            let writes = rollout.advance(&status);
+            self.show(&rollout, &mut progress);
+            // The cluster commits one change of a service at a time, so concurrent writes would only conflict.
+            for write in writes {
+                let result = self.send(&write, status.service(&write.name)).await;
+                rollout.record_write(&write.name, result);
+            }
+            if let Some(timeout) = timeout.filter(|timeout| started.elapsed() >= *timeout) {
+                rollout.give_up(&status, &format!("it is not ready after {} s", timeout.as_secs()));
+            }
+            if rollout.is_finished() {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.show(&rollout, &mut progress);
+        progress.finish();
+        self.report_failures(&rollout).await
+    }
+
+    async fn poll(&self) -> Result<StackStatus, Failure> {
+        let started = Instant::now();
+        loop {
+            let status = stack_status(self.client, self.project).await;
+            if status.is_ok() || started.elapsed() >= UNAVAILABLE_TIMEOUT {
+                return status;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn show(&self, rollout: &Rollout, progress: &mut Progress) {
+        for (name, status) in rollout.progress() {
+            progress.set_state(&format!("Service {}_{name}", self.project), status);
+        }
+    }
+
+    /// Creates or updates a service, and returns its ID.
+    async fn send(&self, write: &ServiceWrite, stored: Option<&StackService>) -> Result<String, String> {
+        let Some(mut spec) = self.specs.get(&write.name).cloned() else {
+            return Err(stored.map(StackService::problem).unwrap_or_default());
+        };
+        if write.is_forced
+            && let Some(Value::Object(template)) = spec.get_mut("TaskTemplate")
+        {
+            let count = template.get("ForceUpdate").and_then(Value::as_u64).unwrap_or_default();
+            template.insert("ForceUpdate".to_owned(), count.wrapping_add(1).into());
+        }
+        // Hosts of other architectures pull the image themselves.
+        let image = spec["TaskTemplate"]["ContainerSpec"]["Image"]
+            .as_str()
+            .unwrap_or_default();
+        let login = parse_reference(image)
+            .ok()
+            .and_then(|image| credentials_for(image.registry()));
+        let path = match stored {
+            Some(stored) => format!("/services/{}/update?version={}", stored.id, stored.version),
+            None => "/services/create".to_owned(),
+        };
+        let response = self.client.post_value_with_credentials(&path, &spec, login.as_deref());
+        let response = response.await.map_err(|error| error.chain())?;
+        for warning in response["Warnings"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+        {
+            print_diagnostic(&format!("warning: service {}: {warning}", write.name));
+        }
+        let id = stored.map(|stored| stored.id.as_str()).or(response["ID"].as_str());
+        Ok(id.unwrap_or_default().to_owned())
+    }
+
+    async fn report_failures(&self, rollout: &Rollout) -> Result<(), Failure> {
+        let mut result = Ok(());
+        for (name, failure) in rollout.failures() {
+            print_diagnostic(&format!("service {name}: {}", failure.message));
+            // A rejected task has no container, and so no log.
+            if let Some(container) = &failure.container
+                && let Ok(Ok(log)) = tokio::time::timeout(LOG_TIMEOUT, self.log_tail(container)).await
+            {
+                for line in String::from_utf8_lossy(&log).lines() {
+                    eprint_line(&format!("{name}  | {line}"));
+                }
+            }
+            result = Err(Failure {
+                code: FAILED,
+                error: None,
+            });
+        }
+        result
+    }
+
+    async fn log_tail(&self, container: &str) -> Result<Vec<u8>, Failure> {
+        let options = LogsOptions {
+            tail: Some(LOG_TAIL_LINES),
+            ..LogsOptions::default()
+        };
+        let has_tty = self.client.inspect(container).await?.config.tty;
+        let mut frames = self.client.logs(container, &options).await?.raw(has_tty);
+        let mut log = Vec::new();
+        while let Some(frame) = frames.next().await? {
+            log.extend_from_slice(&frame.payload);
+        }
+        Ok(log)
+    }
+}

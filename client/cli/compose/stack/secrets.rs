@@ -1,0 +1,109 @@
+//! Stores a stack's secrets and configs in the cluster, and removes them.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use berth_compose::{ConfigOrSecret, ConfigOrSecretSource, names};
+use berth_sdk::EngineClient;
+use serde_json::{Value, json};
+
+use crate::compose::executor::ignore_not_found;
+use crate::compose::state::percent_encode;
+use crate::exit::{FAILED, Failure};
+use crate::progress::Progress;
+
+/// More than the cluster accepts. A longer file is cut here, and then refused with the cluster's limit.
+const MAX_READ_BYTES: u64 = 1 << 20;
+
+/// The route of each kind, and its title in the progress display.
+const SECTIONS: [(&str, &str); 2] = [("secrets", "Secret"), ("configs", "Config")];
+
+/// The version of each of the project's secrets or configs, by name. Those of others are never overwritten or removed.
+pub(super) async fn versions(
+    client: &EngineClient,
+    project: &str,
+    section: &str,
+) -> Result<BTreeMap<String, u64>, Failure> {
+    let filters = json!({ "label": [format!("{}={project}", names::PROJECT_LABEL)] });
+    let path = format!("/{section}?filters={}", percent_encode(&filters.to_string()));
+    let listed: Vec<Value> = serde_json::from_value(client.get_value(&path).await?)?;
+    let entry = |one: &Value| {
+        Some((
+            one["Spec"]["Name"].as_str()?.to_owned(),
+            one["Version"]["Index"].as_u64()?,
+        ))
+    };
+    Ok(listed.iter().filter_map(entry).collect())
+}
+
+/// Sends each file's data. The cluster makes a new version, which the next update rolls out, only if it differs.
+pub(super) async fn store(client: &EngineClient, project: &str, files: &[ConfigOrSecret]) -> Result<(), Failure> {
+    for (section, _) in SECTIONS {
+        let mut files = files.iter().filter(|file| file.section == section).peekable();
+        if files.peek().is_none() {
+            continue;
+        }
+        let stored = versions(client, project, section).await?;
+        for file in files {
+            let path = match stored.get(&file.name) {
+                Some(version) => format!("/{section}/{}/update?version={version}", file.name),
+                None => format!("/{section}/create"),
+            };
+            let spec = json!({ "Name": file.name, "Labels": file.labels, "Data": STANDARD.encode(read(file)?) });
+            client
+                .post_value(&path, &spec)
+                .await
+                .map_err(|error| failure(file, error.into()))?;
+        }
+    }
+    Ok(())
+}
+
+/// The data of a secret or config of the project.
+pub(super) fn read(file: &ConfigOrSecret) -> Result<Vec<u8>, Failure> {
+    let mut data = Vec::new();
+    match &file.source {
+        ConfigOrSecretSource::File(path) => {
+            let read = File::open(path).and_then(|opened| opened.take(MAX_READ_BYTES).read_to_end(&mut data));
+            read.with_context(|| path.clone())
+                .map_err(|error| failure(file, error))?;
+        }
+        ConfigOrSecretSource::Text(text) => data.extend_from_slice(text.as_bytes()),
+        ConfigOrSecretSource::External | ConfigOrSecretSource::Missing(_) => {}
+    }
+    // An update without data would silently keep the old data.
+    if data.is_empty() {
+        return Err(failure(file, anyhow::anyhow!("in a stack it must not be empty")));
+    }
+    Ok(data)
+}
+
+/// Its kind and name, such as `secret shop_key`.
+pub(super) fn describe(file: &ConfigOrSecret) -> String {
+    format!("{} {}", file.section.trim_end_matches('s'), file.name)
+}
+
+fn failure(file: &ConfigOrSecret, error: anyhow::Error) -> Failure {
+    Failure::new(FAILED, error.context(describe(file)))
+}
+
+/// Removes all of the project's secrets and configs, except those that a service still uses.
+pub(super) async fn remove(client: &EngineClient, project: &str) -> Result<(), Failure> {
+    let mut progress = Progress::new(false);
+    for (section, title) in SECTIONS {
+        for name in versions(client, project, section).await?.into_keys() {
+            let status = match ignore_not_found(client.delete_value(&format!("/{section}/{name}")).await.map(drop)) {
+                Ok(()) => "Removed".to_owned(),
+                Err(error) if error.engine_status() == Some(400) => format!("left: {error}"),
+                Err(error) => return Err(error.into()),
+            };
+            progress.set_status(&format!("{title} {name}"), &status);
+        }
+    }
+    progress.finish();
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! Gives the cluster direct access to the engine in the same process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+
+use berth_cluster::{EngineFuture, LocalEngine, Mark, VolumeSettings, VolumeUsers};
+use berth_engine::{EngineHandle, IdMap, MoveMark};
+
+#[derive(Debug)]
+pub(super) struct InProcessEngine(pub(super) EngineHandle);
+
+impl LocalEngine for InProcessEngine {
+    fn emit_service_event(&self, action: &str, id: &str, attributes: &[(&str, &str)]) {
+        self.0.emit_service_event(action, id, attributes);
+    }
+
+    fn remapped_root(&self) -> Option<(u32, u32)> {
+        self.0.host_info().users.map(IdMap::root_host_ids)
+    }
+
+    fn volumes_dir(&self) -> PathBuf {
+        self.0.volumes().directory()
+    }
+
+    fn data_dir(&self, volume: &str) -> PathBuf {
+        self.0.volumes().data_dir(volume)
+    }
+
+    fn volume(&self, name: &str) -> Option<VolumeSettings> {
+        let volume = self.0.volumes().find(name).ok()?;
+        Some(VolumeSettings {
+            name: volume.name,
+            labels: volume.labels,
+            is_anonymous: volume.anonymous,
+            has_options: !volume.options.is_empty(),
+        })
+    }
+
+    fn volume_users(&self) -> EngineFuture<'_, VolumeUsers> {
+        Box::pin(async move { self.0.volumes().containers_by_volume().await.map_err(io::Error::other) })
+    }
+
+    fn marks(&self) -> BTreeMap<String, Mark> {
+        let marks = self.0.volumes().marks().into_iter();
+        marks
+            .map(|(name, MoveMark { move_id, is_incoming })| (name, Mark { move_id, is_incoming }))
+            .collect()
+    }
+
+    fn mark_outgoing<'a>(&'a self, volumes: &'a BTreeSet<String>, move_id: &'a str) -> EngineFuture<'a, ()> {
+        Box::pin(async move {
+            self.0
+                .volumes()
+                .mark_outgoing(volumes, move_id)
+                .await
+                .map_err(io::Error::other)
+        })
+    }
+
+    fn create_incoming(&self, volume: &VolumeSettings, move_id: &str) -> io::Result<()> {
+        self.0
+            .volumes()
+            .create_incoming(&volume.name, volume.labels.clone(), volume.is_anonymous, move_id)
+            .map_err(io::Error::other)
+    }
+
+    fn unmark(&self, volume: &str, mark: &Mark) -> io::Result<()> {
+        self.0
+            .volumes()
+            .unmark(volume, &engine_mark(mark))
+            .map_err(io::Error::other)
+    }
+
+    fn set_aside(&self, volume: &str, mark: &Mark) -> io::Result<()> {
+        self.0
+            .volumes()
+            .set_aside(volume, &engine_mark(mark))
+            .map_err(io::Error::other)
+    }
+
+    fn discard(&self, volume: &str, move_id: &str) -> io::Result<()> {
+        self.0.volumes().discard(volume, move_id).map_err(io::Error::other)
+    }
+}
+
+fn engine_mark(mark: &Mark) -> MoveMark {
+    MoveMark {
+        move_id: mark.move_id.clone(),
+        is_incoming: mark.is_incoming,
+    }
+}

@@ -1,0 +1,123 @@
+//! A digest of a build's inputs. It has no times, owners or absolute paths, so each checkout gives the same.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use anyhow::Context as _;
+use berth_images::{DigestWriter, digest_of};
+
+use super::contexts::NamedBuildContexts;
+use super::{ContextSource, is_remote, local_build_context};
+use crate::args::BuildArgs;
+
+/// Hashes the settings of a build, the files that it would send, and `other_inputs`. Secrets do not count, as in the
+/// build cache. `None` if the context is not a local directory.
+pub(crate) fn build_digest(
+    args: &BuildArgs,
+    inline: Option<String>,
+    other_inputs: &[&str],
+) -> anyhow::Result<Option<String>> {
+    if args
+        .context
+        .to_str()
+        .is_some_and(|context| context == "-" || is_remote(context))
+    {
+        return Ok(None);
+    }
+    let (
+        ContextSource::Directory {
+            path,
+            excluded,
+            dockerfile,
+        },
+        name,
+    ) = local_build_context(args, inline)?
+    else {
+        return Ok(None);
+    };
+    let named = NamedBuildContexts::read(&args.build_context)?;
+    let mut trees = Vec::new();
+    for (root, excluded) in std::iter::once((path, excluded)).chain(named.directories) {
+        trees.push(directory_digest(&root, b"", &BTreeSet::from_iter(excluded))?);
+    }
+    let inputs = serde_json::json!([
+        [args.tag, args.build_arg, args.label, args.add_host],
+        [args.target, args.network, args.platform],
+        [name, dockerfile, named.names, trees, other_inputs],
+    ]);
+    Ok(Some(digest_of(inputs.to_string().as_bytes())))
+}
+
+/// `prefix` is the directory's path in its context, with a final slash unless it is empty.
+fn directory_digest(directory: &Path, prefix: &[u8], excluded: &BTreeSet<Vec<u8>>) -> anyhow::Result<String> {
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let mut entries = entries.with_context(|| directory.display().to_string())?;
+    entries.sort_by_cached_key(fs::DirEntry::file_name);
+    let mut listing = Vec::new();
+    for entry in entries {
+        let (path, mut relative) = (entry.path(), [prefix, entry.file_name().as_bytes()].concat());
+        if excluded.contains(&relative) {
+            continue;
+        }
+        let about = || path.display().to_string();
+        let metadata = entry.metadata().with_context(about)?;
+        let content = if metadata.is_dir() {
+            relative.push(b'/');
+            directory_digest(&path, &relative, excluded)?
+        } else if metadata.is_symlink() {
+            digest_of(fs::read_link(&path).with_context(about)?.as_os_str().as_bytes())
+        } else if metadata.is_file() {
+            file_digest(&path).with_context(about)?
+        } else {
+            String::new()
+        };
+        listing.extend(relative);
+        listing.extend(format!("\0{:o} {content}\n", metadata.mode()).into_bytes());
+    }
+    Ok(digest_of(&listing))
+}
+
+fn file_digest(path: &Path) -> io::Result<String> {
+    let mut writer = DigestWriter::new(io::sink());
+    io::copy(&mut File::open(path)?, &mut writer)?;
+    Ok(writer.finish().0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    fn digest_after(change: fn(&Path) -> io::Result<()>) -> String {
+        let root = tempfile::tempdir().unwrap();
+        let source = root.path().join("src");
+        fs::create_dir(&source).unwrap();
+        fs::write(source.join("main"), "1").unwrap();
+        change(&source).unwrap();
+        directory_digest(root.path(), b"", &BTreeSet::from([b"src/ignored".to_vec()])).unwrap()
+    }
+
+    #[test]
+    fn only_the_names_modes_and_contents_of_sent_files_count() {
+        let original = digest_after(|_| Ok(()));
+        for same in [
+            digest_after(|source| fs::write(source.join("ignored"), "2")),
+            digest_after(|source| File::open(source.join("main"))?.set_modified(std::time::UNIX_EPOCH)),
+        ] {
+            assert_eq!(same, original);
+        }
+        for different in [
+            digest_after(|source| fs::write(source.join("main"), "2")),
+            digest_after(|source| fs::rename(source.join("main"), source.join("other"))),
+            digest_after(|source| fs::set_permissions(source.join("main"), fs::Permissions::from_mode(0o755))),
+            digest_after(|source| symlink("missing", source.join("link"))),
+        ] {
+            assert_ne!(different, original);
+        }
+    }
+}

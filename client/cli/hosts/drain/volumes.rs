@@ -1,0 +1,138 @@
+//! The first half of `berth drain --volumes`: starts the drain, and reports where each volume goes.
+
+use std::collections::BTreeSet;
+
+use berth_sdk::EngineClient;
+use berth_wire::cluster::HostDocument;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::POLL_INTERVAL;
+use crate::docker::output::format_size;
+use crate::exit::Failure;
+use crate::terminal::{eprint_line, print_line};
+
+/// The response of `GET /berth/drains/{host}`.
+#[derive(Debug, Deserialize)]
+struct Progress {
+    is_draining: bool,
+    is_finished: bool,
+    moving: Option<Moving>,
+    moved: Vec<Moved>,
+    stays: Vec<Staying>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Moving {
+    volumes: Vec<String>,
+    to: String,
+    phase: String,
+    copied_bytes: i64,
+    total_bytes: i64,
+    waits: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct Moved {
+    volume: String,
+    to: String,
+    old_copy: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct Staying {
+    volume: String,
+    reason: String,
+}
+
+impl Moving {
+    fn subject(&self) -> String {
+        format!("volume {}", self.volumes.join(", "))
+    }
+
+    /// `None` once the move is committed.
+    fn status(&self) -> Option<String> {
+        let (subject, to) = (self.subject(), &self.to);
+        let (copied, total) = (format_size(self.copied_bytes), format_size(self.total_bytes));
+        match self.phase.as_str() {
+            "copying" | "copied" => Some(format!("{subject}: copying to {to}, {copied} of {total}")),
+            "stopping" => Some(format!("{subject}: copying the last changes")),
+            _ => None,
+        }
+    }
+}
+
+/// Drains `host` with its volumes, and waits until no further one can move. Returns whether all have moved.
+pub(super) async fn move_volumes(engine: &EngineClient, host: &HostDocument) -> Result<bool, Failure> {
+    let (path, name) = (format!("/berth/drains/{}", host.id), &host.name);
+    let started = engine.post_value(&path, &json!({})).await;
+    if started.as_ref().is_err_and(|error| error.engine_status() == Some(404)) {
+        return Err(Failure::usage(
+            "this daemon cannot move volumes: upgrade berth on every host".to_owned(),
+        ));
+    }
+    started?;
+    let (mut reported, mut last_status) = (BTreeSet::new(), String::new());
+    loop {
+        let progress: Progress = serde_json::from_value(engine.get_value(&path).await?)?;
+        for Moved { volume, to, old_copy } in &progress.moved {
+            if reported.insert(old_copy.clone()) {
+                print_line(&format!(
+                    "volume {volume} moved to {to}; its old copy stays on {name} as {old_copy}"
+                ))?;
+            }
+        }
+        require_progress(&progress, name)?;
+        if progress.is_finished {
+            for Staying { volume, reason } in &progress.stays {
+                print_line(&format!("volume {volume} stays: {reason}"))?;
+            }
+            return Ok(progress.stays.is_empty());
+        }
+        if let Some(status) = progress.moving.as_ref().and_then(Moving::status)
+            && status != last_status
+        {
+            eprint_line(&status);
+            last_status = status;
+        }
+        require_store(engine).await?;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Fails if the drain was undone, or its move may wait indefinitely.
+fn require_progress(progress: &Progress, host: &str) -> Result<(), Failure> {
+    let moving = progress.moving.as_ref();
+    if !progress.is_draining {
+        if let Some(moving) = moving.filter(|moving| moving.status().is_none()) {
+            eprint_line(&format!(
+                "{} had been copied, and continues to {}",
+                moving.subject(),
+                moving.to
+            ));
+        }
+        return Err(Failure::usage(format!("{host} is no longer drained with its volumes")));
+    }
+    if let Some(moving) = moving.filter(|moving| !moving.waits.is_empty()) {
+        let (subject, Moving { to, waits, .. }) = (moving.subject(), moving);
+        return Err(Failure::usage(format!(
+            "{subject} {waits}. Its move to {to} then continues by itself"
+        )));
+    }
+    Ok(())
+}
+
+/// Without a majority no lease expires, so the reported progress would never change.
+async fn require_store(engine: &EngineClient) -> Result<(), Failure> {
+    if engine
+        .hosts()
+        .await?
+        .iter()
+        .any(|row| row.is_own && row.silent.is_some())
+    {
+        let message = "this host cannot reach a majority of the store's members: repeat the command when it is ready";
+        return Err(Failure::usage(message.to_owned()));
+    }
+    Ok(())
+}

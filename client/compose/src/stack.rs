@@ -1,0 +1,20 @@
+//! A project as a stack: each Compose service becomes a service of the cluster.
+//!
+//! Compose is only a client of the service API. It translates the project into specs, the cluster says which of them
+//! would change anything, and a [`Rollout`] decides when each is sent.
+
+mod container;
+mod deploy;
+mod kind;
+mod networks;
+mod rollout;
+mod spec;
+mod status;
+mod storage;
+mod tasks;
+
+pub use kind::ProjectKind;
+pub use rollout::{DeployAction, Rollout, RolloutFailure, ServiceWrite, Target};
+pub use spec::{ServicePlan, StackPlan};
+pub use status::{ServiceState, StackService, StackStatus, removal_order};
+pub use tasks::{PENDING_STATE, is_task};

@@ -1,0 +1,89 @@
+//! The networks and published ports of a stack's service.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use berth_wire::docker::{CreateRequest, PortBinding};
+use serde_json::{Value, json};
+
+use super::deploy::Deployment;
+use crate::interpolate::Warnings;
+use crate::project::Project;
+use crate::service::{ContainerRef, Service};
+
+/// The spec's `Networks`. Tasks have no links, so a link's alias becomes an alias of its target.
+pub(super) fn attachments(project: &Project, service: &Service, request: &CreateRequest) -> Vec<Value> {
+    if service.networks.is_empty() {
+        let target = if service.host.network_mode == "host" {
+            "host"
+        } else {
+            "bridge"
+        };
+        return vec![json!({ "Target": target })];
+    }
+    let this = ContainerRef::Service(service.name.clone());
+    let first_container = project.container_name(service, 1);
+    let mut attachments = Vec::new();
+    for (network, settings) in &request.networking_config.endpoints_config {
+        let is_neighbour = |other: &&Service| {
+            let mut joined = other.networks.iter().filter_map(|(key, _)| project.networks.get(key));
+            joined.any(|joined| joined.create.name == *network)
+        };
+        let links = project
+            .services
+            .values()
+            .filter(is_neighbour)
+            .flat_map(|other| &other.shares.links);
+        let mut aliases = BTreeSet::from([&first_container]);
+        aliases.extend(links.filter(|(target, _)| *target == this).map(|(_, alias)| alias));
+        aliases.extend(settings.iter().flat_map(|settings| &settings.aliases).flatten());
+        attachments.push(json!({ "Target": network, "Aliases": aliases }));
+    }
+    attachments
+}
+
+/// Whether a port is published on one address of a host.
+pub(super) fn has_host_address(binding: &PortBinding) -> bool {
+    binding
+        .host_ip
+        .parse::<IpAddr>()
+        .is_ok_and(|address| !address.is_unspecified())
+}
+
+/// Moves the ports that an `EndpointSpec` can express out of `request`. Those with a host address or a range of host
+/// ports stay.
+pub(super) fn take_ports(deployment: &Deployment<'_>, request: &mut CreateRequest, warnings: &Warnings) -> Vec<Value> {
+    let service = deployment.service;
+    let all = std::mem::take(&mut request.host_config.port_bindings);
+    let mut ports = Vec::new();
+    if service.host.network_mode == "host" && !all.is_empty() {
+        let message = format!("services.{}.ports: the host network publishes no ports", service.name);
+        warnings.add(&service.location, &message);
+        return ports;
+    }
+    for (key, bindings) in all {
+        let (target, protocol) = key.split_once('/').unwrap_or((&key, "tcp"));
+        let host_mode = service.host_mode_ports.get(&key).and_then(Option::as_ref);
+        for binding in bindings.into_iter().flatten() {
+            if has_host_address(&binding) || binding.host_port.contains('-') {
+                let kept = request.host_config.port_bindings.entry(key.clone()).or_default();
+                kept.get_or_insert_default().push(binding);
+                continue;
+            }
+            // A job has no balancer.
+            let is_host_mode = deployment.mode.is_job || host_mode.is_some_and(|known| known.contains(&binding));
+            let mode = if is_host_mode { "host" } else { "ingress" };
+            let port = json!({
+                "Protocol": protocol,
+                "TargetPort": target.parse::<u16>().ok(),
+                "PublishedPort": binding.host_port.parse::<u16>().ok(),
+                "PublishMode": mode,
+            });
+            if !ports.contains(&port) {
+                ports.push(port);
+            }
+            request.config.exposed_ports.remove(&key);
+        }
+    }
+    ports
+}

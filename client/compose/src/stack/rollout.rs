@@ -1,0 +1,382 @@
+//! Deploys services in the order of their dependencies, and judges the outcome. The caller polls the stack's status and
+//! performs the writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use super::status::{ServiceState, StackService, StackStatus, StackTask};
+use crate::service::Dependency;
+
+/// Outside an update, the cluster restarts a task until the deadline. After this many failures the deploy has failed.
+const MAX_TASK_FAILURES: u32 = 3;
+/// A host's view may lag behind a write. A new service that is missing from this many polls counts as removed.
+const MAX_MISSED_POLLS: u32 = 100;
+/// A task's ID is this prefix of its container's.
+const TASK_ID_LEN: usize = 25;
+
+const REMOVED: &str = "another client has removed it";
+const REPLACED: &str = "another client has changed it";
+
+/// What sending a spec would do, as `/berth/plans` says.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DeployAction {
+    /// Create the service.
+    Create,
+    /// Change more than the number of replicas.
+    #[default]
+    Update,
+    /// Change only the number of replicas.
+    Scale,
+    /// Change nothing.
+    None,
+}
+
+/// A service to deploy.
+#[derive(Debug, Clone, Default)]
+pub struct Target {
+    /// Its name in the Compose files.
+    pub name: String,
+    /// The services that come first, if they are part of the rollout.
+    pub depends_on: BTreeMap<String, Dependency>,
+    /// What its spec changes.
+    pub action: DeployAction,
+    /// The version of the service that `action` refers to; `None` if it is new.
+    pub version: Option<u64>,
+    /// Whether to replace its tasks even if nothing has changed.
+    pub is_forced: bool,
+}
+
+/// An order to send a service's spec, and to report the result with [`Rollout::record_write`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceWrite {
+    /// The service's name in the Compose files.
+    pub name: String,
+    /// Whether to raise `ForceUpdate`.
+    pub is_forced: bool,
+}
+
+/// Why a service was not deployed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RolloutFailure {
+    /// The cause.
+    pub message: String,
+    /// The ID of the container whose log may explain it.
+    pub container: Option<String>,
+}
+
+/// The state of one deploy of several services.
+#[derive(Debug)]
+pub struct Rollout {
+    entries: Vec<Entry>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    target: Target,
+    phase: Phase,
+    watch: Watch,
+    /// Its line in the progress display, unless it is skipped or has failed.
+    progress: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Phase {
+    Queued,
+    Deploying,
+    Succeeded,
+    Skipped,
+    Failed(RolloutFailure),
+}
+
+/// The deploy that an entry waits for, and the state of the service before it.
+#[derive(Debug, Default)]
+struct Watch {
+    id: String,
+    version: u64,
+    is_new: bool,
+    /// How many more polls may lack the service.
+    missed_polls_left: u32,
+    earlier_tasks: BTreeSet<String>,
+    earlier_failures: u32,
+    /// Whether dependents may go on before the cluster's monitoring period has ended.
+    is_serving: bool,
+    /// Whether the deploy has replaced tasks, which `depends_on.restart` reacts to.
+    is_recreated: bool,
+}
+
+impl Target {
+    /// A target that sends a service's stored spec back.
+    #[must_use]
+    pub fn of(service: &StackService, action: DeployAction) -> Self {
+        Self {
+            name: service.compose_name().to_owned(),
+            depends_on: service.dependencies(),
+            action,
+            version: Some(service.version),
+            is_forced: false,
+        }
+    }
+}
+
+impl Rollout {
+    /// Begins a rollout. A target waits only for dependencies that come before it in `targets`.
+    #[must_use]
+    pub fn new(targets: Vec<Target>) -> Self {
+        let entry = |target| Entry {
+            target,
+            phase: Phase::Queued,
+            watch: Watch::default(),
+            progress: String::new(),
+        };
+        Self {
+            entries: targets.into_iter().map(entry).collect(),
+        }
+    }
+
+    /// Takes in a poll, and returns the writes that are due. They refer to the versions in `status`.
+    pub fn advance(&mut self, status: &StackStatus) -> Vec<ServiceWrite> {
+        let mut writes = Vec::new();
+        for index in 0..self.entries.len() {
+            let (earlier, rest) = self.entries.split_at_mut(index);
+            let entry = &mut rest[0];
+            let stored = status.service(&entry.target.name);
+            if entry.phase == Phase::Deploying {
+                entry.observe(stored);
+            }
+            if entry.phase == Phase::Queued {
+                writes.extend(entry.begin_after(earlier, stored));
+            }
+        }
+        if self.is_finished() {
+            // A service may have broken while later ones were deployed.
+            for entry in self.entries.iter_mut().filter(|entry| entry.phase == Phase::Succeeded) {
+                if let Some(failure) = entry.watch.final_failure(status.service(&entry.target.name)) {
+                    entry.phase = Phase::Failed(failure);
+                }
+            }
+        }
+        writes
+    }
+
+    /// Records the result of a write: the service's ID, or an error.
+    pub fn record_write(&mut self, name: &str, result: Result<String, String>) {
+        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.target.name == name) {
+            match result {
+                Ok(id) => entry.watch.id = id,
+                Err(message) => entry.phase = Phase::Failed(RolloutFailure::new(message, None)),
+            }
+        }
+    }
+
+    /// Stops waiting: the services in progress fail for `reason`, and those that have not begun are skipped.
+    pub fn give_up(&mut self, status: &StackStatus, reason: &str) {
+        for entry in &mut self.entries {
+            if entry.phase == Phase::Queued {
+                entry.phase = Phase::Skipped;
+            } else if entry.phase == Phase::Deploying {
+                let stored = status.service(&entry.target.name);
+                let problem = stored
+                    .map(|stored| format!(": {}", stored.problem()))
+                    .unwrap_or_default();
+                entry.phase = Phase::Failed(RolloutFailure::new(format!("{reason}{problem}"), stored));
+            }
+        }
+    }
+
+    /// Whether no service is left to wait for.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        !self
+            .entries
+            .iter()
+            .any(|entry| matches!(entry.phase, Phase::Queued | Phase::Deploying))
+    }
+
+    /// The name and progress of each service whose turn has come, such as `web` and `Updating 1/3`.
+    pub fn progress(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.entries.iter().filter_map(|entry| {
+            let progress = match entry.phase {
+                Phase::Queued => return None,
+                Phase::Deploying | Phase::Succeeded => entry.progress.as_str(),
+                Phase::Skipped => "Skipped",
+                Phase::Failed(_) => "Failed",
+            };
+            Some((entry.target.name.as_str(), progress))
+        })
+    }
+
+    /// The name and failure of each service that has failed.
+    pub fn failures(&self) -> impl Iterator<Item = (&str, &RolloutFailure)> {
+        self.entries.iter().filter_map(|entry| match &entry.phase {
+            Phase::Failed(failure) => Some((entry.target.name.as_str(), failure)),
+            Phase::Queued | Phase::Deploying | Phase::Succeeded | Phase::Skipped => None,
+        })
+    }
+}
+
+impl Entry {
+    /// Begins the deploy if its dependencies among `earlier` allow it.
+    fn begin_after(&mut self, earlier: &[Self], stored: Option<&StackService>) -> Option<ServiceWrite> {
+        let (mut waits, mut is_forced) = (false, self.target.is_forced);
+        for other in earlier {
+            let Some(dependency) = self.target.depends_on.get(&other.target.name) else {
+                continue;
+            };
+            match other.phase {
+                Phase::Skipped | Phase::Failed(_) if dependency.required => {
+                    self.phase = Phase::Skipped;
+                    return None;
+                }
+                Phase::Skipped | Phase::Failed(_) => continue,
+                Phase::Queued | Phase::Deploying => waits |= !other.watch.is_serving,
+                Phase::Succeeded => {}
+            }
+            is_forced |= dependency.restart && other.watch.is_recreated;
+        }
+        if waits { None } else { self.begin(stored, is_forced) }
+    }
+
+    fn begin(&mut self, stored: Option<&StackService>, is_forced: bool) -> Option<ServiceWrite> {
+        self.phase = Phase::Deploying;
+        let name = self.target.name.clone();
+        let Some(stored) = stored else {
+            if self.target.version.is_some() {
+                self.phase = Phase::Failed(RolloutFailure::new(REMOVED.to_owned(), None));
+                return None;
+            }
+            self.watch = Watch {
+                version: 1,
+                is_new: true,
+                missed_polls_left: MAX_MISSED_POLLS,
+                is_recreated: true,
+                ..Watch::default()
+            };
+            "Creating".clone_into(&mut self.progress);
+            return Some(ServiceWrite { name, is_forced: false });
+        };
+        self.watch = Watch {
+            id: stored.id.clone(),
+            version: stored.version,
+            earlier_tasks: stored.active_tasks().map(|task| task.id.clone()).collect(),
+            ..Watch::default()
+        };
+        self.progress = format!("Updating 0/{}", stored.desired);
+        if !is_forced && matches!(self.target.action, DeployAction::None | DeployAction::Scale) {
+            // The same tasks get another attempt, since the fix may be in a dependency.
+            self.watch.earlier_failures = failures_in_a_row(stored);
+        }
+        let is_same =
+            !is_forced && self.target.action == DeployAction::None && self.target.version == Some(stored.version);
+        if is_same && stored.is_well() {
+            self.phase = Phase::Succeeded;
+            "Unchanged".clone_into(&mut self.progress);
+            None
+        } else if is_same && stored.state == ServiceState::Deploying {
+            self.progress = self.watch.progress(stored);
+            None
+        } else {
+            self.watch.version += 1;
+            Some(ServiceWrite { name, is_forced })
+        }
+    }
+
+    fn observe(&mut self, stored: Option<&StackService>) {
+        let watch = &mut self.watch;
+        let Some(stored) = stored.filter(|stored| stored.id == watch.id) else {
+            match watch.missed_polls_left.checked_sub(1) {
+                Some(left) => watch.missed_polls_left = left,
+                None => self.phase = Phase::Failed(RolloutFailure::new(REMOVED.to_owned(), None)),
+            }
+            return;
+        };
+        watch.missed_polls_left = 0;
+        if stored.version < watch.version {
+            return;
+        }
+        // A later version may be the rollback of this deploy, which says so only when it has ended.
+        let is_own = stored.version == watch.version;
+        watch.is_serving = is_own && watch.is_new && !stored.is_job() && stored.up_to_date >= stored.desired.max(1);
+        self.progress = watch.progress(stored);
+        if stored.state == ServiceState::Deploying {
+            let failures = failures_in_a_row(stored);
+            let is_updating = stored.active_tasks().any(|task| !task.is_up_to_date);
+            if is_own && !is_updating && failures >= MAX_TASK_FAILURES && failures > watch.earlier_failures {
+                let cause = failed_task(stored).map_or_else(|| stored.problem(), |task| task.error.clone());
+                let message = format!("its task has failed {failures} times in a row: {cause}");
+                self.phase = Phase::Failed(RolloutFailure::new(message, Some(stored)));
+            }
+        } else if self.target.version == Some(stored.version) && stored.message.starts_with("update rolled back") {
+            // This waited for the rollback of an earlier deploy, whose failure a write clears.
+            self.phase = Phase::Queued;
+        } else {
+            watch.is_recreated |= self.target.action != DeployAction::Scale
+                && stored
+                    .active_tasks()
+                    .all(|task| !watch.earlier_tasks.contains(&task.id))
+                && stored.active_tasks().next().is_some();
+            self.phase = watch
+                .final_failure(Some(stored))
+                .map_or(Phase::Succeeded, Phase::Failed);
+        }
+    }
+}
+
+impl Watch {
+    fn progress(&self, stored: &StackService) -> String {
+        let done = if stored.is_job() {
+            stored.completed
+        } else {
+            stored.up_to_date
+        };
+        let activity = match stored.state {
+            ServiceState::Running => return format!("Running {}/{}", stored.running, stored.desired),
+            ServiceState::Completed => return "Completed".to_owned(),
+            ServiceState::Scheduled => return "Scheduled".to_owned(),
+            ServiceState::Deploying if self.is_new => "Creating".to_owned(),
+            ServiceState::Deploying | ServiceState::Failed | ServiceState::Degraded => {
+                format!("Updating {done}/{}", stored.desired)
+            }
+        };
+        match stored.message.as_str() {
+            "" => activity,
+            message => format!("{activity} ({message})"),
+        }
+    }
+
+    /// Why the service does not run this deploy, now that it should.
+    fn final_failure(&self, stored: Option<&StackService>) -> Option<RolloutFailure> {
+        match stored.filter(|stored| stored.id == self.id) {
+            None => Some(RolloutFailure::new(REMOVED.to_owned(), None)),
+            Some(stored) if stored.version != self.version && stored.state != ServiceState::Failed => {
+                Some(RolloutFailure::new(REPLACED.to_owned(), None))
+            }
+            Some(stored) => (!stored.is_well()).then(|| RolloutFailure::new(stored.problem(), Some(stored))),
+        }
+    }
+}
+
+impl RolloutFailure {
+    fn new(message: String, service: Option<&StackService>) -> Self {
+        let container = service.and_then(failed_task).map(|task| task.id.clone());
+        Self { message, container }
+    }
+}
+
+fn failures_in_a_row(service: &StackService) -> u32 {
+    let current = service.active_tasks().filter(|task| task.is_up_to_date);
+    current.map(|task| task.failures).max().unwrap_or_default()
+}
+
+/// The task that the service's message names, or else the last one of its current spec that failed.
+fn failed_task(service: &StackService) -> Option<&StackTask> {
+    let is_named = |task: &&StackTask| {
+        task.id
+            .get(..TASK_ID_LEN)
+            .is_some_and(|id| service.message.contains(id))
+    };
+    let has_failed = |task: &&StackTask| task.is_up_to_date && ["failed", "rejected"].contains(&task.state.as_str());
+    let last = service.tasks.iter().filter(has_failed).max_by_key(|task| task.time);
+    service.tasks.iter().find(is_named).or(last)
+}

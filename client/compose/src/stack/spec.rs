@@ -1,0 +1,223 @@
+//! Translates a project into the specs of its stack. The same files give the same specs from any host and, host paths
+//! aside, from any directory, so that an unchanged service is left alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::{CreateRequest, ImageConfig, ImageInspect};
+use serde_json::{Value, json};
+
+use super::container::task_template;
+use super::deploy::Deployment;
+use super::networks::{attachments, take_ports};
+use super::rollout::Target;
+use super::status::StackStatus;
+use super::storage::{VolumeGroup, mounts, named_volumes, needs_project_host};
+use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Volume};
+use crate::error::{ComposeError, Result};
+use crate::interpolate::Warnings;
+use crate::names;
+use crate::plan::{ExistingResources, Plan, UpOptions};
+use crate::project::Project;
+use crate::service::{Mode, Service};
+
+/// Service label: the ID of the host that has the project's paths, devices and addresses.
+const PROJECT_HOST_LABEL: &str = "berth.compose.host";
+/// Service label: the volumes of which all tasks use one copy.
+const SHARED_VOLUMES_LABEL: &str = "berth.volumes";
+
+/// What the selected services of a stack need.
+#[derive(Debug, Clone)]
+pub struct StackPlan {
+    /// Creates the missing networks. It also has the warnings from the translation.
+    pub networks: Plan,
+    /// The configs and secrets to store.
+    pub files: Vec<ConfigOrSecret>,
+    /// The services, dependencies first.
+    pub services: Vec<ServicePlan>,
+}
+
+/// One service of a [`StackPlan`].
+#[derive(Debug, Clone)]
+pub struct ServicePlan {
+    /// Its part in the rollout. The cluster has yet to say what its action is.
+    pub target: Target,
+    /// Docker's `ServiceSpec`, without `ForceUpdate`.
+    pub spec: Value,
+    /// Its named volumes.
+    pub volumes: Vec<Volume>,
+}
+
+struct Translator<'a> {
+    project: &'a Project,
+    status: &'a StackStatus,
+    deployments: &'a [Deployment<'a>],
+    warnings: &'a Warnings,
+}
+
+impl Project {
+    pub(super) fn stack_service_name(&self, service: &str) -> String {
+        format!("{}_{service}", self.name)
+    }
+
+    /// Translates the services that `options` selects. `images` is keyed by the names that they use.
+    ///
+    /// # Errors
+    /// On an unknown service, an invalid `deploy` key, a changed mode, or a missing external network.
+    pub fn plan_stack(
+        &self,
+        status: &StackStatus,
+        existing: &ExistingResources,
+        images: &BTreeMap<String, ImageInspect>,
+        options: &UpOptions,
+    ) -> Result<StackPlan> {
+        let (project, warnings) = (&self.with_replica_counts(&options.scale)?, Warnings::default());
+        let selected = project.with_dependencies(&options.services, options.no_deps)?;
+        let order = project.dependency_order(&project.services.keys().cloned().collect())?;
+        let deployments = order
+            .iter()
+            .filter_map(|name| project.services.get(name))
+            .map(|service| Deployment::read(project, service, status.service(&service.name), &warnings))
+            .collect::<Result<Vec<_>>>()?;
+        let translator = Translator {
+            project,
+            status,
+            deployments: &deployments,
+            warnings: &warnings,
+        };
+        let (mut files, mut services) = (BTreeMap::new(), Vec::new());
+        for deployment in deployments.iter().filter(|one| selected.contains(&one.service.name)) {
+            let service = deployment.service;
+            let image = images.get(&service.image).map(|image| image.config.clone());
+            let used = service.mounts.files.iter().map(|file| &file.definition);
+            let own = used.filter(|file| file.source != ConfigOrSecretSource::External);
+            files.extend(own.map(|file| ((file.section, &file.name), file)));
+            services.push(ServicePlan {
+                target: Target {
+                    name: service.name.clone(),
+                    depends_on: service.depends_on.clone(),
+                    version: status.service(&service.name).map(|stored| stored.version),
+                    is_forced: options.forces_recreate(&service.name),
+                    ..Target::default()
+                },
+                spec: translator.spec(deployment, &image.unwrap_or_default())?,
+                volumes: named_volumes(project, service).into_iter().cloned().collect(),
+            });
+        }
+        let files = files.into_values().cloned().collect();
+        let mut networks = project.plan_overlays(existing, &selected)?;
+        networks.warnings.extend(warnings.into_inner());
+        Ok(StackPlan {
+            networks,
+            files,
+            services,
+        })
+    }
+}
+
+impl Translator<'_> {
+    fn spec(&self, deployment: &Deployment<'_>, image: &ImageConfig) -> Result<Value> {
+        self.check_mode(deployment)?;
+        let (service, placement) = (deployment.service, &deployment.placement);
+        let group = VolumeGroup::of(self.project, deployment, self.deployments);
+        let mut labels = self.service_labels(deployment, &group);
+        let mut constraints = placement.constraints.clone();
+        if constraints.is_empty() {
+            // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
+            let inherited = group.members.iter().flat_map(|member| &member.placement.constraints);
+            constraints.extend(inherited.cloned().collect::<BTreeSet<_>>());
+            if group
+                .members
+                .iter()
+                .any(|member| needs_project_host(self.project, member))
+            {
+                let host = self.project_host(service);
+                constraints.push(format!("node.id=={host}"));
+                labels.insert(PROJECT_HOST_LABEL.to_owned(), host.to_owned());
+            }
+        }
+        let mut request = self.request(deployment, image);
+        let ports = take_ports(deployment, &mut request, self.warnings);
+        let mut template = task_template(service, &request, image)?;
+        template["Networks"] = attachments(self.project, service, &request).into();
+        template["Resources"]["Reservations"] = deployment.reservations.clone();
+        template["RestartPolicy"] = deployment.restart_policy(image);
+        template["Placement"] = json!({
+            "Constraints": constraints,
+            "Preferences": placement.preferences,
+            "MaxReplicas": placement.max_replicas,
+        });
+        Ok(json!({
+            "Name": self.project.stack_service_name(&service.name),
+            "Labels": labels,
+            "Mode": deployment.mode_document(),
+            "TaskTemplate": template,
+            "UpdateConfig": deployment.update,
+            "RollbackConfig": deployment.rollback,
+            "EndpointSpec": { "Mode": deployment.endpoint_mode, "Ports": ports },
+        }))
+    }
+
+    fn check_mode(&self, deployment: &Deployment<'_>) -> Result<()> {
+        let name = &deployment.service.name;
+        match self.status.service(name) {
+            Some(stored) if Mode::parse(&stored.mode) != Ok(deployment.mode) => Err(ComposeError::Usage(format!(
+                "service {name}: its mode {} cannot change: remove it first with compose down {name}",
+                stored.mode
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The request of a plain container, with the labels and mounts of a task.
+    fn request(&self, deployment: &Deployment<'_>, image: &ImageConfig) -> CreateRequest {
+        let (service, Project { name, separator, .. }) = (deployment.service, self.project);
+        let mut request = self.project.base_request(service, &|_| Vec::new());
+        let alias = service.container_name.clone();
+        let alias = alias.unwrap_or_else(|| format!("{name}{separator}{}{separator}#", service.name));
+        let labels = &mut request.config.labels;
+        labels.extend(names::stack_labels(name));
+        labels.extend(names::container_labels(name, &service.name));
+        labels.insert(names::ALIAS_LABEL.to_owned(), alias);
+        let (mounts, binds) = mounts(self.project, deployment, image);
+        request.host_config.mounts = Some(mounts);
+        request.host_config.binds = Some(binds).filter(|binds| !binds.is_empty());
+        request
+    }
+
+    fn service_labels(&self, deployment: &Deployment<'_>, group: &VolumeGroup<'_>) -> BTreeMap<String, String> {
+        let service = deployment.service;
+        let mut labels = deployment.labels.clone();
+        labels.extend(names::stack_labels(&self.project.name));
+        labels.insert(names::SERVICE_LABEL.to_owned(), service.name.clone());
+        labels.insert(names::DEPENDS_ON_LABEL.to_owned(), service.depends_on_label());
+        if !group.volumes.is_empty() {
+            let volumes = Vec::from_iter(group.volumes.iter().copied()).join(",");
+            labels.entry(SHARED_VOLUMES_LABEL.to_owned()).or_insert(volumes);
+        }
+        if !deployment.mode.is_job {
+            // The first value stays, or each checkout of the project would update every service.
+            let stored = self.status.service(&service.name);
+            let files = stored.and_then(|stored| stored.labels.get(names::CONFIG_FILES_LABEL).cloned());
+            let files = files.unwrap_or_else(|| self.project.config_files_label());
+            labels.insert(names::CONFIG_FILES_LABEL.to_owned(), files);
+        }
+        labels
+    }
+
+    fn project_host(&self, service: &Service) -> &str {
+        let stored = self
+            .status
+            .services()
+            .find_map(|stored| stored.labels.get(PROJECT_HOST_LABEL));
+        let host = stored.unwrap_or(&self.status.host_id);
+        if *host != self.status.host_id {
+            let message = format!(
+                "services.{}: it uses the paths, devices and addresses of host {host:.12}, where the stack was first \
+                 deployed, and not those of this host; deploy.placement.constraints chooses another",
+                service.name
+            );
+            self.warnings.add(&service.location, &message);
+        }
+        host
+    }
+}

@@ -1,0 +1,192 @@
+//! The cluster's report on a stack: the response of `/berth/stacks/NAME`.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::names;
+use crate::service::{Dependency, Mode};
+
+/// The services under a stack's name, and whether the cluster can run a stack.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct StackStatus {
+    /// The host that responded.
+    pub(super) host_id: String,
+    /// Whether the request came through the cluster socket.
+    pub is_cluster_socket: bool,
+    /// Whether the cluster network is on.
+    pub(super) has_network: bool,
+    /// Names the hosts that are too old for a Compose stack, if there are any.
+    pub(super) unsupported: String,
+    pub(super) services: Vec<StackService>,
+}
+
+/// A service of the cluster.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct StackService {
+    /// Its ID.
+    pub id: String,
+    /// Its name in the cluster, such as `shop_web`.
+    pub name: String,
+    /// Its labels, which are not those of its containers.
+    pub labels: BTreeMap<String, String>,
+    /// Increases by one with each update or rollback.
+    pub version: u64,
+    /// How its last deploy stands.
+    pub state: ServiceState,
+    pub(super) message: String,
+    pub(super) image: String,
+    pub(super) mode: String,
+    pub(super) ports: Vec<PublishedPort>,
+    pub(super) desired: u64,
+    pub(super) running: u64,
+    pub(super) up_to_date: u64,
+    pub(super) completed: u64,
+    pub(super) tasks: Vec<StackTask>,
+}
+
+/// How the last deploy of a service stands.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ServiceState {
+    /// The deploy or its rollback is in progress.
+    #[default]
+    Deploying,
+    /// The deploy has failed, and may have been rolled back.
+    Failed,
+    /// Each slot runs the current spec or has finished.
+    Running,
+    /// The deploy has ended, but not every slot runs.
+    Degraded,
+    /// The job has succeeded.
+    Completed,
+    /// The job runs on a schedule.
+    Scheduled,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct PublishedPort {
+    pub(super) protocol: String,
+    pub(super) target_port: u16,
+    pub(super) published_port: u16,
+    pub(super) publish_mode: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StackTask {
+    /// The ID that its container has or will have.
+    pub(super) id: String,
+    /// The same for all tasks of a slot, such as `web.1`.
+    pub(super) name: String,
+    pub(super) alias: String,
+    pub(super) slot: u64,
+    /// One of Swarm's task states.
+    pub(super) state: String,
+    /// Whether it has not been replaced or scaled away.
+    pub(super) is_active: bool,
+    pub(super) is_up_to_date: bool,
+    /// The failures in a row of its predecessors.
+    pub(super) failures: u32,
+    pub(super) error: String,
+    /// When its state last changed, in Unix nanoseconds.
+    pub(super) time: i64,
+}
+
+impl StackStatus {
+    /// The services that Compose has deployed.
+    pub fn services(&self) -> impl Iterator<Item = &StackService> {
+        self.services.iter().filter(|service| service.is_from_compose())
+    }
+
+    /// Whether there is a Compose stack.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.services().next().is_some()
+    }
+
+    /// Finds a service by its name in the Compose files.
+    #[must_use]
+    pub fn service(&self, name: &str) -> Option<&StackService> {
+        self.services().find(|service| service.compose_name() == name)
+    }
+}
+
+impl StackService {
+    /// Its name in the Compose files.
+    #[must_use]
+    pub fn compose_name(&self) -> &str {
+        self.label(names::SERVICE_LABEL)
+    }
+
+    /// The value of a label, which is empty if it is missing.
+    #[must_use]
+    pub fn label(&self, name: &str) -> &str {
+        self.labels.get(name).map_or("", String::as_str)
+    }
+
+    /// Whether its tasks run to completion.
+    #[must_use]
+    pub fn is_job(&self) -> bool {
+        Mode::parse(&self.mode).is_ok_and(|mode| mode.is_job)
+    }
+
+    /// Whether it is deployed, and runs as it should.
+    #[must_use]
+    pub fn is_well(&self) -> bool {
+        matches!(
+            self.state,
+            ServiceState::Running | ServiceState::Completed | ServiceState::Scheduled
+        )
+    }
+
+    /// Why it is not well.
+    #[must_use]
+    pub fn problem(&self) -> String {
+        if self.message.is_empty() {
+            format!("{} of {} tasks run and are up to date", self.up_to_date, self.desired)
+        } else {
+            self.message.clone()
+        }
+    }
+
+    /// The Compose services that come before it.
+    pub(super) fn dependencies(&self) -> BTreeMap<String, Dependency> {
+        let entries = self.label(names::DEPENDS_ON_LABEL).split(',');
+        let entries = entries.filter_map(|entry| entry.split_once(':'));
+        entries
+            .map(|(name, _)| (name.to_owned(), Dependency::STARTED))
+            .collect()
+    }
+
+    pub(super) fn is_from_compose(&self) -> bool {
+        self.name == format!("{}_{}", self.label(names::PROJECT_LABEL), self.compose_name())
+    }
+
+    pub(super) fn active_tasks(&self) -> impl Iterator<Item = &StackTask> {
+        self.tasks.iter().filter(|task| task.is_active)
+    }
+}
+
+/// Groups services into batches, each service before those that it depends on.
+#[must_use]
+pub fn removal_order(mut services: Vec<&StackService>) -> Vec<Vec<&StackService>> {
+    let mut batches = Vec::new();
+    while !services.is_empty() {
+        let needed: BTreeMap<String, Dependency> = services.iter().flat_map(|service| service.dependencies()).collect();
+        let (later, now): (Vec<_>, Vec<_>) = services
+            .into_iter()
+            .partition(|service| needed.contains_key(service.compose_name()));
+        // Labels from different deploys can form a cycle.
+        if now.is_empty() {
+            batches.push(later);
+            break;
+        }
+        batches.push(now);
+        services = later;
+    }
+    batches
+}

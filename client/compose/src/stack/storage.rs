@@ -1,0 +1,157 @@
+//! Gives a stack's data the meaning that it has on one host: one copy of a named volume, anonymous volumes that
+//! survive an update, and host paths on one host.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use berth_wire::docker::{ImageConfig, Mount, VolumeCreate, VolumeDriver};
+use berth_wire::host_paths::holds_files;
+use sha2::{Digest as _, Sha256};
+
+use super::deploy::Deployment;
+use super::networks::has_host_address;
+use crate::definitions::Volume;
+use crate::names;
+use crate::paths::clean_path;
+use crate::project::Project;
+use crate::service::Service;
+
+/// Services that must run on one host, because local volumes connect them.
+#[derive(Debug)]
+pub(super) struct VolumeGroup<'a> {
+    pub(super) members: Vec<&'a Deployment<'a>>,
+    pub(super) volumes: BTreeSet<&'a str>,
+}
+
+impl<'a> VolumeGroup<'a> {
+    pub(super) fn of(project: &'a Project, first: &'a Deployment<'a>, all: &'a [Deployment<'a>]) -> Self {
+        let (mut members, mut volumes) = (vec![first], shared_volumes(project, first));
+        let others = all.iter().filter(|other| other.service.name != first.service.name);
+        let mut others: Vec<_> = others.map(|other| (other, shared_volumes(project, other))).collect();
+        while let Some(index) = others.iter().position(|(_, own)| !own.is_disjoint(&volumes)) {
+            let (member, own) = others.swap_remove(index);
+            members.push(member);
+            volumes.extend(own);
+        }
+        Self { members, volumes }
+    }
+}
+
+/// The volumes of a service whose names are the same for all its tasks.
+pub(super) fn named_volumes<'a>(project: &'a Project, service: &Service) -> Vec<&'a Volume> {
+    let volumes = service.volumes.iter().filter_map(|key| project.volumes.get(key));
+    volumes.filter(|volume| !volume.create.name.contains("{{")).collect()
+}
+
+fn shared_volumes<'a>(project: &'a Project, deployment: &Deployment<'_>) -> BTreeSet<&'a str> {
+    named_volumes(project, deployment.service)
+        .into_iter()
+        .map(|volume| &volume.create)
+        .filter(|volume| deployment.keeps_data() && (volume.driver_opts.is_empty() || is_host_path(volume)))
+        .map(|volume| volume.name.as_str())
+        .collect()
+}
+
+/// Whether a volume's driver options name a directory or disk of its host.
+fn is_host_path(volume: &VolumeCreate) -> bool {
+    let option = |name: &str| volume.driver_opts.get(name).map_or("", String::as_str);
+    option("o").split(',').any(|flag| matches!(flag, "bind" | "rbind")) || option("device").starts_with("/dev/")
+}
+
+/// Whether a service uses a path, device or address of one host, and does not say which host that is.
+pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>) -> bool {
+    let service = deployment.service;
+    let mut mounts = service.mounts.volumes.iter();
+    let uses_host = mounts.any(|(mount, _)| mount.kind == "bind" && holds_files(&mount.source))
+        || service.host.devices.is_some()
+        || service
+            .host
+            .port_bindings
+            .values()
+            .flatten()
+            .flatten()
+            .any(has_host_address)
+        || named_volumes(project, service)
+            .iter()
+            .any(|volume| is_host_path(&volume.create));
+    uses_host && !deployment.mode.is_global && deployment.placement.constraints.is_empty()
+}
+
+/// The spec's `Mounts`, and the `Binds` of host paths with an SELinux option, for which a mount has no field.
+pub(super) fn mounts(project: &Project, deployment: &Deployment<'_>, image: &ImageConfig) -> (Vec<Mount>, Vec<String>) {
+    let service = deployment.service;
+    let (mut mounts, mut binds) = (Vec::new(), Vec::new());
+    for (mount, label) in &service.mounts.volumes {
+        let mode = if mount.read_only { "ro" } else { "rw" };
+        let bind = label
+            .as_ref()
+            .map(|label| format!("{}:{}:{mode},{label}", mount.source, mount.target));
+        match bind.filter(|bind| mount.kind == "bind" && service.host.binds.iter().flatten().any(|own| own == bind)) {
+            Some(bind) => binds.push(bind),
+            None => mounts.push(mount.clone()),
+        }
+    }
+    let has_slot_volumes = deployment.keeps_data() && !deployment.mode.is_job;
+    if has_slot_volumes {
+        mounts.extend(image_volumes(service, image));
+    }
+    for mount in mounts.iter_mut().filter(|mount| mount.kind == "volume") {
+        let mut declared = service.volumes.iter().filter_map(|key| project.volumes.get(key));
+        if let Some(volume) = declared.find(|volume| volume.create.name == mount.source && !volume.external) {
+            describe_volume(mount, volume.create.clone());
+        } else if mount.source.is_empty() && has_slot_volumes {
+            let volume = slot_volume(project, service, &mount.target);
+            describe_volume(mount, volume);
+        }
+    }
+    (mounts, binds)
+}
+
+/// Anonymous mounts for the image's volumes that the service does not mount over.
+fn image_volumes(service: &Service, image: &ImageConfig) -> Vec<Mount> {
+    let clean = |path: &String| clean_path(&Path::new("/").join(path)).to_string_lossy().into_owned();
+    let volumes = service.mounts.volumes.iter().map(|(mount, _)| &mount.target);
+    let files = service.mounts.files.iter().map(|file| &file.target);
+    let mounted: BTreeSet<String> = volumes
+        .chain(files)
+        .chain(service.host.tmpfs.keys())
+        .map(clean)
+        .collect();
+    let wanted: BTreeSet<String> = image.volumes.keys().map(clean).collect();
+    let mount = |target: &String| Mount {
+        kind: "volume".to_owned(),
+        target: target.clone(),
+        ..Mount::default()
+    };
+    wanted.difference(&mounted).map(mount).collect()
+}
+
+/// The volume that each slot gets for an anonymous one, which would end with its task.
+fn slot_volume(project: &Project, service: &Service, target: &str) -> VolumeCreate {
+    let hash: String = Sha256::digest(target)
+        .iter()
+        .take(4)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let key = format!("{}_{hash}", service.name);
+    let mut labels = names::volume_labels(&project.name, &key);
+    labels.insert(names::SERVICE_LABEL.to_owned(), service.name.clone());
+    VolumeCreate {
+        name: [project.name.as_str(), key.as_str(), "{{.Task.Slot}}"].join("_"),
+        labels,
+        ..VolumeCreate::default()
+    }
+}
+
+/// The task's host creates the volume from its mount. Creating it in advance would choose that host.
+fn describe_volume(mount: &mut Mount, volume: VolumeCreate) {
+    mount.source = volume.name;
+    let options = mount.volume_options.get_or_insert_default();
+    options.labels.extend(volume.labels);
+    if !volume.driver.is_empty() || !volume.driver_opts.is_empty() {
+        options.driver_config = Some(VolumeDriver {
+            name: volume.driver,
+            options: volume.driver_opts,
+        });
+    }
+}

@@ -1,0 +1,351 @@
+//! Projects as stacks: which become one, their specs, and the order and outcome of a rollout.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use berth_compose::stack::{DeployAction, ProjectKind, Rollout, StackPlan, StackStatus, Target, removal_order};
+use berth_compose::{ExistingResources, LoadEnvironment, LoadOptions, Project, UpOptions, names};
+use berth_wire::docker::{ContainerSummary, Empty, ImageInspect};
+use serde_json::{Value, json};
+
+const DEFINITIONS: &str = "
+volumes: {data: {}, cache: {}, nfs: {driver_opts: {type: nfs, device: ':/x'}}}
+networks: {local: {driver: bridge}}
+secrets: {key: {file: ./key}, token: {external: true}}
+";
+
+const SHOP: &str = "db: {image: db}, \
+    migrate: {image: app, depends_on: [db]}, \
+    web: {image: app, depends_on: {migrate: {condition: service_completed_successfully}, db: {restart: true}}}";
+
+struct ComposeFile(String);
+
+impl LoadEnvironment for ComposeFile {
+    fn variable(&self, _name: &str) -> Option<String> {
+        None
+    }
+
+    fn read(&self, path: &Path) -> io::Result<String> {
+        let text = path.ends_with("compose.yaml").then(|| self.0.clone());
+        text.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+}
+
+fn project(services: &str) -> Project {
+    let options = LoadOptions {
+        current_dir: "/srv/shop".into(),
+        ..LoadOptions::default()
+    };
+    Project::load(&options, &ComposeFile(format!("services: {{{services}}}{DEFINITIONS}"))).expect("a project")
+}
+
+fn web_with(keys: &str) -> Project {
+    project(&format!("web: {{image: app, {keys}}}"))
+}
+
+fn status(services: &[&Value]) -> StackStatus {
+    let document = json!({ "host_id": "a", "is_cluster_socket": true, "has_network": true, "services": services });
+    serde_json::from_value(document).expect("a status")
+}
+
+/// A service with one task, which each version replaces.
+fn service(name: &str, version: u64, state: &str) -> Value {
+    let mode = if name == "migrate" {
+        "replicated-job"
+    } else {
+        "replicated"
+    };
+    let running = u64::from(state == "running");
+    json!({
+        "id": name, "name": format!("shop_{name}"), "version": version, "state": state, "mode": mode,
+        "labels": { names::PROJECT_LABEL: "shop", names::SERVICE_LABEL: name },
+        "desired": 1, "running": running, "up_to_date": running,
+        "tasks": [{ "id": format!("{name}{version}"), "is_active": true, "is_up_to_date": true }],
+    })
+}
+
+/// The image `db` has the volume `/data`.
+fn plan(project: &Project, status: &StackStatus) -> Result<StackPlan, String> {
+    let mut image = ImageInspect::default();
+    image.config.volumes.insert("/data/".to_owned(), Empty);
+    let images = BTreeMap::from([("db".to_owned(), image)]);
+    let plan = project.plan_stack(status, &ExistingResources::default(), &images, &UpOptions::default());
+    plan.map_err(|error| error.to_string())
+}
+
+/// The specs by service.
+fn specs(project: &Project, status: &StackStatus) -> Value {
+    let services = plan(project, status).expect("a plan").services.into_iter();
+    services.map(|service| (service.target.name, service.spec)).collect()
+}
+
+#[test]
+fn a_project_is_a_stack_if_it_asks_for_one_and_keeps_its_kind() {
+    let (new, deployed) = (status(&[]), status(&[&service("web", 1, "running")]));
+    let (empty, mut plain) = (ExistingResources::default(), ExistingResources::default());
+    plain.containers.push(ContainerSummary::default());
+    let (asks, silent) = (web_with("deploy: {replicas: 2}"), web_with("deploy: {labels: [a]}"));
+    assert_eq!(asks.kind(&new, &empty, None), Ok(ProjectKind::Stack));
+    assert_eq!(
+        asks.kind(&StackStatus::default(), &empty, None),
+        Ok(ProjectKind::Plain(None))
+    );
+    assert_eq!(silent.kind(&new, &empty, None), Ok(ProjectKind::Plain(None)));
+    assert_eq!(silent.kind(&deployed, &empty, None), Ok(ProjectKind::Stack));
+    assert!(matches!(asks.kind(&new, &plain, None), Ok(ProjectKind::Plain(Some(_)))));
+    assert!(
+        asks.kind(&status(&[&json!({ "name": "shop_web" })]), &empty, None)
+            .is_err()
+    );
+    for keys in [
+        "networks: [local]",
+        "network_mode: none",
+        "pid: 'container:other'",
+        "volumes_from: ['container:other']",
+        "networks: {default: {ipv4_address: 10.0.0.2}}",
+        "environment: ['constraint:node==a']",
+        "labels: [berth.single=true]",
+    ] {
+        let project = web_with(&format!("deploy: {{replicas: 2}}, {keys}"));
+        assert!(
+            matches!(project.kind(&new, &empty, None), Ok(ProjectKind::Plain(Some(_)))),
+            "{keys}"
+        );
+        assert!(project.kind(&deployed, &empty, None).is_err(), "{keys}");
+    }
+}
+
+#[test]
+fn keys_reach_the_task_template() {
+    let cases = json!([
+        ["entrypoint: []", "/ContainerSpec/Command", [""]],
+        ["extra_hosts: ['x=::1']", "/ContainerSpec/Hosts", ["::1 x"]],
+        ["dns: 10.0.0.1", "/ContainerSpec/DNSConfig/Nameservers", ["10.0.0.1"]],
+        ["mem_limit: 8m", "/Resources/Limits/MemoryBytes", 8_388_608],
+        [
+            "mem_limit: 8m, ports: [80]",
+            "/ContainerSpec/Labels/berth.options",
+            null
+        ],
+        [
+            "privileged: true, shm_size: 1k",
+            "/ContainerSpec/Labels/berth.options",
+            r#"{"Privileged":true,"ShmSize":1024}"#
+        ],
+        [
+            "environment: ['A={{x}}{{.Task.Slot}}']",
+            "/ContainerSpec/Env",
+            [r#"A={{"{{"}}x}}{{.Task.Slot}}"#]
+        ],
+        ["secrets: [key]", "/ContainerSpec/Secrets/0/SecretName", "shop_key"],
+        ["secrets: [key]", "/Placement/Constraints", []],
+        ["secrets: [token]", "/ContainerSpec/Secrets/0/SecretName", "token"],
+        ["scale: 2", "/ContainerSpec/Labels/berth.alias", "shop-web-#"],
+        ["scale: 2", "/Networks/0/Aliases", ["shop-web-1", "web"]],
+        ["scale: 2", "/RestartPolicy/Condition", "on-failure"],
+        ["ports: [80]", "/RestartPolicy/Condition", "any"],
+        ["deploy: {mode: replicated-job}", "/RestartPolicy/Condition", "none"],
+        ["restart: 'on-failure:3'", "/RestartPolicy/MaxAttempts", 3],
+        ["volumes: ['./site:/site']", "/Placement/Constraints", ["node.id==a"]],
+        [
+            "volumes: ['/etc/localtime:/etc/localtime']",
+            "/Placement/Constraints",
+            []
+        ],
+        [
+            "volumes: ['./site:/site'], deploy: {mode: global}",
+            "/Placement/Constraints",
+            []
+        ],
+    ]);
+    for (keys, pointer, wanted) in serde_json::from_value::<Vec<(String, String, Value)>>(cases).unwrap() {
+        let specs = specs(&web_with(&keys), &status(&[]));
+        let found = specs["web"]["TaskTemplate"].pointer(&pointer).cloned();
+        assert_eq!(found.unwrap_or_default(), wanted, "{keys}");
+    }
+}
+
+#[test]
+fn a_port_with_a_host_address_is_never_published_on_all_addresses() {
+    let project = web_with("ports: ['8080:80', {target: 81, published: 81, mode: host}, '127.0.0.1:82:82']");
+    let spec = &specs(&project, &status(&[]))["web"];
+    let ports = json!([
+        { "Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress" },
+        { "Protocol": "tcp", "TargetPort": 81, "PublishedPort": 81, "PublishMode": "host" },
+    ]);
+    assert_eq!(spec["EndpointSpec"]["Ports"], ports);
+    let options = spec["TaskTemplate"]["ContainerSpec"]["Labels"]["berth.options"]
+        .as_str()
+        .unwrap();
+    assert!(
+        options.contains(r#"{"82/tcp":[{"HostIp":"127.0.0.1","HostPort":"82"}]}"#),
+        "{options}"
+    );
+}
+
+#[test]
+fn services_that_volumes_connect_share_them_and_their_host() {
+    let project = project(
+        "db: {image: db, volumes: ['data:/data', 'nfs:/nfs']}, \
+         app: {image: app, volumes: ['data:/data', 'cache:/cache']}, \
+         web: {image: app, volumes: ['cache:/cache', './site:/site']}, \
+         free: {image: db, volumes: ['cache:/cache'], deploy: {labels: [berth.stateless=true]}}",
+    );
+    let mut web = service("web", 1, "running");
+    web["labels"]["berth.compose.host"] = json!("b");
+    let specs = specs(&project, &status(&[&web]));
+    assert_eq!(specs["db"]["Labels"]["berth.volumes"], "shop_cache,shop_data");
+    assert_eq!(
+        specs["db"]["TaskTemplate"]["Placement"]["Constraints"],
+        json!(["node.id==b"])
+    );
+    assert_eq!(specs["free"]["Labels"]["berth.volumes"], Value::Null);
+    for (name, count) in [("db", 2), ("free", 1)] {
+        assert_eq!(
+            specs[name]["TaskTemplate"]["ContainerSpec"]["Mounts"]
+                .as_array()
+                .unwrap()
+                .len(),
+            count
+        );
+    }
+}
+
+#[test]
+fn an_images_volume_gets_a_stable_name_per_slot() {
+    let specs = specs(&project(SHOP), &status(&[]));
+    let mount = &specs["db"]["TaskTemplate"]["ContainerSpec"]["Mounts"][0];
+    assert_eq!(mount["Source"], "shop_db_bd47413b_{{.Task.Slot}}");
+    assert_eq!(mount["VolumeOptions"]["Labels"][names::PROJECT_LABEL], "shop");
+}
+
+#[test]
+fn each_kind_checks_only_the_keys_that_it_obeys() {
+    let as_plain = |project: &Project| project.plan_up(&ExistingResources::default(), &UpOptions::default());
+    let invalid = web_with("deploy: {update_config: {order: sideways}}");
+    assert!(as_plain(&invalid).is_ok());
+    assert_eq!((invalid.warnings.len(), invalid.stack_warnings.len()), (1, 0));
+    let error = plan(&invalid, &status(&[])).unwrap_err();
+    assert!(
+        error.contains("line 1: services.web.deploy.update_config.order"),
+        "{error}"
+    );
+    assert!(as_plain(&web_with("deploy: {mode: global-job}")).is_err());
+}
+
+fn rollout(project: &Project, stored: &[&Value], changed: &[&str]) -> Rollout {
+    let services = plan(project, &status(stored)).expect("a plan").services.into_iter();
+    let mut targets: Vec<Target> = services.map(|service| service.target).collect();
+    for target in targets
+        .iter_mut()
+        .filter(|target| !changed.contains(&target.name.as_str()))
+    {
+        target.action = DeployAction::None;
+    }
+    Rollout::new(targets)
+}
+
+/// Returns the names of the services written after a poll, with `!` if forced.
+fn poll(rollout: &mut Rollout, services: &[&Value]) -> String {
+    let mut written = Vec::new();
+    for write in rollout.advance(&status(services)) {
+        rollout.record_write(&write.name, Ok(write.name.clone()));
+        written.push(write.name + if write.is_forced { "!" } else { "" });
+    }
+    written.join(" ")
+}
+
+fn progress(rollout: &Rollout) -> Vec<&str> {
+    rollout.progress().map(|(_, progress)| progress).collect()
+}
+
+fn deployed_shop() -> [Value; 3] {
+    [("db", "running"), ("migrate", "completed"), ("web", "running")].map(|(name, state)| service(name, 1, state))
+}
+
+#[test]
+fn a_first_rollout_follows_the_dependencies_and_checks_all_at_the_end() {
+    let [db, migrate, web] = &deployed_shop();
+    let rollout = &mut rollout(&project(SHOP), &[], &[]);
+    let mut starting = service("db", 1, "deploying");
+    assert_eq!(poll(rollout, &[]), "db");
+    assert_eq!(poll(rollout, &[]), "");
+    assert_eq!(poll(rollout, &[&starting]), "");
+    starting["up_to_date"] = json!(1);
+    assert_eq!(poll(rollout, &[&starting]), "migrate");
+    assert_eq!(poll(rollout, &[db, &service("migrate", 1, "deploying")]), "");
+    assert_eq!(poll(rollout, &[db, migrate]), "web");
+    poll(rollout, &[&service("db", 1, "degraded"), migrate, web]);
+    assert_eq!(progress(rollout), ["Failed", "Completed", "Running 1/1"]);
+}
+
+#[test]
+fn an_unchanged_rollout_ends_at_its_first_poll_without_a_write() {
+    let shop = deployed_shop();
+    let rollout = &mut rollout(&project(SHOP), &shop.each_ref(), &[]);
+    assert_eq!(poll(rollout, &shop.each_ref()), "");
+    assert_eq!(progress(rollout), ["Unchanged"; 3]);
+    assert!(rollout.is_finished());
+}
+
+#[test]
+fn only_the_success_of_its_own_update_lets_dependents_go_on() {
+    let [db, migrate, web] = &deployed_shop();
+    for (version, state, written, outcome) in [
+        (1, "running", "", vec!["Updating 0/1"]),
+        (2, "running", "web!", vec!["Running 1/1", "Unchanged", "Updating 0/1"]),
+        (2, "degraded", "", vec!["Failed", "Skipped", "Skipped"]),
+        (3, "deploying", "", vec!["Updating 0/1"]),
+        (3, "failed", "", vec!["Failed", "Skipped", "Skipped"]),
+        (3, "running", "", vec!["Failed", "Skipped", "Skipped"]),
+    ] {
+        let rollout = &mut rollout(&project(SHOP), &[db, migrate, web], &["db"]);
+        assert_eq!(poll(rollout, &[db, migrate, web]), "db");
+        assert_eq!(poll(rollout, &[&service("db", version, state), migrate, web]), written);
+        assert_eq!(progress(rollout), outcome, "{version} {state}");
+    }
+}
+
+#[test]
+fn a_crash_loop_from_an_earlier_deploy_gets_one_more_attempt() {
+    let mut web = service("web", 1, "deploying");
+    let rollout = &mut rollout(&web_with("scale: 1"), &[&web], &[]);
+    for (failures, failed) in [(3, 0), (3, 0), (4, 1)] {
+        web["tasks"][0]["failures"] = json!(failures);
+        assert_eq!(poll(rollout, &[&web]), "");
+        assert_eq!(rollout.failures().count(), failed);
+    }
+}
+
+#[test]
+fn dependents_are_removed_first() {
+    let [db, _, mut web] = deployed_shop();
+    web["labels"][names::DEPENDS_ON_LABEL] = json!("db:service_started:false");
+    let status = status(&[&db, &web]);
+    let batches = removal_order(status.services().collect());
+    let first_names: Vec<&str> = batches.iter().map(|batch| batch[0].compose_name()).collect();
+    assert_eq!(first_names, ["web", "db"]);
+}
+
+#[test]
+fn a_slot_is_listed_as_its_serving_container_or_as_pending() {
+    let mut web = service("web", 2, "deploying");
+    web["ports"] = json!([{ "Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress" }]);
+    web["tasks"] = json!([
+        { "id": "old", "name": "web.1", "alias": "shop-web-1", "state": "running", "is_active": true, "time": 1 },
+        { "id": "new", "name": "web.1", "alias": "shop-web-1", "state": "starting", "is_active": true, "time": 2 },
+        { "id": "none", "name": "web.2", "state": "pending", "is_active": true, "error": "no suitable node" },
+    ]);
+    let listed = ["old", "new"].map(|id| ContainerSummary {
+        id: id.to_owned(),
+        state: "running".to_owned(),
+        ..ContainerSummary::default()
+    });
+    let status = status(&[&web]);
+    let (current, pending) = (status.current_containers(&listed), status.pending_slots(&listed));
+    assert_eq!((current.len(), pending.len()), (1, 1));
+    assert_eq!([&current[0].id, &current[0].names[0]], ["old", "/shop-web-1"]);
+    assert_eq!(current[0].ports[0].public_port, Some(8080));
+    assert_eq!(pending[0].status, "Pending (no suitable node)");
+}

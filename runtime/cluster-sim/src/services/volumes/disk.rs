@@ -1,0 +1,103 @@
+//! A host's volumes, and the rules by which its engine guards those that move. All of it survives a reboot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_scheduler::volumes::mover::Mark;
+use berth_scheduler::volumes::{old_copy_name, original_name};
+
+/// The names of a container's volumes, by mount point.
+pub(in crate::services) type Mounts = BTreeMap<String, String>;
+
+/// The default is the empty volume that an engine creates for an unknown name.
+#[derive(Debug, Clone, Default)]
+pub(in crate::services) struct Volume {
+    /// Identifies the data of which this is a copy. Volumes with the same name can be unrelated.
+    pub(in crate::services) dataset: Option<usize>,
+    /// The time of each write.
+    pub(in crate::services) writes: Vec<u64>,
+    pub(in crate::services) mark: Option<Mark>,
+}
+
+impl Volume {
+    pub(in crate::services) fn is_incoming(&self) -> bool {
+        self.mark.as_ref().is_some_and(|mark| mark.is_incoming)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::services) struct Disk {
+    pub(in crate::services) volumes: BTreeMap<String, Volume>,
+    /// The mounts of tasks and placed containers, by container ID.
+    pub(in crate::services) mounts: BTreeMap<String, Mounts>,
+    /// Before this time, the disk has no space for a copy.
+    pub(in crate::services) full_until: u64,
+}
+
+/// An ID for a container, or the name of an anonymous volume.
+pub(in crate::services) fn long_id(serial: u64) -> String {
+    format!("{serial:08x}").repeat(8)
+}
+
+fn is_anonymous(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|digit| digit.is_ascii_hexdigit())
+}
+
+impl Disk {
+    /// The volumes that the host's status lists.
+    pub(in crate::services) fn inventory(&self) -> BTreeSet<String> {
+        let listed = self
+            .volumes
+            .iter()
+            .filter(|(name, volume)| !volume.is_incoming() && !is_anonymous(name));
+        listed.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(in crate::services) fn marks(&self) -> impl Iterator<Item = (&String, &Mark)> {
+        self.volumes
+            .iter()
+            .filter_map(|(name, volume)| Some((name, volume.mark.as_ref()?)))
+    }
+
+    /// The containers, running or not, that mount one of these volumes.
+    pub(in crate::services) fn users(&self, names: &BTreeSet<String>) -> impl Iterator<Item = (&String, &Mounts)> {
+        self.mounts
+            .iter()
+            .filter(move |(_, mounts)| mounts.values().any(|name| names.contains(name)))
+    }
+
+    fn get_or_create(&mut self, name: &str) -> Result<&Volume, String> {
+        if !self.volumes.contains_key(name) && self.volumes.keys().any(|other| original_name(other) == Some(name)) {
+            return Err(format!("volume {name} has moved to another host"));
+        }
+        Ok(self.volumes.entry(name.to_owned()).or_default())
+    }
+
+    /// Gives a new container its volumes, which may be marked.
+    pub(in crate::services) fn attach(&mut self, id: &str, mounts: Mounts) -> Result<(), String> {
+        for name in mounts.values() {
+            self.get_or_create(name)?;
+        }
+        self.mounts.insert(id.to_owned(), mounts);
+        Ok(())
+    }
+
+    /// Fails unless the container may start on its volumes.
+    pub(in crate::services) fn acquire(&mut self, id: &str) -> Result<(), String> {
+        for name in self.mounts[id].clone().into_values() {
+            if self.get_or_create(&name)?.mark.is_some() {
+                return Err(format!("volume {name} is moving"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::services) fn set_mark(&mut self, name: &str, mark: Option<Mark>) {
+        self.volumes.get_mut(name).expect("an observed volume").mark = mark;
+    }
+
+    pub(in crate::services) fn set_aside(&mut self, name: &str) {
+        let mut volume = self.volumes.remove(name).expect("an observed volume");
+        let mark = volume.mark.take().expect("a marked volume");
+        self.volumes.insert(old_copy_name(name, &mark.move_id), volume);
+    }
+}

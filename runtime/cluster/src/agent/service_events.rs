@@ -1,0 +1,164 @@
+//! Docker's events of type `service`. Each host derives them from its own view of the cluster, so they cost no write,
+//! and changes in quick succession may appear as one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_scheduler::State;
+use berth_scheduler::services::docker::service_document;
+use berth_scheduler::services::{Phase, Service};
+
+use super::AgentState;
+
+/// What was last seen of a service.
+#[derive(Debug)]
+struct SeenService {
+    name: String,
+    generation: u64,
+    phase: Option<Phase>,
+    /// Docker's `UpdateStatus.State`.
+    update_state: Option<String>,
+}
+
+#[derive(Debug)]
+struct ServiceEvent {
+    action: &'static str,
+    id: String,
+    name: String,
+    /// The state that an update has entered.
+    update_state: Option<String>,
+}
+
+/// The live services of the last view, by ID.
+#[derive(Debug, Default)]
+struct SeenServices(BTreeMap<String, SeenService>);
+
+impl SeenServices {
+    /// Returns the events that lead to `state`. Removals come first, since a new service may have taken the name.
+    fn advance(&mut self, state: &State) -> Vec<ServiceEvent> {
+        let mut events = Vec::new();
+        self.0.retain(|id, seen| {
+            let is_live = state.services.all.get(id).is_some_and(|service| !service.is_removed());
+            if !is_live {
+                events.push(ServiceEvent {
+                    action: "remove",
+                    id: id.clone(),
+                    name: seen.name.clone(),
+                    update_state: None,
+                });
+            }
+            is_live
+        });
+        events.extend(state.services.live().filter_map(|service| self.observe(state, service)));
+        events
+    }
+
+    fn observe(&mut self, state: &State, service: &Service) -> Option<ServiceEvent> {
+        let (generation, phase) = (
+            service.generation,
+            state.services.status(service).map(|status| status.phase),
+        );
+        if self
+            .0
+            .get(&service.id)
+            .is_some_and(|seen| seen.generation == generation && seen.phase == phase)
+        {
+            return None;
+        }
+        let document = service_document(state, service, false);
+        let update_state = document["UpdateStatus"]["State"].as_str().map(str::to_owned);
+        let seen = SeenService {
+            name: service.name.clone(),
+            generation,
+            phase,
+            update_state: update_state.clone(),
+        };
+        let action = match self.0.insert(service.id.clone(), seen) {
+            None => "create",
+            Some(before) if before.generation == generation && before.update_state == update_state => return None,
+            Some(_) => "update",
+        };
+        Some(ServiceEvent {
+            action,
+            id: service.id.clone(),
+            name: service.name.clone(),
+            update_state,
+        })
+    }
+}
+
+/// Publishes the events on this host's engine until the host leaves or the daemon exits.
+pub(crate) async fn run(agent: Arc<AgentState>) {
+    let engine = agent.local_engine().await;
+    let mut views = agent.store.view.clone();
+    let (mut seen, mut last_version) = (SeenServices::default(), None);
+    loop {
+        let view = Arc::clone(&views.borrow_and_update());
+        let version = view.scheduling_version();
+        if view.is_synced && last_version != Some(version) {
+            let events = seen.advance(&view);
+            // The services of the first view are not new.
+            if last_version.replace(version).is_some() {
+                for event in events {
+                    let mut attributes = vec![("name", event.name.as_str())];
+                    attributes.extend(event.update_state.as_deref().map(|state| ("updatestate.new", state)));
+                    engine.emit_service_event(event.action, &event.id, &attributes);
+                }
+            }
+        }
+        drop(view);
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_scheduler::services::{Change, ServiceStatus, keys};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_change_of_a_service_or_its_update_state_is_one_event() {
+        let (mut state, mut seen) = (State::default(), SeenServices::default());
+        for (generation, change, phase, expected) in [
+            (1, Change::Create, None, Some(("create", None))),
+            (1, Change::Create, Some(Phase::Completed), None),
+            (2, Change::Update, None, Some(("update", Some("updating")))),
+            (2, Change::Update, Some(Phase::Deploying), None),
+            (
+                2,
+                Change::Update,
+                Some(Phase::Completed),
+                Some(("update", Some("completed"))),
+            ),
+            (3, Change::Scale, None, Some(("update", None))),
+            (4, Change::Remove, None, Some(("remove", None))),
+            (4, Change::Remove, None, None),
+        ] {
+            let service = Service {
+                id: "s".to_owned(),
+                generation,
+                change,
+                ..Service::default()
+            };
+            state.apply(&keys::service("s"), Some(&json!(service).to_string()), generation);
+            if let Some(phase) = phase {
+                let status = ServiceStatus {
+                    generation,
+                    phase,
+                    ..ServiceStatus::default()
+                };
+                state.apply(&keys::status("s"), Some(&json!(status).to_string()), generation);
+            }
+            let events = seen.advance(&state);
+            let events: Vec<_> = events
+                .iter()
+                .map(|event| (event.action, event.update_state.as_deref()))
+                .collect();
+            assert_eq!(events, Vec::from_iter(expected), "{change:?}, {phase:?}");
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! The route from which `berth compose` learns whether a project can be a stack, and how its services are doing.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, Query};
+use axum::routing::get;
+use berth_scheduler::services::{guard, stacks};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{ApiResult, BoolQueryParam, InCluster, json_response};
+use crate::cluster::{Cluster, JoinedHost};
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/berth/stacks", get(list))
+        .route("/berth/stacks/{name}", get(inspect))
+}
+
+#[derive(Debug, Deserialize)]
+struct SocketQuery {
+    /// The router sets it when it forwards the request.
+    #[serde(default, rename = "berth-cluster")]
+    is_cluster_socket: BoolQueryParam,
+}
+
+async fn list(InCluster(joined): InCluster, Query(query): Query<SocketQuery>) -> ApiResult {
+    describe(&joined, None, &query).await
+}
+
+async fn inspect(
+    InCluster(joined): InCluster,
+    Path(name): Path<String>,
+    Query(query): Query<SocketQuery>,
+) -> ApiResult {
+    describe(&joined, Some(&name), &query).await
+}
+
+async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery) -> ApiResult {
+    // A plain project at a host's own socket must not wait for the store.
+    let view = if query.is_cluster_socket.0 || joined.store.snapshot().services.guard.is_some() {
+        joined.store.services_view().await?
+    } else {
+        joined.store.snapshot()
+    };
+    let unsupported = guard::check_v2(&view, "a Compose stack").err();
+    json_response(&json!({
+        "host_id": joined.identity.id,
+        "is_cluster_socket": query.is_cluster_socket.0,
+        "has_network": view.network.active_range().is_some(),
+        "unsupported": unsupported.map(|error| error.message).unwrap_or_default(),
+        "services": stacks::summaries(&view, stack),
+    }))
+}

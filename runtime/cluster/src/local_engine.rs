@@ -1,0 +1,107 @@
+//! The calls of this host's engine that no client may make, and that are therefore not in the Docker API.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::io;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use berth_scheduler::volumes::mover::Mark;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+/// The result of an asynchronous call of the [`LocalEngine`].
+pub type EngineFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
+
+/// The IDs of the containers, running or not, that mount each volume.
+pub type VolumeUsers = BTreeMap<String, BTreeSet<String>>;
+
+/// What defines a volume, apart from its files.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct VolumeSettings {
+    /// The volume's name.
+    pub name: String,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// Whether the name was generated.
+    pub is_anonymous: bool,
+    /// Whether it has driver options, which mount its files from elsewhere.
+    pub has_options: bool,
+}
+
+/// The engine in this process. The methods that return an [`io::Result`] block on the disk.
+pub trait LocalEngine: Debug + Send + Sync {
+    /// Publishes an event of type `service` and scope `swarm`.
+    fn emit_service_event(&self, action: &str, id: &str, attributes: &[(&str, &str)]);
+
+    /// The host's UID and GID for a container's root under `--userns-remap`.
+    fn remapped_root(&self) -> Option<(u32, u32)>;
+
+    /// The directory in which volumes are created.
+    fn volumes_dir(&self) -> PathBuf;
+
+    /// The directory with a volume's files. Its parent also belongs to that volume alone.
+    fn data_dir(&self, volume: &str) -> PathBuf;
+
+    /// Finds a volume, unless it is incoming.
+    fn volume(&self, name: &str) -> Option<VolumeSettings>;
+
+    /// Lists the users of all volumes.
+    fn volume_users(&self) -> EngineFuture<'_, VolumeUsers>;
+
+    /// The marks on disk, by volume.
+    fn marks(&self) -> BTreeMap<String, Mark>;
+
+    /// Durably stops all use of the volumes. Fails if one is in use, and may then have marked some.
+    fn mark_outgoing<'a>(&'a self, volumes: &'a BTreeSet<String>, move_id: &'a str) -> EngineFuture<'a, ()>;
+
+    /// Creates an empty, marked volume.
+    ///
+    /// # Errors
+    /// If the name is taken, or on I/O errors.
+    fn create_incoming(&self, volume: &VolumeSettings, move_id: &str) -> io::Result<()>;
+
+    /// Durably makes a volume usable.
+    ///
+    /// # Errors
+    /// If it lacks this mark, or on I/O errors.
+    fn unmark(&self, volume: &str, mark: &Mark) -> io::Result<()>;
+
+    /// Durably turns a volume into an old copy.
+    ///
+    /// # Errors
+    /// If it lacks this mark, or on I/O errors.
+    fn set_aside(&self, volume: &str, mark: &Mark) -> io::Result<()>;
+
+    /// Removes an incoming volume.
+    ///
+    /// # Errors
+    /// If it does not belong to this move, or on I/O errors.
+    fn discard(&self, volume: &str, move_id: &str) -> io::Result<()>;
+}
+
+/// Holds the engine, which starts after the cluster. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EngineSlot(watch::Sender<Option<Arc<dyn LocalEngine>>>);
+
+impl EngineSlot {
+    pub(crate) fn set(&self, engine: Option<Arc<dyn LocalEngine>>) {
+        self.0.send_replace(engine);
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<dyn LocalEngine>> {
+        self.0.borrow().clone()
+    }
+
+    pub(crate) async fn wait(&self) -> Arc<dyn LocalEngine> {
+        let mut changes = self.0.subscribe();
+        loop {
+            if let Some(engine) = self.get() {
+                return engine;
+            }
+            // This cannot fail, since `self` is a sender.
+            let _ = changes.changed().await;
+        }
+    }
+}

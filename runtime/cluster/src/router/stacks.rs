@@ -1,0 +1,83 @@
+//! Keeps Docker's Compose, which does not see a stack's tasks, from starting a second copy of it on the same volumes.
+
+use std::collections::BTreeMap;
+
+use berth_scheduler::State;
+use berth_scheduler::services::docker::Filters;
+use berth_scheduler::services::stacks::is_compose_stack;
+
+use crate::agent::documents::COMPOSE_PROJECT_LABEL;
+use crate::error::ClusterError;
+
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+
+/// Refuses a new container with these labels if it belongs to a stack's project, unless it is from `compose run`.
+pub(super) fn check_create(state: &State, labels: &BTreeMap<String, String>) -> Result<(), ClusterError> {
+    let is_one_off = labels
+        .get(ONE_OFF_LABEL)
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let project = labels.get(COMPOSE_PROJECT_LABEL).filter(|_| !is_one_off);
+    project.map_or(Ok(()), |project| check_project(state, project))
+}
+
+/// Refuses the container list with which each command of Docker's Compose begins, before that changes anything.
+pub(super) fn check_list(state: &State, user_agent: Option<&[u8]>, filters: &Filters) -> Result<(), ClusterError> {
+    if !String::from_utf8_lossy(user_agent.unwrap_or_default()).contains("compose") {
+        return Ok(());
+    }
+    let labels = filters.get("label").into_iter().flatten();
+    labels
+        .filter_map(|label| label.strip_prefix(COMPOSE_PROJECT_LABEL)?.strip_prefix('='))
+        .try_for_each(|project| check_project(state, project))
+}
+
+fn check_project(state: &State, project: &str) -> Result<(), ClusterError> {
+    if is_compose_stack(state, project) {
+        let message = format!("project {project} runs as a stack: use berth -H cluster compose");
+        return Err(ClusterError::Conflict(message));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_scheduler::services::{Service, keys};
+    use serde_json::json;
+
+    use super::*;
+
+    fn cluster_with_shop() -> State {
+        let (mut state, mut service) = (State::default(), Service::default());
+        service.current.spec["TaskTemplate"]["ContainerSpec"]["Labels"] =
+            json!({ COMPOSE_PROJECT_LABEL: "shop", "berth.alias": "shop-web-#" });
+        state.apply(&keys::service("s"), Some(&json!(service).to_string()), 1);
+        state
+    }
+
+    #[test]
+    fn a_stack_gets_only_one_off_containers() {
+        for (project, one_off, is_ok) in [
+            ("shop", "False", false),
+            ("shop", "True", true),
+            ("blog", "False", true),
+        ] {
+            let labels = json!({ COMPOSE_PROJECT_LABEL: project, ONE_OFF_LABEL: one_off });
+            let checked = check_create(&cluster_with_shop(), &serde_json::from_value(labels).unwrap());
+            assert_eq!(checked.is_ok(), is_ok, "{project} {one_off}");
+        }
+    }
+
+    #[test]
+    fn only_dockers_compose_cannot_list_a_stack() {
+        for (client, value, is_ok) in [
+            ("compose/v2.26.1", "=shop", false),
+            ("compose/v2.26.1", "=blog", true),
+            ("compose/v2.26.1", "", true),
+            ("Docker-Client/28", "=shop", true),
+        ] {
+            let filters = Filters::from([("label".to_owned(), vec![format!("{COMPOSE_PROJECT_LABEL}{value}")])]);
+            let checked = check_list(&cluster_with_shop(), Some(client.as_bytes()), &filters);
+            assert_eq!(checked.is_ok(), is_ok, "{client} {value}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Copies the files of volumes to another host, most of them while they are in use (ADR 30).
+//!
+//! ```text
+//!   sender                                            receiver
+//!   offer ──────────────────────────────────────────► creates the volumes
+//!   2 to 5 live passes: the changed blocks by inode ► objects/NUMBER
+//!                     (the users of the volumes stop)
+//!   last pass: the same, and names and attributes ──► links the objects into _data
+//!   digest of the tree ◄────────── equal? ──────────► digest of the tree, after syncfs
+//! ```
+//!
+//! Live passes know no names, so renames, links and changes of type cannot confuse them. Both sides are blocking code
+//! over `Read + Write`; [`Connection`] joins them to the network. Any error ends the copy.
+
+mod attributes;
+mod blocks;
+mod connection;
+mod contents;
+mod control;
+mod digest;
+mod encoding;
+pub(crate) mod pause;
+mod protocol;
+mod receiver;
+mod sender;
+mod staging;
+mod walk;
+
+pub(crate) use connection::Connection;
+pub(crate) use control::Control;
+pub(crate) use protocol::Offer;
+pub(crate) use receiver::Receiver;
+pub(crate) use sender::Sender;
+pub(crate) use staging::check_space;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,263 @@
+//! Sends the blocks of a regular file that differ from what the target has.
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
+
+use super::blocks::{Block, BlockReader};
+use super::control::Control;
+use super::pause;
+use super::protocol::{Change, Channel};
+use super::walk::Entry;
+
+/// A later write cannot get the same ctime as one of this age, even where timestamps count whole seconds.
+const MIN_SETTLED_AGE: Duration = Duration::from_secs(2);
+/// nix lacks this constant on musl.
+const XFS_SUPER_MAGIC: FsType = FsType(0x5846_5342);
+
+/// Whether every write after an `fdatasync` changes a file's ctime. On these file systems, writeback write-protects
+/// mapped pages, so that even a store to memory does. On tmpfs, for example, it does not.
+pub(super) fn has_reliable_timestamps(directory: &Path) -> bool {
+    statfs(directory)
+        .is_ok_and(|found| [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC].contains(&found.filesystem_type()))
+}
+
+/// What `fstat` reveals about changes to a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    size: u64,
+    modified: (i64, i64),
+    changed: (i64, i64),
+}
+
+impl Stamp {
+    fn of(metadata: &Metadata) -> Self {
+        Self {
+            size: metadata.len(),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
+        }
+    }
+
+    fn is_old_at(self, now: SystemTime) -> bool {
+        let (Ok(seconds), Ok(nanos)) = (u64::try_from(self.changed.0), u32::try_from(self.changed.1)) else {
+            return false;
+        };
+        now.duration_since(UNIX_EPOCH)
+            .is_ok_and(|now| now >= Duration::new(seconds, nanos) + MIN_SETTLED_AGE)
+    }
+}
+
+/// What the target has of a file. This stays true if the inode's number is reused for another file.
+#[derive(Debug, Default)]
+pub(super) struct SentContents {
+    pub(super) blocks: Vec<Block>,
+    /// The stamp before the last read, if that was complete.
+    stamp: Option<Stamp>,
+    /// Whether the same stamp proves that the contents are the same.
+    is_settled: bool,
+}
+
+/// Sends the files of one pass.
+pub(super) struct ContentSender<'a, S> {
+    pub(super) channel: &'a mut Channel<S>,
+    pub(super) reader: &'a mut BlockReader,
+    pub(super) control: &'a Control,
+    /// Whether the files are in use, and may shrink.
+    pub(super) is_live: bool,
+    pub(super) sent_bytes: u64,
+}
+
+impl<S: Read + Write> ContentSender<'_, S> {
+    /// Brings the target's object up to date. `now` is given if timestamps may spare later passes the read.
+    pub(super) fn send(
+        &mut self,
+        entry: &Entry<'_>,
+        object: u64,
+        sent: &mut SentContents,
+        now: Option<SystemTime>,
+    ) -> io::Result<()> {
+        let stamp = Stamp::of(&entry.metadata);
+        let has_same_stamp = sent.stamp == Some(stamp);
+        if has_same_stamp && sent.is_settled {
+            return Ok(());
+        }
+        let file = entry.open()?;
+        let may_settle = has_same_stamp && now.is_some_and(|now| stamp.is_old_at(now));
+        if may_settle {
+            file.sync_data()?;
+        }
+        self.channel.send_change(Change::Open {
+            object,
+            size: stamp.size,
+        })?;
+        let mut difference = Difference {
+            old: &sent.blocks,
+            new: Vec::new(),
+            block_bytes: self.reader.block_bytes,
+        };
+        let is_complete = self.send_extents(&file, stamp.size, &mut difference)?;
+        if !is_complete && !self.is_live {
+            return Err(io::Error::other("the file has shrunk although its users have stopped"));
+        }
+        difference.send_hole_before(self.channel, u64::MAX)?;
+        let mut blocks = difference.new;
+        blocks.shrink_to_fit();
+        // Differing blocks under the same stamp reveal a write that was still in progress.
+        sent.is_settled = may_settle && blocks == sent.blocks;
+        sent.stamp = is_complete.then_some(stamp);
+        sent.blocks = blocks;
+        Ok(())
+    }
+
+    /// Returns false if the file has shrunk. Its rest then counts as a hole until the next pass.
+    fn send_extents(&mut self, file: &File, size: u64, difference: &mut Difference<'_>) -> io::Result<bool> {
+        let mut offset = 0;
+        while let Some(extent) = self.reader.next_extent(file, offset..size)? {
+            offset = extent.start;
+            difference.send_hole_before(self.channel, offset)?;
+            while offset < extent.end {
+                self.control.check()?;
+                let (chunk, blocks) = match self.reader.read(file, offset..extent.end) {
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(false),
+                    result => result?,
+                };
+                let is_first = self.sent_bytes == 0;
+                self.sent_bytes += difference.send_chunk(self.channel, chunk, &blocks)?;
+                self.control.add_read_bytes(chunk.len() as u64);
+                offset += chunk.len() as u64;
+                if is_first && self.sent_bytes > 0 {
+                    self.channel.flush()?;
+                    pause::block_at("copying", self.control);
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Compares a file's blocks with the target's, in ascending order.
+struct Difference<'a> {
+    /// The target's blocks that have not been passed yet.
+    old: &'a [Block],
+    new: Vec<Block>,
+    block_bytes: usize,
+}
+
+impl Difference<'_> {
+    /// Removes the target's remaining blocks before `offset`.
+    fn send_hole_before(&mut self, channel: &mut Channel<impl Read + Write>, offset: u64) -> io::Result<()> {
+        let (gone, rest) = self
+            .old
+            .split_at(self.old.partition_point(|block| block.offset < offset));
+        self.old = rest;
+        let Some((first, last)) = gone.first().zip(gone.last()) else {
+            return Ok(());
+        };
+        channel.send_change(Change::Hole {
+            start: first.offset,
+            end: last.offset + self.block_bytes as u64,
+        })
+    }
+
+    /// Sends each run of changed blocks, and returns their size.
+    fn send_chunk(
+        &mut self,
+        channel: &mut Channel<impl Read + Write>,
+        chunk: &[u8],
+        blocks: &[Block],
+    ) -> io::Result<u64> {
+        let changed: Vec<bool> = blocks.iter().map(|block| self.replace(*block)).collect();
+        let (mut first, mut sent_bytes) = (0, 0);
+        for run in changed.chunk_by(|one, next| one == next) {
+            let end = first + run.len();
+            if run[0] {
+                let bytes = &chunk[first * self.block_bytes..chunk.len().min(end * self.block_bytes)];
+                channel.send_change(Change::Data {
+                    offset: blocks[first].offset,
+                    bytes,
+                })?;
+                sent_bytes += bytes.len() as u64;
+            }
+            first = end;
+        }
+        Ok(sent_bytes)
+    }
+
+    /// Records the next block, and returns whether the target lacks it.
+    fn replace(&mut self, block: Block) -> bool {
+        self.new.push(block);
+        let Some((old, rest)) = self.old.split_first().filter(|(old, _)| old.offset == block.offset) else {
+            return true;
+        };
+        self.old = rest;
+        old.hash != block.hash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    /// A file of four blocks. Its stamp changes only when a test reads the metadata again.
+    fn sample() -> Entry<'static> {
+        let handle = tempfile::tempfile().unwrap();
+        handle.write_all_at(&vec![1; 32_768], 0).unwrap();
+        Entry {
+            name: b"file",
+            metadata: handle.metadata().unwrap(),
+            handle,
+        }
+    }
+
+    /// Returns the bytes read and sent.
+    fn pass(
+        entry: &Entry<'_>,
+        sent: &mut SentContents,
+        now: Option<SystemTime>,
+        is_live: bool,
+    ) -> io::Result<(u64, u64)> {
+        let mut sender = ContentSender {
+            channel: &mut Channel::new(io::empty()),
+            reader: &mut BlockReader::new(0),
+            control: &Control::default(),
+            is_live,
+            sent_bytes: 0,
+        };
+        sender.send(entry, 0, sent, now)?;
+        Ok((sender.control.read_bytes(), sender.sent_bytes))
+    }
+
+    #[test]
+    fn file_is_skipped_only_after_two_equal_reads_under_an_old_reliable_stamp() {
+        let (mut entry, mut sent) = (sample(), SentContents::default());
+        let (early, late) = (
+            entry.metadata.modified().ok(),
+            Some(SystemTime::now() + MIN_SETTLED_AGE),
+        );
+        assert_eq!(pass(&entry, &mut sent, late, true).unwrap(), (32_768, 32_768));
+        entry.handle.write_all_at(b"x", 9_000).unwrap();
+        assert_eq!(pass(&entry, &mut sent, late, true).unwrap(), (32_768, 8_192));
+        for now in [None, early, late] {
+            assert_eq!(pass(&entry, &mut sent, now, true).unwrap(), (32_768, 0));
+        }
+        assert_eq!(pass(&entry, &mut sent, None, false).unwrap(), (0, 0));
+        entry.handle.write_all_at(b"x", 32_768).unwrap();
+        entry.metadata = entry.handle.metadata().unwrap();
+        assert_eq!(pass(&entry, &mut sent, None, false).unwrap(), (32_769, 1));
+    }
+
+    #[test]
+    fn shrinking_file_fails_only_the_last_pass() {
+        let (entry, mut sent) = (sample(), SentContents::default());
+        entry.handle.set_len(100).unwrap();
+        assert_eq!(pass(&entry, &mut sent, None, true).unwrap(), (0, 0));
+        assert!(pass(&entry, &mut sent, None, false).is_err());
+    }
+}

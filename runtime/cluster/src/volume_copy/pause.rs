@@ -1,0 +1,35 @@
+//! Lets tests hold a move at a named point, to inject a fault exactly there.
+//!
+//! With `BERTH_TEST_PAUSE_DIR=DIR`, a step creates `DIR/POINT.reached` and waits as long as `DIR/POINT` exists.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use super::control::Control;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+static DIRECTORY: LazyLock<Option<PathBuf>> =
+    LazyLock::new(|| std::env::var_os("BERTH_TEST_PAUSE_DIR").map(PathBuf::from));
+
+/// If a test has set the point, reports that it is reached and returns its file.
+fn reach(point: &str) -> Option<PathBuf> {
+    let path = DIRECTORY.as_ref()?.join(point);
+    (path.exists() && File::create(path.with_extension("reached")).is_ok()).then_some(path)
+}
+
+pub(crate) async fn wait_at(point: &str) {
+    let Some(path) = reach(point) else { return };
+    while path.exists() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) fn block_at(point: &str, control: &Control) {
+    let Some(path) = reach(point) else { return };
+    while path.exists() && control.check().is_ok() {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

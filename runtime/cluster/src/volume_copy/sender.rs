@@ -1,0 +1,235 @@
+//! The source's passes over its volumes.
+
+use std::collections::{HashMap, HashSet};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::attributes::Attributes;
+use super::blocks::BlockReader;
+use super::contents::{ContentSender, SentContents, has_reliable_timestamps};
+use super::control::Control;
+use super::digest::digest_tree;
+use super::protocol::{Change, Channel, Offer, Request};
+use super::walk::{Entry, Inode, Visit, Walk, inode_of};
+
+/// After this many live passes the users stop, however much they still change.
+const MAX_LIVE_PASSES: usize = 5;
+/// After a pass that sends less, another one would hardly shorten the downtime.
+const SMALL_PASS_BYTES: u64 = 32 << 20;
+/// The unit of `st_blocks`.
+const SECTOR_BYTES: u64 = 512;
+
+/// The source's side of a copy. All methods block.
+pub(crate) struct Sender<S> {
+    channel: Channel<S>,
+    reader: BlockReader,
+    control: Arc<Control>,
+    volumes: Vec<SourceVolume>,
+    total_bytes: u64,
+}
+
+impl<S: Read + Write> Sender<S> {
+    /// Measures the volumes, whose data directories are in the order of the offer.
+    pub(crate) fn new(stream: S, roots: Vec<PathBuf>, control: Arc<Control>) -> io::Result<Self> {
+        let total_bytes = measure(&roots, &control)?;
+        Ok(Self {
+            channel: Channel::new(stream),
+            reader: BlockReader::new(total_bytes),
+            control,
+            volumes: roots.into_iter().map(SourceVolume::new).collect(),
+            total_bytes,
+        })
+    }
+
+    /// The size that the offer must state.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    /// Copies the volumes while they are in use, until few changes are left.
+    pub(crate) fn copy_live(&mut self, offer: &Offer) -> io::Result<()> {
+        self.run_live_passes(offer).map_err(|error| self.find_cause(error))
+    }
+
+    /// Copies the rest, which nothing may change any more. On success the target has an equal, durable copy.
+    pub(crate) fn finish(mut self) -> io::Result<()> {
+        self.send_pass(false)
+            .and_then(|_| self.verify())
+            .map_err(|error| self.find_cause(error))
+    }
+
+    fn run_live_passes(&mut self, offer: &Offer) -> io::Result<()> {
+        self.channel.send_offer(offer)?;
+        self.wait_for_response()?;
+        // There is always a second pass: it finds the files that the last one need not read.
+        let mut previous = None;
+        for _ in 0..MAX_LIVE_PASSES {
+            let sent_bytes = self.send_pass(true)?;
+            self.channel.send(&Request::Sync)?;
+            self.wait_for_response()?;
+            if previous
+                .replace(sent_bytes)
+                .is_some_and(|previous| sent_bytes < SMALL_PASS_BYTES || sent_bytes >= previous)
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes of data that were sent.
+    fn send_pass(&mut self, is_live: bool) -> io::Result<u64> {
+        let mut walk = Walk::new(&self.control, is_live);
+        let mut sender = ContentSender {
+            channel: &mut self.channel,
+            reader: &mut self.reader,
+            control: &self.control,
+            is_live,
+            sent_bytes: 0,
+        };
+        for (index, volume) in self.volumes.iter_mut().enumerate() {
+            sender.channel.send(&Request::Select(index))?;
+            volume.send(&mut walk, &mut sender)?;
+        }
+        Ok(sender.sent_bytes)
+    }
+
+    fn verify(&mut self) -> io::Result<()> {
+        self.channel.send(&Request::Verify)?;
+        // Both hosts compute their digests at the same time.
+        self.channel.flush()?;
+        let mut digests = Vec::new();
+        for volume in &self.volumes {
+            let blocks_of = |inode: Inode| volume.files.get(&inode).map(|file| file.contents.blocks.as_slice());
+            digests.extend(digest_tree(&volume.root, &self.control, blocks_of)?);
+        }
+        if self.wait_for_response()? != digests {
+            return Err(io::Error::other(
+                "the copy differs from the original: something outside the containers changes the files, or the \
+                 target's file system cannot store them exactly",
+            ));
+        }
+        Ok(())
+    }
+
+    fn wait_for_response(&mut self) -> io::Result<Vec<u8>> {
+        self.channel.flush()?;
+        self.channel.receive_response()?.map_err(io::Error::other)
+    }
+
+    /// Replaces the error of a closed connection by the reason for which it was closed.
+    fn find_cause(&mut self, error: io::Error) -> io::Error {
+        use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        if ![BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof].contains(&error.kind()) {
+            return error;
+        }
+        match self.channel.receive_response() {
+            Ok(Err(message)) => io::Error::other(message),
+            Ok(Ok(_)) | Err(_) => self.control.check().err().unwrap_or(error),
+        }
+    }
+}
+
+/// The size of all files without their holes.
+fn measure(roots: &[PathBuf], control: &Control) -> io::Result<u64> {
+    let (mut walk, mut total) = (Walk::new(control, true), 0_u64);
+    for root in roots {
+        let mut linked = HashSet::new();
+        walk.run(root, |_, entry| {
+            let metadata = &entry.metadata;
+            if metadata.is_file() && (metadata.nlink() == 1 || linked.insert(inode_of(metadata))) {
+                total = total.saturating_add(metadata.len().min(metadata.blocks() * SECTOR_BYTES));
+            }
+            Ok(())
+        })?;
+    }
+    Ok(total)
+}
+
+struct SentFile {
+    object: u64,
+    contents: SentContents,
+}
+
+struct SourceVolume {
+    root: PathBuf,
+    has_reliable_timestamps: bool,
+    /// The regular files that the target has.
+    files: HashMap<Inode, SentFile>,
+    /// The objects that the current pass has sent.
+    visited: HashMap<Inode, u64>,
+    last_object: u64,
+}
+
+impl SourceVolume {
+    fn new(root: PathBuf) -> Self {
+        Self {
+            has_reliable_timestamps: has_reliable_timestamps(&root),
+            root,
+            files: HashMap::new(),
+            visited: HashMap::new(),
+            last_object: 0,
+        }
+    }
+
+    fn send(&mut self, walk: &mut Walk<'_>, sender: &mut ContentSender<'_, impl Read + Write>) -> io::Result<()> {
+        let root = self.root.clone();
+        walk.run(&root, |visit, entry| {
+            if sender.is_live {
+                if entry.metadata.is_file() {
+                    self.send_object(entry, sender)?;
+                }
+                return Ok(());
+            }
+            let name = entry.name;
+            let change = match visit {
+                Visit::Enter => Change::Enter { name },
+                Visit::Leaf => Change::Link {
+                    object: self.send_object(entry, sender)?,
+                    name,
+                },
+                Visit::Leave => Change::Leave {
+                    attributes: Attributes::read(entry)?,
+                },
+            };
+            sender.channel.send_change(change)
+        })?;
+        let visited = std::mem::take(&mut self.visited);
+        for (_, file) in self
+            .files
+            .extract_if(|inode, file| visited.get(inode) != Some(&file.object))
+        {
+            sender.channel.send_change(Change::Remove { object: file.object })?;
+        }
+        Ok(())
+    }
+
+    /// Sends an inode once per pass, however many names it has, and returns its number.
+    fn send_object(&mut self, entry: &Entry<'_>, sender: &mut ContentSender<'_, impl Read + Write>) -> io::Result<u64> {
+        let inode = inode_of(&entry.metadata);
+        if let Some(object) = self.visited.get(&inode) {
+            return Ok(*object);
+        }
+        self.last_object += 1;
+        let object = if entry.metadata.is_file() {
+            let file = self.files.entry(inode).or_insert_with(|| SentFile {
+                object: self.last_object,
+                contents: SentContents::default(),
+            });
+            let now = (sender.is_live && self.has_reliable_timestamps).then(SystemTime::now);
+            sender.send(entry, file.object, &mut file.contents, now)?;
+            file.object
+        } else {
+            self.last_object
+        };
+        if !sender.is_live {
+            let attributes = Attributes::read(entry)?;
+            sender.channel.send_change(Change::Complete { object, attributes })?;
+        }
+        self.visited.insert(inode, object);
+        Ok(object)
+    }
+}

@@ -1,0 +1,220 @@
+//! An incoming volume on the target's disk: numbered objects beside the data directory, and the tree that links them.
+//!
+//! Names from the sender are single components, used relative to directories that were created here. So nothing that
+//! it sends can write outside the volume.
+
+use std::collections::HashMap;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::iter::Peekable;
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::PathBuf;
+
+use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
+
+use super::blocks::{Block, BlockReader};
+use super::control::Control;
+use super::digest::digest_tree;
+use super::encoding::protocol_error;
+use super::protocol::Change;
+use super::walk::{Inode, MAX_DEPTH, MAX_ENTRIES, inode_of, open_handle};
+
+const OBJECTS_DIR: &str = "objects";
+/// The target's store and containers need space too. A copy that would leave less fails.
+const MIN_FREE_BYTES: u64 = 64 << 20;
+/// The files of one pass, and those of the one before that are not yet known to have vanished. More fail the copy.
+const MAX_FILES: usize = 2 * MAX_ENTRIES;
+
+/// Fails with `StorageFull` unless the file system of `file` can take `bytes` more.
+pub(crate) fn check_space(file: &File, bytes: u64) -> io::Result<()> {
+    let space = rustix::fs::fstatvfs(file)?;
+    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    // A tmpfs without a limit reports no blocks at all.
+    if space.f_blocks == 0 || free >= bytes.saturating_add(MIN_FREE_BYTES) {
+        return Ok(());
+    }
+    let (free, needed, reserve) = (free >> 20, bytes.div_ceil(1 << 20), MIN_FREE_BYTES >> 20);
+    let message = format!("{free} MiB are free, at least {needed} MiB are needed, and {reserve} MiB must stay free");
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}
+
+pub(super) struct StagedVolume {
+    root: PathBuf,
+    objects: File,
+    /// The regular files other than the open one, by object, with the hashes that were read back from them.
+    files: HashMap<u64, (Inode, Vec<Block>)>,
+    open: Option<OpenFile>,
+    /// The directories from the root to the current one.
+    directories: Vec<File>,
+}
+
+impl StagedVolume {
+    pub(super) fn create(root: PathBuf) -> io::Result<Self> {
+        let objects = root.with_file_name(OBJECTS_DIR);
+        DirBuilder::new().mode(0o700).create(&objects)?;
+        Ok(Self {
+            objects: File::open(objects)?,
+            files: HashMap::new(),
+            open: None,
+            directories: vec![File::open(&root)?],
+            root,
+        })
+    }
+
+    pub(super) fn apply(&mut self, change: &Change<'_>, reader: &mut BlockReader) -> io::Result<()> {
+        if !matches!(change, Change::Data { .. } | Change::Hole { .. }) {
+            self.close_file();
+        }
+        match change {
+            Change::Open { object, size } => self.open_file(*object, *size)?,
+            Change::Data { offset, bytes } => self.current_file()?.write(*offset, bytes, reader)?,
+            Change::Hole { start, end } => self.current_file()?.punch(*start..*end)?,
+            Change::Remove { object } => {
+                self.files.remove(object);
+                rustix::fs::unlinkat(&self.objects, object.to_string(), AtFlags::empty())?;
+            }
+            Change::Complete { object, attributes } => {
+                let name = object.to_string();
+                if attributes.file_type() != FileType::RegularFile {
+                    attributes.create_special(&self.objects, &name)?;
+                }
+                attributes.apply(&open_handle(&self.objects, name.as_bytes())?)?;
+            }
+            Change::Link { object, name } => {
+                let (directory, name) = (self.current_directory()?, validate_name(name)?);
+                rustix::fs::linkat(&self.objects, object.to_string(), directory, name, AtFlags::empty())?;
+            }
+            Change::Enter { name } => self.enter(validate_name(name)?)?,
+            Change::Leave { attributes } => {
+                attributes.apply(self.current_directory()?)?;
+                self.directories.pop();
+            }
+        }
+        Ok(())
+    }
+
+    /// Also reports any failed writeback since the volume was created.
+    pub(super) fn sync_file_system(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(&self.objects)?)
+    }
+
+    /// Leaves only the tree, and returns its digest.
+    pub(super) fn finish(&mut self, control: &Control) -> io::Result<Vec<u8>> {
+        fs::remove_dir_all(self.root.with_file_name(OBJECTS_DIR))?;
+        let files: HashMap<Inode, Vec<Block>> = std::mem::take(&mut self.files).into_values().collect();
+        digest_tree(&self.root, control, |inode| files.get(&inode).map(Vec::as_slice))
+    }
+
+    fn open_file(&mut self, object: u64, size: u64) -> io::Result<()> {
+        if self.files.len() > MAX_FILES {
+            return Err(protocol_error("too many files"));
+        }
+        let known = self.files.remove(&object);
+        let mut flags = OFlags::RDWR | OFlags::CLOEXEC;
+        // An object of another type is not in `files`, so this never opens a symlink or a device.
+        flags.set(OFlags::CREATE | OFlags::EXCL, known.is_none());
+        let file = File::from(rustix::fs::openat(
+            &self.objects,
+            object.to_string(),
+            flags,
+            Mode::RUSR | Mode::WUSR,
+        )?);
+        let metadata = file.metadata()?;
+        if metadata.len() != size {
+            file.set_len(size)?;
+        }
+        let (_, blocks) = known.unwrap_or_default();
+        self.open = Some(OpenFile {
+            object,
+            inode: inode_of(&metadata),
+            file,
+            size,
+            passed: Vec::new(),
+            ahead: blocks.into_iter().peekable(),
+        });
+        Ok(())
+    }
+
+    fn close_file(&mut self) {
+        if let Some(open) = self.open.take() {
+            let mut blocks = open.passed;
+            blocks.extend(open.ahead);
+            blocks.shrink_to_fit();
+            self.files.insert(open.object, (open.inode, blocks));
+        }
+    }
+
+    fn enter(&mut self, name: &[u8]) -> io::Result<()> {
+        if self.directories.len() > MAX_DEPTH {
+            return Err(protocol_error("directories are nested too deep"));
+        }
+        check_space(&self.objects, 0)?;
+        let parent = self.current_directory()?;
+        rustix::fs::mkdirat(parent, name, Mode::RWXU)?;
+        let directory = open_handle(parent, name)?;
+        self.directories.push(directory);
+        Ok(())
+    }
+
+    fn current_file(&mut self) -> io::Result<&mut OpenFile> {
+        self.open.as_mut().ok_or_else(|| protocol_error("no file is open"))
+    }
+
+    fn current_directory(&self) -> io::Result<&File> {
+        self.directories
+            .last()
+            .ok_or_else(|| protocol_error("the tree is already complete"))
+    }
+}
+
+fn validate_name(name: &[u8]) -> io::Result<&[u8]> {
+    if matches!(name, b"" | b"." | b"..") || name.contains(&b'/') {
+        return Err(protocol_error("a name is not a single component"));
+    }
+    Ok(name)
+}
+
+/// A file that is being changed from its start to its end.
+struct OpenFile {
+    object: u64,
+    inode: Inode,
+    file: File,
+    size: u64,
+    /// Its blocks up to the last change.
+    passed: Vec<Block>,
+    /// Those after it.
+    ahead: Peekable<std::vec::IntoIter<Block>>,
+}
+
+impl OpenFile {
+    fn write(&mut self, offset: u64, bytes: &[u8], reader: &mut BlockReader) -> io::Result<()> {
+        let end = offset.saturating_add(bytes.len() as u64);
+        if end > self.size {
+            return Err(protocol_error("data lies beyond the end of its file"));
+        }
+        check_space(&self.file, end - offset)?;
+        self.file.write_all_at(bytes, offset)?;
+        self.forget_blocks(offset..end);
+        let (_, blocks) = reader.read(&self.file, offset..end)?;
+        self.passed.extend(blocks);
+        Ok(())
+    }
+
+    fn punch(&mut self, range: Range<u64>) -> io::Result<()> {
+        if range.start < range.end.min(self.size) {
+            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            rustix::fs::fallocate(&self.file, flags, range.start, range.end - range.start)?;
+        }
+        self.forget_blocks(range);
+        Ok(())
+    }
+
+    fn forget_blocks(&mut self, range: Range<u64>) {
+        while let Some(block) = self.ahead.next_if(|block| block.offset < range.end) {
+            if block.offset < range.start {
+                self.passed.push(block);
+            }
+        }
+    }
+}

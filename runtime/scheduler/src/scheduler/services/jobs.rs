@@ -1,0 +1,176 @@
+//! Runs each slot of a job to completion, once per iteration. Jobs have no batches and no automatic rollback.
+
+use std::collections::BTreeSet;
+
+use super::rollout::Rollout;
+use super::slots::{Demand, Slot, SlotTask};
+use crate::scheduler::timers::{Timer, Timers};
+use crate::services::constraints::SlotId;
+use crate::services::cron::Schedule;
+use crate::services::jobs::{cron_of, is_run_over, job_progress};
+use crate::services::{Desired, TaskRef, TaskState};
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+const MINUTE_MS: u64 = 60_000;
+
+fn unix_millis(nanos: i64) -> u64 {
+    u64::try_from(nanos).unwrap_or(0) / NANOS_PER_MILLI
+}
+
+impl<'a> Rollout<'a> {
+    /// Updates a job's status. Returns the slots that get their first task of the run now.
+    pub(super) fn advance_job(&mut self, slots: &[Slot<'a>], timers: &mut Timers) -> BTreeSet<SlotId<'a>> {
+        if self.state.services.status(self.service).is_none() {
+            self.adopt_schedule();
+        }
+        match cron_of(self.service).map(Schedule::parse) {
+            Some(Ok(schedule)) => self.follow_schedule(&schedule, slots, timers),
+            Some(Err(reason)) => self.status.failure = format!("invalid berth.cron: {reason}"),
+            None if self.is_deploying() => self.check_run(slots, timers),
+            None => {}
+        }
+        self.slots_to_start(slots)
+    }
+
+    /// Begins the status of a generation, so that the deploy of a schedule starts nothing.
+    fn adopt_schedule(&mut self) {
+        let service = self.service;
+        let Some(cron) = cron_of(service) else {
+            self.status.cron_run = None;
+            return;
+        };
+        let earlier = self.state.services.statuses.get(&service.id);
+        self.status.has_finished_tasks = earlier.is_some_and(|earlier| is_run_over(service, earlier));
+        let previous = service.previous.as_ref().and_then(|one| one.settings.job.as_ref());
+        if previous.is_some_and(|job| job.cron.as_deref() != Some(cron)) && !service.is_repeat {
+            // A new schedule has missed no run.
+            let deployed = unix_millis(service.updated) / MINUTE_MS;
+            self.status.cron_cursor = self.status.cron_cursor.map(|cursor| cursor.max(deployed));
+        }
+        self.complete();
+    }
+
+    fn follow_schedule(&mut self, schedule: &Schedule, slots: &[Slot<'a>], timers: &mut Timers) {
+        // A slot that finds no host or keeps failing must not block all further runs.
+        let lasts = self.first_attempts(slots).next().is_some() || !self.slots_to_start(slots).is_empty();
+        self.status.has_finished_tasks |= !lasts && self.iteration().is_some() && self.vacant_slots(slots).is_empty();
+        let now_ms = unix_millis(self.wall_clock);
+        let (now, deployed) = (now_ms / MINUTE_MS, unix_millis(self.service.updated) / MINUTE_MS);
+        let due = schedule.next_after(self.status.cron_cursor.unwrap_or(deployed));
+        if due.is_some_and(|due| due <= now) {
+            self.status.cron_cursor = Some(now);
+            if !lasts {
+                self.status.cron_run = Some(now);
+                self.status.has_finished_tasks = false;
+            }
+        }
+        // Each minute, since the wall clock can jump.
+        timers.wake_after(MINUTE_MS - now_ms % MINUTE_MS);
+    }
+
+    /// Completes or fails the deploy of a job without a schedule. A failed one may still complete.
+    fn check_run(&mut self, slots: &[Slot<'a>], timers: &mut Timers) {
+        let tasks: Vec<TaskRef<'_>> = slots.iter().flat_map(Slot::stored_tasks).collect();
+        let progress = job_progress(self.state, self.service, &tasks);
+        self.status.progress = self.status.progress.max(progress.completed);
+        let awaits_host = progress.total == 0 && self.service.current.settings.replicas.is_none();
+        if progress.completed == progress.total && !awaits_host {
+            self.status.has_finished_tasks = true;
+            self.complete();
+        } else if self.status.failure.is_empty() {
+            let failure = Some(progress.failure).filter(|failure| !failure.is_empty());
+            self.status.failure = failure
+                .or_else(|| self.check_job_deadline(slots, timers))
+                .unwrap_or_default();
+        }
+    }
+
+    /// Returns the cause if the job has only waited or retried for too long. A first attempt may take any time.
+    fn check_job_deadline(&self, slots: &[Slot<'a>], timers: &mut Timers) -> Option<String> {
+        let runs = self
+            .first_attempts(slots)
+            .any(|task| task.state() >= TaskState::Starting && !task.is_gone());
+        if runs || slots.iter().any(|slot| self.awaits_move(slot)) {
+            return None;
+        }
+        let timer = Timer::Stalled(self.service.index, self.status.progress);
+        timers
+            .has_elapsed(timer, self.service.current.settings.deadline_ms)
+            .then(|| {
+                let behind: Vec<&Slot<'_>> = slots.iter().filter(|slot| !slot.has_finished()).collect();
+                self.describe_stall(&behind)
+            })
+    }
+
+    /// The run's tasks that have neither succeeded nor given up.
+    fn unfinished_tasks<'s>(&self, slots: &'s [Slot<'a>]) -> impl Iterator<Item = &'s SlotTask<'a>> {
+        let iteration = self.iteration();
+        let tasks = slots
+            .iter()
+            .filter_map(move |slot| slot.tasks.get(slot.job_task(iteration)?));
+        tasks.filter(|task| !task.has_given_up())
+    }
+
+    /// Those that have a host, and follow no failure.
+    fn first_attempts<'s>(&self, slots: &'s [Slot<'a>]) -> impl Iterator<Item = &'s SlotTask<'a>> {
+        self.unfinished_tasks(slots)
+            .filter(|task| !task.host.is_empty() && task.restart.map_or(task.attempts, |next| next.attempts) == 0)
+    }
+
+    /// The wanted slots that have no task of the run.
+    fn vacant_slots(&self, slots: &[Slot<'a>]) -> Vec<SlotId<'a>> {
+        let vacant = slots
+            .iter()
+            .filter(|slot| slot.is_wanted() && slot.job_task(self.iteration()).is_none());
+        vacant.map(|slot| slot.id).collect()
+    }
+
+    fn slots_to_start(&self, slots: &[Slot<'a>]) -> BTreeSet<SlotId<'a>> {
+        if self.iteration().is_none() || is_run_over(self.service, &self.status) {
+            return BTreeSet::new();
+        }
+        let job = self.service.current.settings.job.as_ref();
+        let limit = job.and_then(|job| usize::try_from(job.max_concurrent).ok());
+        let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let budget = limit.saturating_sub(self.unfinished_tasks(slots).count());
+        self.vacant_slots(slots).into_iter().take(budget).collect()
+    }
+}
+
+impl Slot<'_> {
+    /// The index of the slot's task in this iteration. Before a schedule's first, an earlier run goes on.
+    fn job_task(&self, iteration: Option<u64>) -> Option<usize> {
+        let tasks = self.tasks.iter().enumerate();
+        let current =
+            tasks.filter(|(_, task)| !task.is_retired() && (iteration.is_none() || task.iteration == iteration));
+        // Only the write-back after a restore leads to several.
+        current
+            .max_by_key(|(_, task)| task.has_succeeded)
+            .map(|(index, _)| index)
+    }
+
+    /// Retires and creates the tasks of a job. `starts` gives the slot its first task of the run.
+    pub(super) fn run_job(&mut self, rollout: &Rollout<'_>, starts: bool) {
+        let current = self.job_task(rollout.iteration());
+        if !self.is_wanted() && current.is_none_or(|index| !outlasts_demand(&self.tasks[index])) {
+            self.remove_tasks();
+            return;
+        }
+        for (index, task) in self.tasks.iter_mut().enumerate() {
+            if Some(index) != current {
+                task.desire(Desired::Shutdown);
+            }
+        }
+        if starts {
+            self.add_first_task(rollout);
+        } else if let Some(index) = current.filter(|_| self.demand == Demand::Wanted) {
+            self.restart_if_due(rollout, index);
+        }
+    }
+}
+
+/// Whether a job's task stays in a slot that is no longer wanted, as on a drained host: to finish, or so that the slot
+/// does not run twice if it is wanted again.
+fn outlasts_demand(task: &SlotTask<'_>) -> bool {
+    task.has_given_up() || task.desired == Desired::Running && !task.is_gone()
+}

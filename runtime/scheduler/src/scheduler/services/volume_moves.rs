@@ -1,0 +1,69 @@
+//! Takes a slot along when its volumes move. It waits as a pending task, so an abort needs no step of its own.
+//!
+//! ```text
+//!   Stopping: its tasks retire, and a pending one is added ──► Arrived: the target becomes that task's home
+//! ```
+
+use super::rollout::Rollout;
+use super::slots::Slot;
+use crate::services::constraints::belongs_to_move;
+use crate::services::constraints::restart::Restart;
+use crate::services::{Desired, Task};
+use crate::state::State;
+use crate::volumes::{MovePhase, VolumeMove};
+
+impl Slot<'_> {
+    pub(super) fn follow_volume_moves(&mut self, rollout: &Rollout<'_>) {
+        for moving in rollout.state.volume_moves.values() {
+            if moving.phase >= MovePhase::Stopping {
+                self.leave_source(rollout, moving);
+            }
+            if moving.phase == MovePhase::Arrived {
+                self.point_to_target(rollout.state, moving);
+            }
+        }
+    }
+
+    /// Ignores the update policy: the last pass of the copy waits for all users of the volumes.
+    fn leave_source(&mut self, rollout: &Rollout<'_>, moving: &VolumeMove) {
+        let mut newest_stopped = None;
+        for (index, task) in self.tasks.iter_mut().enumerate() {
+            if task.occupies_host() && belongs_to_move(rollout.state, task, moving) {
+                task.desire(Desired::Shutdown);
+                newest_stopped = Some(index);
+            }
+        }
+        let Some(stopped) = newest_stopped else {
+            return;
+        };
+        for task in self.tasks.iter_mut().filter(|task| !task.is_retired()) {
+            if task.has_given_up() {
+                task.desire(Desired::Shutdown);
+            } else if task.host.is_empty() {
+                task.edit().starts_first = false;
+            }
+        }
+        if self.newest().is_none() {
+            let old = &self.tasks[stopped];
+            let task = Task {
+                home: moving.source.clone(),
+                ..self.successor(rollout, old, Restart::blameless(old.attempts))
+            };
+            self.push(task);
+        }
+    }
+
+    /// Includes older tasks, since each becomes the newest if its pending successor is deleted.
+    fn point_to_target(&mut self, state: &State, moving: &VolumeMove) {
+        for task in &mut self.tasks {
+            if task.desired == Desired::Remove || !belongs_to_move(state, task, moving) {
+                continue;
+            }
+            if task.host.is_empty() {
+                task.edit().home.clone_from(&moving.target);
+            } else if task.is_gone() {
+                task.edit().volumes_moved_to.clone_from(&moving.target);
+            }
+        }
+    }
+}

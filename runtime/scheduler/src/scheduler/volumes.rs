@@ -1,0 +1,242 @@
+//! The scheduler's part in [`crate::volumes`]: begins, aborts and ends moves, and records a drain's results.
+//!
+//! A round makes at most one transaction for a host's move and drain, so that the two always agree.
+
+mod containers;
+mod sets;
+mod target;
+
+use std::collections::BTreeSet;
+
+use berth_wire::cluster::Availability;
+
+use super::round::SchedulingRound;
+use super::services::task_id;
+use crate::group::ColocationGroup;
+use crate::keys;
+use crate::services::constraints::slots_have_followed;
+use crate::state::{State, Stored};
+use crate::volumes::commands::{current_drain, main_volume};
+use crate::volumes::{MovePhase, VolumeDrain, VolumeMove};
+use sets::{Obstacle, VolumeSet, volume_sets};
+
+/// A change of a host's move.
+enum MoveChange {
+    Begin(VolumeMove),
+    Advance(VolumeMove),
+    Delete,
+}
+
+impl MoveChange {
+    fn advance(moving: &VolumeMove, phase: MovePhase) -> Self {
+        Self::Advance(VolumeMove {
+            phase,
+            ..moving.clone()
+        })
+    }
+}
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// `groups` are all colocation groups of the cluster.
+    pub(super) fn reconcile_volume_moves(&mut self, groups: &[ColocationGroup<'a>]) {
+        let state = self.state;
+        let draining = state.settings.keys().filter(|host| is_draining(state, host));
+        let sources: BTreeSet<&'a String> = draining
+            .chain(state.volume_moves.keys())
+            .chain(state.volume_drains.keys())
+            .collect();
+        let moves = state.volume_moves.values();
+        let mut in_transit: BTreeSet<String> = moves.flat_map(|moving| moving.volumes.iter().cloned()).collect();
+        for source in sources {
+            let sets = if is_draining(state, source) {
+                volume_sets(state, source, groups)
+            } else {
+                Vec::new()
+            };
+            let mut drain = current_drain(state, source);
+            let next = self.assess_volume_sets(source, &sets, &in_transit, &mut drain);
+            let change = match state.volume_moves.get(source) {
+                Some(moving) if moving.phase >= MovePhase::Committed => complete_move(state, moving, &mut drain),
+                Some(moving) => self.prepare_commit(moving, &sets, &mut drain),
+                None => next.map(MoveChange::Begin),
+            };
+            if let Some(MoveChange::Begin(moving)) = &change {
+                in_transit.extend(moving.volumes.iter().cloned());
+            }
+            self.write_move_and_drain(source, change.as_ref(), &drain);
+        }
+    }
+
+    /// Records which sets stay and whether any is left to move. Returns the move that should come next.
+    fn assess_volume_sets(
+        &mut self,
+        source: &'a str,
+        sets: &[VolumeSet<'a>],
+        in_transit: &BTreeSet<String>,
+        drain: &mut VolumeDrain,
+    ) -> Option<VolumeMove> {
+        let state = self.state;
+        let (mut next, mut is_user_waiting) = (None, false);
+        drain.stays.clear();
+        drain.is_finished = !state
+            .volume_moves
+            .values()
+            .any(|moving| moving.source == source || moving.target == source);
+        for set in sets {
+            let verdict = if set.volumes.is_disjoint(in_transit) {
+                self.select_volume_target(source, set, drain, None)
+            } else {
+                Err(Obstacle::Waits)
+            };
+            let (mut waits, mut stays) = (String::new(), String::new());
+            if let Err(Obstacle::Stays(reason)) = &verdict {
+                drain
+                    .stays
+                    .extend(set.volumes.iter().map(|name| (name.clone(), reason.clone())));
+                stays.clone_from(reason);
+            } else {
+                drain.is_finished = false;
+                waits = format!("waits for its volume {}", main_volume(&set.volumes));
+                // Unused volumes follow the others of their project, so they must not overtake them.
+                if let Ok(target) = verdict
+                    && next.is_none()
+                    && (set.is_used() || !is_user_waiting)
+                {
+                    next = Some(new_move(state, source, target, set));
+                }
+                is_user_waiting |= set.is_used();
+            }
+            for group in &set.groups {
+                self.held_by_volumes
+                    .insert(group.first().id, (waits.clone(), stays.clone()));
+            }
+        }
+        next
+    }
+
+    /// Leads a move to the point where its source can commit it, or aborts it.
+    fn prepare_commit(
+        &mut self,
+        moving: &'a Stored<VolumeMove>,
+        sets: &[VolumeSet<'a>],
+        drain: &mut VolumeDrain,
+    ) -> Option<MoveChange> {
+        let state = self.state;
+        if let Some((error, first)) = move_error(state, moving).zip(moving.volumes.first()) {
+            let failed = drain.failed.entry(first.clone()).or_default();
+            failed.insert(moving.target.clone(), error.to_owned());
+            return Some(MoveChange::Delete);
+        }
+        let groups = sets.iter().flat_map(|set| &set.groups);
+        let groups: Vec<&ColocationGroup<'a>> = groups.filter(|group| containers::takes_part(group, moving)).collect();
+        if !are_hosts_unchanged(state, moving) || !containers::can_follow(&groups, moving) {
+            return Some(MoveChange::Delete);
+        }
+        if moving.phase == MovePhase::Stopping {
+            self.hand_over_with_volumes(&groups, moving);
+        }
+        if moving.phase != MovePhase::Copied {
+            return None;
+        }
+        let is_same = |set: &&VolumeSet<'a>| set.volumes == moving.volumes && set.containers == moving.containers;
+        let Some(set) = sets.iter().find(is_same) else {
+            return Some(MoveChange::Delete);
+        };
+        match self.select_volume_target(&moving.value.source, set, drain, Some(moving.value.target.as_str())) {
+            Ok(_) => Some(MoveChange::advance(moving, MovePhase::Stopping)),
+            Err(Obstacle::Waits) => None,
+            Err(Obstacle::Stays(_)) => Some(MoveChange::Delete),
+        }
+    }
+
+    fn write_move_and_drain(&mut self, source: &str, change: Option<&MoveChange>, drain: &VolumeDrain) {
+        let state = self.state;
+        let (stored, wanted) = (
+            state.volume_drains.get(source),
+            is_draining(state, source).then_some(drain),
+        );
+        // Rewriting the drain keeps a delayed duplicate of the first write from reviving a move that has ended.
+        let writes_drain =
+            stored.map(|stored| &*stored.value) != wanted || matches!(change, Some(MoveChange::Begin(_)));
+        if !writes_drain && change.is_none() {
+            return;
+        }
+        let next = match change {
+            Some(MoveChange::Begin(next) | MoveChange::Advance(next)) => Some(next),
+            Some(MoveChange::Delete) | None => None,
+        };
+        let mut writes = match next.filter(|next| next.phase < MovePhase::Committed) {
+            Some(next) => self.new_move_transaction(&next.target),
+            None => self.new_transaction(),
+        };
+        writes.if_key_unchanged(keys::document_key("settings", source), state.settings.get(source));
+        if writes_drain {
+            writes.replace(keys::volume_drain(source), stored, wanted);
+        }
+        if change.is_some() {
+            writes.replace(keys::volume_move(source), state.volume_moves.get(source), next);
+        }
+        self.queue_transaction(&mut writes);
+    }
+}
+
+fn is_draining(state: &State, host: &str) -> bool {
+    state.drains_volumes(host) && state.hosts.contains_key(host)
+}
+
+fn new_move(state: &State, source: &str, target: &str, set: &VolumeSet<'_>) -> VolumeMove {
+    let [source_lease, target_lease] = [source, target].map(|host| state.leases.get(host).cloned().unwrap_or_default());
+    // The index alone can repeat after a restore.
+    let mut id = task_id(&format!("{source}/{source_lease}/{target_lease}/{}", state.index));
+    id.truncate(VolumeMove::ID_LEN);
+    VolumeMove {
+        id,
+        source: source.to_owned(),
+        target: target.to_owned(),
+        source_lease,
+        target_lease,
+        volumes: set.volumes.clone(),
+        containers: set.containers.clone(),
+        images: set.images_for(state, target),
+        ..VolumeMove::default()
+    }
+}
+
+/// Why the copy has failed, or the target cannot create a container.
+fn move_error<'a>(state: &'a State, moving: &'a VolumeMove) -> Option<&'a str> {
+    if !moving.error.is_empty() {
+        return Some(&moving.error);
+    }
+    let failure = containers::handing_over(state, moving).find_map(|container| container.current_failure())?;
+    Some(&failure.message)
+}
+
+fn are_hosts_unchanged(state: &State, moving: &VolumeMove) -> bool {
+    let has_lease = |host: &str, lease: &String| state.is_host_ready(host) && state.leases.get(host) == Some(lease);
+    has_lease(&moving.source, &moving.source_lease)
+        && has_lease(&moving.target, &moving.target_lease)
+        && state.drains_volumes(&moving.source)
+        && state.availability(&moving.target) == Availability::Active
+}
+
+/// A committed move waits for its hosts for as long as they belong to the cluster.
+fn complete_move(state: &State, moving: &VolumeMove, drain: &mut VolumeDrain) -> Option<MoveChange> {
+    if !state.hosts.contains_key(&moving.target) {
+        return Some(MoveChange::Delete);
+    }
+    if moving.phase == MovePhase::Committed && !state.hosts.contains_key(&moving.source) {
+        return Some(MoveChange::advance(moving, MovePhase::Released));
+    }
+    let is_complete = moving.phase == MovePhase::Arrived
+        && containers::handing_over(state, moving).next().is_none()
+        && slots_have_followed(state, moving);
+    if !is_complete {
+        return None;
+    }
+    for name in &moving.volumes {
+        drain
+            .moved
+            .insert(name.clone(), (moving.id.clone(), moving.target.clone()));
+    }
+    Some(MoveChange::Delete)
+}

@@ -1,0 +1,348 @@
+//! Partitions a host's volumes into the sets that must move together, and finds what keeps a set from moving.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::{ContainerSummary, MountPoint};
+
+use crate::documents::Image;
+use crate::group::{ColocationGroup, GroupMember};
+use crate::services::constraints::task_volumes;
+use crate::services::template::expand;
+use crate::services::{Service, Task, TaskRef};
+use crate::state::{ContainerState, State};
+use crate::volumes::mover::{is_anonymous_volume, is_volume_reported};
+use crate::volumes::original_name;
+
+/// Limits the volumes, and likewise the containers, of a move, whose document every host receives each second. A
+/// larger set stays.
+const MAX_SET_SIZE: usize = 256;
+/// The name of a volume's old copy must fit into a directory entry. A volume with a longer name stays.
+const MAX_NAME_BYTES: usize = 230;
+/// Identifies a task's container in a status that is older than the task's deletion.
+const TASK_LABEL: &str = "com.docker.swarm.task.id";
+
+/// Why a set does not move now. The greater one counts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle {
+    /// The cause passes by itself.
+    Waits,
+    /// The drain finishes without the set, for this reason.
+    Stays(String),
+}
+
+/// Volumes with all their users.
+#[derive(Debug, Default)]
+pub(super) struct VolumeSet<'a> {
+    /// Empty only with an obstacle.
+    pub(super) volumes: BTreeSet<String>,
+    pub(super) groups: Vec<ColocationGroup<'a>>,
+    /// The members of `groups`, as in [`crate::volumes::VolumeMove::containers`].
+    pub(super) containers: BTreeMap<String, BTreeMap<String, String>>,
+    /// The active tasks that follow the volumes, including those that have ended.
+    pub(super) tasks: Vec<TaskRef<'a>>,
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+impl<'a> VolumeSet<'a> {
+    fn of(volumes: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            volumes: volumes.into_iter().collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        !self.groups.is_empty() || !self.tasks.is_empty()
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = &GroupMember<'a>> {
+        self.groups.iter().flat_map(|group| &group.members)
+    }
+
+    pub(super) fn live_tasks(&self) -> Vec<TaskRef<'a>> {
+        self.tasks.iter().copied().filter(|one| !one.has_ended()).collect()
+    }
+
+    /// The images that the users need on `host`, each once.
+    pub(super) fn images_for(&self, state: &State, host: &str) -> Vec<Image> {
+        let architecture = state.hosts.get(host).and_then(|host| host.facts.get("architecture"));
+        let of_tasks = self.live_tasks().into_iter().filter_map(|one| {
+            let revision = state.services.revision(&one.task.revision)?;
+            Some(revision.image_for(architecture.map(String::as_str))?.0.clone())
+        });
+        let images = self
+            .members()
+            .map(|member| member.request.image.clone())
+            .chain(of_tasks);
+        let by_id: BTreeMap<String, Image> = images.map(|image| (image.id.clone(), image)).collect();
+        by_id.into_values().collect()
+    }
+
+    fn add_obstacle(&mut self, obstacle: Option<Obstacle>) {
+        self.obstacle = self.obstacle.take().max(obstacle);
+    }
+
+    fn absorb(&mut self, other: Self) {
+        self.volumes.extend(other.volumes);
+        self.groups.extend(other.groups);
+        self.containers.extend(other.containers);
+        self.tasks.extend(other.tasks);
+        self.add_obstacle(other.obstacle);
+    }
+
+    fn exceeded_limit(&self) -> Option<String> {
+        if self.volumes.len().max(self.containers.len()) > MAX_SET_SIZE {
+            return Some(format!(
+                "more than {MAX_SET_SIZE} volumes or containers would have to move together"
+            ));
+        }
+        self.volumes.iter().find_map(|name| {
+            if original_name(name).is_some() {
+                return Some(format!("the old copy {name} is in use"));
+            }
+            (name.len() > MAX_NAME_BYTES).then(|| format!("the name of volume {name} exceeds {MAX_NAME_BYTES} bytes"))
+        })
+    }
+}
+
+/// The sets of `host`, those in use first. `groups` are all colocation groups of the cluster.
+pub(super) fn volume_sets<'a>(state: &'a State, host: &'a str, groups: &[ColocationGroup<'a>]) -> Vec<VolumeSet<'a>> {
+    let status = state.status.get(host);
+    let containers = status.into_iter().flat_map(|status| &status.containers);
+    let none = BTreeSet::new();
+    let inventory = status.map_or(&none, |status| &status.inventory.volumes);
+    let mut partition = Partition {
+        state,
+        host,
+        listed: containers.map(|one| (one.id.as_str(), one)).collect(),
+        sets: Vec::new(),
+        disposable: BTreeSet::new(),
+        obstacles: Vec::new(),
+    };
+    groups.iter().for_each(|group| partition.add_group(group));
+    for task in state.services.tasks_where(|task| task.data_host() == host) {
+        partition.add_task(task);
+    }
+    for service in state.services.live() {
+        partition.add_service(service, inventory);
+    }
+    partition.add_other_containers();
+    partition.finish(inventory)
+}
+
+/// The sets of one host, while they are being joined.
+struct Partition<'a> {
+    state: &'a State,
+    host: &'a str,
+    /// The containers in the host's status, by ID.
+    listed: BTreeMap<&'a str, &'a ContainerSummary>,
+    sets: Vec<VolumeSet<'a>>,
+    /// The volumes of stateless services, which move only if they have another user.
+    disposable: BTreeSet<String>,
+    /// The volumes of each user that does not follow them, and so joins no sets.
+    obstacles: Vec<(BTreeSet<String>, Obstacle)>,
+}
+
+impl<'a> Partition<'a> {
+    fn join(&mut self, mut set: VolumeSet<'a>) {
+        while let Some(index) = self
+            .sets
+            .iter()
+            .position(|other| !other.volumes.is_disjoint(&set.volumes))
+        {
+            set.absorb(self.sets.swap_remove(index));
+        }
+        self.sets.push(set);
+    }
+
+    fn add_group(&mut self, group: &ColocationGroup<'a>) {
+        let is_here = |member: &GroupMember<'a>| {
+            member.placement.host == self.host || member.container.instance_host() == Some(self.host)
+        };
+        if !group.members.iter().any(is_here) {
+            return;
+        }
+        let mut set = VolumeSet::default();
+        for member in &group.members {
+            let mut anonymous = BTreeMap::new();
+            for mount in self.listed.get(member.id).copied().into_iter().flat_map(volume_mounts) {
+                set.volumes.insert(mount.name.clone());
+                if is_anonymous_volume(&mount.name) {
+                    anonymous.insert(mount.destination.clone(), mount.name.clone());
+                }
+            }
+            // Until the status lists the container, its volumes must not pass for unused.
+            let named = member
+                .request
+                .named_volumes()
+                .chain(member.observed.requirements.bound_volume());
+            set.volumes.extend(named.map(str::to_owned));
+            set.containers.insert(member.id.to_owned(), anonymous);
+            set.add_obstacle(self.member_obstacle(member));
+        }
+        let has_anonymous = |member: &GroupMember<'a>| !member.observed.anonymous_volumes.is_empty();
+        if !set.volumes.is_empty() || group.members.iter().any(has_anonymous) {
+            set.add_obstacle(group.reason_to_stay_with_volumes().map(Obstacle::Stays));
+            set.groups.push(group.clone());
+            self.join(set);
+        }
+    }
+
+    fn member_obstacle(&self, member: &GroupMember<'a>) -> Option<Obstacle> {
+        let (container, name) = (member.container, &member.observed.name);
+        if container.state() != ContainerState::Settled || member.placement.host != self.host {
+            let failure = container.current_failure().filter(|_| !container.is_handing_over());
+            return Some(failure.map_or(Obstacle::Waits, |failure| {
+                Obstacle::Stays(format!("container {name} has failed: {}", failure.message))
+            }));
+        }
+        let Some(listed) = self.listed.get(member.id) else {
+            return Some(Obstacle::Waits);
+        };
+        let is_trimmed = !member.observed.anonymous_volumes.is_empty() && volume_mounts(listed).next().is_none();
+        is_trimmed.then(|| {
+            Obstacle::Stays(format!(
+                "its host has too many containers to report the volumes of {name}"
+            ))
+        })
+    }
+
+    fn add_task(&mut self, one: TaskRef<'a>) {
+        let (state, task) = (self.state, one.task);
+        let Some(service) = state
+            .services
+            .all
+            .get(&task.service)
+            .filter(|service| !service.is_removed())
+        else {
+            return;
+        };
+        let mut volumes = task_volumes(state, task);
+        let is_live = task.host == self.host && !one.has_ended();
+        if is_live && service.current.settings.job.is_some() && !task.is_retired() {
+            let reason = format!("job {} runs", service.name);
+            self.obstacles.push((volumes.clone(), Obstacle::Stays(reason)));
+        }
+        if service.current.settings.is_stateless {
+            if is_live && !volumes.is_empty() {
+                self.obstacles
+                    .push((volumes.clone(), stateless_obstacle(state, service, task)));
+            }
+            self.disposable.extend(volumes);
+            return;
+        }
+        // A live task is about to create its missing volumes. Those of any other task do not exist.
+        let is_reported = |name: &String| is_volume_reported(state, self.host, name);
+        volumes.retain(|name| is_live || is_reported(name));
+        if !task.is_retired() && !volumes.is_empty() {
+            let waits = (!volumes.iter().all(is_reported)).then_some(Obstacle::Waits);
+            self.join(VolumeSet {
+                tasks: vec![one],
+                obstacle: task_pin(state, service, task).map(Obstacle::Stays).or(waits),
+                ..VolumeSet::of(volumes)
+            });
+        }
+    }
+
+    /// Keeps together what the service's next task will need, even if it has none now.
+    fn add_service(&mut self, service: &Service, inventory: &BTreeSet<String>) {
+        let (state, host, settings) = (self.state, self.host, &service.current.settings);
+        let revision = state.services.revision(&service.current.revision);
+        let templates = revision.into_iter().flat_map(|revision| &revision.spec.volumes);
+        let named = templates.map(|name| expand(name, state, service, &Task::default(), host));
+        let all = named.chain(settings.shared_volumes.iter().cloned());
+        let set = VolumeSet::of(all.filter(|name| inventory.contains(name)));
+        if settings.is_stateless {
+            self.disposable.extend(set.volumes);
+        } else if !set.volumes.is_empty() {
+            self.join(set);
+        }
+    }
+
+    /// Adds the containers that are being created or removed, or belong to the host's own socket.
+    fn add_other_containers(&mut self) {
+        let (state, host) = (self.state, self.host);
+        let uncreated = state
+            .containers
+            .values()
+            .filter(|one| one.host() == Some(host) && one.reported_status().is_none());
+        for request in uncreated.filter_map(|one| one.request.as_ref()) {
+            self.obstacles
+                .push((request.named_volumes().map(str::to_owned).collect(), Obstacle::Waits));
+        }
+        let volumes = |one: &ContainerSummary| -> BTreeSet<String> {
+            volume_mounts(one).map(|mount| mount.name.clone()).collect()
+        };
+        for one in self
+            .listed
+            .values()
+            .filter(|one| state.eviction(host, &one.id).is_some())
+        {
+            self.obstacles.push((volumes(one), Obstacle::Waits));
+        }
+        for one in state.containers_listed_on(host) {
+            let is_task = state.services.tasks.contains_key(&one.id) || one.labels.contains_key(TASK_LABEL);
+            if !is_task && !state.containers.contains_key(&one.id) {
+                let name = one.names.first().unwrap_or(&one.id).trim_start_matches('/');
+                let reason = format!("container {name} of its own socket");
+                self.obstacles.push((volumes(one), Obstacle::Stays(reason)));
+            }
+        }
+    }
+
+    fn finish(self, inventory: &BTreeSet<String>) -> Vec<VolumeSet<'a>> {
+        let (mut sets, mut covered) = (self.sets, self.disposable);
+        covered.extend(sets.iter().flat_map(|set| set.volumes.iter().cloned()));
+        let unused = inventory
+            .difference(&covered)
+            .filter(|name| original_name(name).is_none());
+        sets.extend(unused.map(|name| VolumeSet::of([name.clone()])));
+        for set in &mut sets {
+            let relevant = self
+                .obstacles
+                .iter()
+                .filter(|(volumes, _)| !volumes.is_disjoint(&set.volumes));
+            let worst = relevant.map(|(_, obstacle)| obstacle).max().cloned();
+            let limit = set.exceeded_limit().map(Obstacle::Stays);
+            set.add_obstacle(limit.or(worst));
+        }
+        sets.sort_by_cached_key(|set| (!set.is_used(), set.volumes.first().cloned()));
+        sets
+    }
+}
+
+fn volume_mounts(container: &ContainerSummary) -> impl Iterator<Item = &MountPoint> {
+    container.mounts.iter().filter(|mount| !mount.name.is_empty())
+}
+
+/// Why the task's slot cannot use its volumes on another host.
+fn task_pin(state: &State, service: &Service, task: &Task) -> Option<String> {
+    if task.slot == 0 {
+        return Some(format!("global service {} uses it", service.name));
+    }
+    let templates = &state.services.revision(&task.revision)?.spec.volumes;
+    let name_on = |template: &str, host: &str| expand(template, state, service, task, host);
+    let template = templates
+        .iter()
+        .find(|template| name_on(template, task.data_host()) != name_on(template, ""))?;
+    Some(format!(
+        "service {} names its volume {template} after the host",
+        service.name
+    ))
+}
+
+/// The ordinary drain replaces a stateless task, unless the service's new tasks do not come up.
+fn stateless_obstacle(state: &State, service: &Service, task: &Task) -> Obstacle {
+    let active = state
+        .services
+        .tasks_where(|other| other.service == service.id && !other.is_retired());
+    let is_stuck = |one: &TaskRef<'_>| {
+        let has_failed = one.task.failures > 0 || !one.error().is_empty();
+        one.task.is_planned && !one.is_serving() && (has_failed || !one.task.pending_reason.is_empty())
+    };
+    if !task.is_retired() && active.iter().any(is_stuck) {
+        Obstacle::Stays(format!("service {} uses it, and cannot replace its task", service.name))
+    } else {
+        Obstacle::Waits
+    }
+}

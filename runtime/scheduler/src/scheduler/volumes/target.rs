@@ -1,0 +1,122 @@
+//! Selects the host to which a set of volumes moves.
+
+use std::cmp::Reverse;
+
+use super::sets::{Obstacle, VolumeSet};
+use crate::host_selection::{HostCheck, PlacementQuery};
+use crate::scheduler::round::SchedulingRound;
+use crate::services::constraints::meets_constraints;
+use crate::state::State;
+use crate::volumes::{VolumeDrain, original_name};
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// The best host for a set that can move now. With `chosen`, only that host is considered.
+    pub(super) fn select_volume_target(
+        &self,
+        source: &'a str,
+        set: &VolumeSet<'a>,
+        drain: &VolumeDrain,
+        chosen: Option<&'a str>,
+    ) -> Result<&'a str, Obstacle> {
+        let state = self.state;
+        if !state.is_host_ready(source) || state.restored.contains_key(source) {
+            return Err(Obstacle::Stays(format!(
+                "host {} is not ready",
+                state.host_name(source)
+            )));
+        }
+        if let Some(obstacle) = &set.obstacle {
+            return Err(obstacle.clone());
+        }
+        if set.groups.iter().any(|group| self.has_pending_member(group)) {
+            return Err(Obstacle::Waits);
+        }
+        let mut query = PlacementQuery::new(self.ledger(), set.members().map(|member| (member.id, member.container)));
+        query.filters = self.volume_target_filters(source, set, drain);
+        query
+            .filters
+            .extend(chosen.map(|host| HostCheck::OneOf("has the copy".to_owned(), vec![host])));
+        let tasks = set.live_tasks();
+        let ranking = if !tasks.is_empty() {
+            let hosts = self.hosts_for_tasks(&tasks).map_err(Obstacle::Stays)?;
+            query
+                .filters
+                .push(HostCheck::OneOf("fits its tasks".to_owned(), hosts.clone()));
+            hosts
+        } else if set.groups.is_empty() {
+            hosts_of_project(state, set)
+        } else {
+            Vec::new()
+        };
+        let ports = set.members().flat_map(|member| &member.observed.chosen_ports);
+        query
+            .preferences
+            .push(HostCheck::Ports(ports.map(String::as_str).collect()));
+        query.preferences.extend(
+            ranking
+                .into_iter()
+                .map(|host| HostCheck::OneOf(String::new(), vec![host])),
+        );
+        let choice = query.select_host(self.ledger());
+        choice.host.ok_or_else(|| Obstacle::Stays(choice.rejection_message()))
+    }
+
+    fn volume_target_filters(&self, source: &'a str, set: &VolumeSet<'a>, drain: &VolumeDrain) -> Vec<HostCheck<'a>> {
+        let (state, ledger) = (self.state, self.ledger());
+        let hosts_where = |is_selected: &dyn Fn(&str) -> bool| -> Vec<&'a str> {
+            state
+                .hosts
+                .keys()
+                .map(String::as_str)
+                .filter(|host| is_selected(host))
+                .collect()
+        };
+        let restored = state.restored.keys().map(String::as_str).collect();
+        let mut filters = vec![
+            HostCheck::NoneOf("another host".to_owned(), vec![source]),
+            HostCheck::NoneOf("confirmed since the restore".to_owned(), restored),
+        ];
+        for name in &set.volumes {
+            let holders =
+                hosts_where(&|host: &str| ledger.host_usage(host).is_some_and(|usage| usage.has_volume(name)));
+            filters.push(HostCheck::NoneOf(format!("has no volume {name}"), holders));
+        }
+        let failures = set.volumes.first().and_then(|first| drain.failed.get(first));
+        for (failed, error) in failures.into_iter().flatten() {
+            let hosts = hosts_where(&|host: &str| host == failed);
+            filters.push(HostCheck::NoneOf(format!("can take it ({error})"), hosts));
+        }
+        filters.extend(
+            set.groups
+                .iter()
+                .map(|group| HostCheck::has_no_id_conflict(state, group)),
+        );
+        // A slot whose task has ended needs no capacity, but its next task will follow the volumes.
+        let ended = set.tasks.iter().filter(|one| one.has_ended());
+        for service in ended.filter_map(|one| state.services.all.get(&one.task.service)) {
+            let hosts = hosts_where(&|host: &str| meets_constraints(state, service, host));
+            filters.push(HostCheck::OneOf(
+                format!("the constraints of service {}", service.name),
+                hosts,
+            ));
+        }
+        filters
+    }
+}
+
+/// The hosts that have volumes with the set's `PROJECT_` prefix, those with the most first.
+fn hosts_of_project<'a>(state: &'a State, set: &VolumeSet<'_>) -> Vec<&'a str> {
+    let Some(prefix) = set.volumes.iter().find_map(|name| name.get(..=name.find('_')?)) else {
+        return Vec::new();
+    };
+    let is_related = |name: &&String| name.starts_with(prefix) && original_name(name).is_none();
+    let counts = state.status.iter().map(|(host, status)| {
+        (
+            host.as_str(),
+            status.inventory.volumes.iter().filter(is_related).count(),
+        )
+    });
+    let mut counts: Vec<(&str, usize)> = counts.filter(|(_, count)| *count > 0).collect();
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts.into_iter().map(|(host, _)| host).collect()
+}

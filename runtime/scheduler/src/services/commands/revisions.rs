@@ -1,0 +1,117 @@
+//! Builds the revision of a deploy, and recognizes one that the service has already.
+
+use std::collections::BTreeSet;
+use std::iter::once;
+
+use super::Deploy;
+use crate::documents::Image;
+use crate::services::{Revision, Service, ServiceError, error};
+use crate::state::State;
+
+/// Bounds the size of a revision. A deploy with images for more is refused.
+const MAX_ARCHITECTURES: usize = 8;
+
+/// A revision's image for each architecture, with a host that had it.
+pub fn images_of(revision: &Revision) -> impl Iterator<Item = (&Image, &str)> {
+    let others = revision.other_images.iter().map(|(image, host)| (image, host.as_str()));
+    once((&revision.image, revision.image_host.as_str())).chain(others)
+}
+
+/// Identifies a revision's images. Which of them comes first depends on the host that was asked.
+pub(super) fn image_ids(revision: &Revision) -> BTreeSet<&str> {
+    images_of(revision).map(|(image, _)| image.id.as_str()).collect()
+}
+
+pub(super) fn build_revision(deploy: &Deploy, current: Option<&Revision>) -> Result<Revision, ServiceError> {
+    let spec = deploy.parsed.task.clone();
+    let Some((image, image_host)) = deploy.image.clone() else {
+        let current = current.ok_or_else(|| error(404, format!("No such image: {}", deploy.parsed.image)))?;
+        return Ok(Revision {
+            spec,
+            ..current.clone()
+        });
+    };
+    let mut revision = Revision {
+        spec,
+        image,
+        image_host,
+        other_images: deploy.other_images.clone(),
+    };
+    if let Some(current) = current {
+        keep_missing_architectures(&mut revision, current);
+    }
+    if images_of(&revision).count() > MAX_ARCHITECTURES {
+        return Err(error(
+            400,
+            format!("too many architectures: the limit is {MAX_ARCHITECTURES}"),
+        ));
+    }
+    Ok(revision)
+}
+
+/// An architecture whose hosts are down must not replace the tasks of the others. Its image is still current if
+/// theirs are.
+fn keep_missing_architectures(new: &mut Revision, current: &Revision) {
+    let (found, missing): (Vec<_>, Vec<_>) =
+        images_of(current).partition(|(old, _)| new.image_for(Some(&old.architecture)).is_some());
+    if !found.is_empty() && found.iter().all(|(old, _)| image_ids(new).contains(old.id.as_str())) {
+        let kept = missing.into_iter().map(|(old, host)| (old.clone(), host.to_owned()));
+        new.other_images.extend(kept);
+    }
+}
+
+/// The ID of the current or previous revision if it equals `wanted`, so that its tasks keep running.
+pub(super) fn find_equal_revision<'a>(state: &State, service: &'a Service, wanted: &Revision) -> Option<&'a String> {
+    let deployments = once(&service.current).chain(&service.previous);
+    deployments.map(|deployment| &deployment.revision).find(|id| {
+        let known = state.services.revision(id);
+        known.is_some_and(|known| known.spec == wanted.spec && image_ids(known) == image_ids(wanted))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::services::commands::tests::deploy_spec;
+    use crate::services::parse::tests::spec_with;
+
+    /// The first letter of each image's ID is its architecture.
+    fn build(ids: &str, current: Option<&Revision>) -> Result<Revision, ServiceError> {
+        let image = |id: &str| Image {
+            id: id.to_owned(),
+            architecture: id[..1].to_owned(),
+            ..Image::default()
+        };
+        let mut images = ids.split_whitespace().map(|id| (image(id), String::new()));
+        let deploy = Deploy {
+            image: images.next(),
+            other_images: images.collect(),
+            ..deploy_spec("", &spec_with("Labels", Value::Null))
+        };
+        build_revision(&deploy, current)
+    }
+
+    #[test]
+    fn a_missing_architecture_keeps_its_image_while_no_other_changes() {
+        let current = build("a1 b1", None).unwrap();
+        for (found, expected) in [
+            ("", "a1 b1"),
+            ("b1", "a1 b1"),
+            ("a1 c1", "a1 b1 c1"),
+            ("a1 b2", "a1 b2"),
+            ("a2", "a2"),
+            ("c1", "c1"),
+        ] {
+            let revision = build(found, Some(&current)).unwrap();
+            assert_eq!(Vec::from_iter(image_ids(&revision)).join(" "), expected, "{found}");
+        }
+    }
+
+    #[test]
+    fn number_of_architectures_is_limited() {
+        assert!(build("a b c d e f g h", None).is_ok());
+        assert_eq!(build("a b c d e f g h i", None).unwrap_err().status, 400);
+    }
+}

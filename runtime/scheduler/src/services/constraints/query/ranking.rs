@@ -1,0 +1,125 @@
+//! Orders the hosts that fit a task.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::Strategy;
+
+use super::TaskQuery;
+use crate::ledger::HostUsage;
+use crate::services::Revision;
+use crate::services::constraints::restart::run_time_ms;
+
+/// A host with less is chosen last: it would probably reject the task, and so fail the update.
+const MIN_FREE_DISK_BYTES: u64 = 64 << 20;
+
+/// How well a host suits a task. Lower is better, and earlier fields count more.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank<'a> {
+    lacks_shared_volumes: bool,
+    risks: Risks,
+    /// For each placement preference, the other slots on hosts that agree with this one up to that label.
+    spread: Vec<u64>,
+    other_slots: u64,
+    load: (u128, Reverse<u128>),
+    task_count: usize,
+    name: &'a str,
+    /// The host's ID.
+    pub(crate) host: &'a str,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Risks {
+    splits_overlay: bool,
+    is_disk_full: bool,
+    has_failed_task: bool,
+    broken_paths: Option<(usize, usize)>,
+}
+
+impl Rank<'_> {
+    /// Whether a move here from `source` neither adds a risk nor goes against a placement preference.
+    pub(crate) fn is_acceptable_after(&self, source: &Self) -> bool {
+        self.risks <= source.risks && self.spread <= source.spread
+    }
+}
+
+/// A host's values of the first labels that a service spreads over. A missing label is a value too.
+type SpreadGroup<'a> = Vec<Option<&'a str>>;
+
+impl<'a> TaskQuery<'_, 'a> {
+    /// Ranks hosts, best first.
+    pub(crate) fn rank(&self, hosts: &[&HostUsage<'a>]) -> Vec<Rank<'a>> {
+        let (state, topology) = (self.ledger.state, &self.ledger.topology);
+        let overlays = self.revision.spec.overlays.keys();
+        let splitting: BTreeSet<&str> = overlays
+            .flat_map(|overlay| topology.splitting_hosts(state, overlay))
+            .collect();
+        let anchors = (self.needs_tunnel() && topology.has_broken_path(state)).then(|| self.anchor_hosts());
+        let (sharing, group_sizes) = (self.hosts_of_shared_set(), self.count_slots_by_group());
+        let mut ranks = Vec::with_capacity(hosts.len());
+        for usage in hosts {
+            let host = usage.host.id.as_str();
+            let disk = state.status.get(host).and_then(|status| status.monitoring.disk);
+            let groups = self.spread_groups(usage).into_iter();
+            ranks.push(Rank {
+                lacks_shared_volumes: !sharing.contains(host),
+                risks: Risks {
+                    splits_overlay: splitting.contains(host),
+                    is_disk_full: disk.is_some_and(|disk| disk.free < MIN_FREE_DISK_BYTES),
+                    has_failed_task: self.has_failed_on(host),
+                    broken_paths: anchors
+                        .as_ref()
+                        .map(|anchors| topology.count_broken_paths(state, host, anchors)),
+                },
+                spread: groups.map(|group| group_sizes[&group]).collect(),
+                other_slots: self.other_slots_on(usage),
+                load: match state.strategy {
+                    Strategy::Spread => (usage.utilization(), Reverse(0)),
+                    Strategy::Binpack => (0, Reverse(usage.utilization())),
+                },
+                task_count: usage.task_count,
+                name: &usage.host.name,
+                host,
+            });
+        }
+        ranks.sort_unstable();
+        ranks
+    }
+
+    /// Whether a task of the same slot and revision has failed on the host before it served.
+    fn has_failed_on(&self, host: &str) -> bool {
+        let mut there = self.history.iter().filter(|one| one.task.host == host);
+        there.any(|one| {
+            one.task.revision == self.task.revision && !one.error().is_empty() && run_time_ms(*one).is_none()
+        })
+    }
+
+    /// The host's group for each placement preference, widest first.
+    fn spread_groups(&self, usage: &HostUsage<'a>) -> Vec<SpreadGroup<'a>> {
+        let labels = &self.service.current.settings.spread_labels;
+        let values: SpreadGroup<'a> = labels.iter().map(|label| usage.label(label)).collect();
+        (1..=values.len()).map(|level| values[..level].to_vec()).collect()
+    }
+
+    fn count_slots_by_group(&self) -> BTreeMap<SpreadGroup<'a>, u64> {
+        let mut counts: BTreeMap<_, u64> = BTreeMap::new();
+        for usage in &self.ledger.accounts {
+            for group in self.spread_groups(usage) {
+                *counts.entry(group).or_default() += self.other_slots_on(usage);
+            }
+        }
+        counts
+    }
+
+    /// The hosts of the replicas that share an overlay with the task, and cannot follow it because of their volumes.
+    fn anchor_hosts(&self) -> BTreeSet<&'a str> {
+        let (services, own) = (&self.ledger.state.services, &self.revision.spec.overlays);
+        let is_anchor = |other: &Revision| {
+            !other.spec.volumes.is_empty() && other.spec.overlays.keys().any(|id| own.contains_key(id))
+        };
+        let anchors = services.tasks_where(|task| {
+            task.slot != 0 && !task.is_retired() && services.revision(&task.revision).is_some_and(is_anchor)
+        });
+        anchors.into_iter().map(|one| one.task.host.as_str()).collect()
+    }
+}

@@ -1,0 +1,143 @@
+//! The filters that keep a task with its data. They come first, so that it waits for a host that has its volumes
+//! instead of starting with empty ones.
+
+use std::collections::BTreeSet;
+
+use super::{Candidates, TaskQuery};
+use crate::ledger::HostUsage;
+use crate::services::TaskState;
+use crate::services::constraints::{meets_constraints, pinning_volumes};
+use crate::services::template::expand;
+
+fn is_per_slot(volume: &str) -> bool {
+    volume.contains(".Task.Slot")
+}
+
+impl<'a> TaskQuery<'_, 'a> {
+    fn pinning_volumes(&self) -> impl Iterator<Item = &'a String> {
+        pinning_volumes(self.ledger.state, self.service, self.task)
+            .into_iter()
+            .flatten()
+    }
+
+    fn name_on(&self, volume: &str, host: &str) -> String {
+        expand(volume, self.ledger.state, self.service, self.task, host)
+    }
+
+    fn is_shared(&self, volume: &str) -> bool {
+        self.service.current.settings.shared_volumes.contains(volume)
+    }
+
+    fn hosts_where(&self, passes: impl Fn(&HostUsage<'a>) -> bool) -> BTreeSet<&'a str> {
+        let hosts = self.ledger.accounts.iter().filter(|usage| passes(usage));
+        hosts.map(|usage| usage.host.id.as_str()).collect()
+    }
+
+    /// The hosts with a copy of the volume that the task may use.
+    fn holders(&self, volume: &str) -> BTreeSet<&'a str> {
+        if self.is_shared(volume) {
+            return self.shared_holders(volume);
+        }
+        self.hosts_where(|usage| {
+            let is_free = is_per_slot(volume) || !self.other_slots.contains_key(usage.host.id.as_str());
+            is_free && usage.has_volume(&self.name_on(volume, &usage.host.id))
+        })
+    }
+
+    /// The copy that other slots use is the current one, whichever others exist.
+    fn shared_holders(&self, volume: &str) -> BTreeSet<&'a str> {
+        let (services, name) = (&self.ledger.state.services, volume.to_owned());
+        let mounts = |revision: &str| {
+            services
+                .revision(revision)
+                .is_some_and(|one| one.spec.volumes.contains(volume))
+        };
+        let mut holders = self.hosts_where(|usage| {
+            self.siblings
+                .iter()
+                .any(|&(host, revision)| host == usage.host.id && mounts(revision))
+        });
+        if holders.is_empty() {
+            holders = self.hosts_where(|usage| usage.has_volume(&name));
+        }
+        if holders.is_empty() {
+            // A job can end before its host has reported the volume that it filled.
+            let mut users = services.tasks_where(|task| !task.is_retired() && mounts(&task.revision));
+            users.retain(|one| one.state() == TaskState::Complete);
+            holders = self.hosts_where(|usage| users.iter().any(|one| one.task.data_host() == usage.host.id));
+        }
+        holders
+    }
+
+    /// Whether a volume that all replicas share decides the task's host.
+    pub(super) fn follows_shared_volume(&self) -> bool {
+        self.pinning_volumes()
+            .any(|volume| self.is_shared(volume) && !self.shared_holders(volume).is_empty())
+    }
+
+    /// The hosts that have any of the volumes that belong together with the task's.
+    pub(super) fn hosts_of_shared_set(&self) -> BTreeSet<&'a str> {
+        let set = &self.service.current.settings.shared_volumes;
+        self.hosts_where(|usage| set.iter().any(|volume| usage.has_volume(volume)))
+    }
+
+    pub(super) fn filter_by_volumes(&self, candidates: &mut Candidates<'_, 'a>) {
+        let home = self.task.home.as_str();
+        for volume in self.pinning_volumes() {
+            let mut holders = self.holders(volume);
+            // An update may have added a volume that only another host has.
+            if let Some(usage) = self.ledger.host_usage(home)
+                && (holders.is_empty() || usage.has_volume(&self.name_on(volume, home)))
+            {
+                holders = BTreeSet::from([usage.host.id.as_str()]);
+            }
+            if let Some(first) = holders.first() {
+                candidates.require(&format!("has volume {}", self.name_on(volume, first)), |usage| {
+                    holders.contains(usage.host.id.as_str())
+                });
+            }
+        }
+        if home.is_empty() {
+            self.exclude_ambiguous_copies(candidates);
+        } else {
+            candidates.require("the slot's host", |usage| usage.host.id == home);
+        }
+    }
+
+    /// If a service starts with more copies of a volume than it needs, none is known to be current.
+    fn exclude_ambiguous_copies(&self, candidates: &mut Candidates<'_, 'a>) {
+        let replicas = self
+            .service
+            .current
+            .settings
+            .replicas
+            .filter(|_| self.other_slots.is_empty());
+        for volume in self.pinning_volumes() {
+            let name = self.name_on(volume, "");
+            let (mut copies, needed) = if self.is_shared(volume) {
+                (self.shared_holders(volume), Some(1))
+            } else {
+                let needed = is_per_slot(volume).then_some(1).or(replicas);
+                (self.hosts_where(|usage| usage.has_volume(&name)), needed)
+            };
+            copies.retain(|host| meets_constraints(self.ledger.state, self.service, host));
+            if needed.is_some_and(|needed| copies.len() as u64 > needed) {
+                let remedies = "choose a host with a constraint, remove unused copies, or set berth.stateless=true";
+                candidates.require(
+                    &format!("known to have the current copy of volume {name} ({remedies})"),
+                    |_| false,
+                );
+            }
+        }
+    }
+
+    /// An engine does not create a volume that has moved away from it, even for a stateless task.
+    pub(super) fn exclude_old_copies(&self, candidates: &mut Candidates<'_, 'a>) {
+        for volume in &self.revision.spec.volumes {
+            let description = format!("has no old copy of volume {}", self.name_on(volume, &self.task.home));
+            candidates.require(&description, |usage| {
+                !usage.has_only_old_copy(&self.name_on(volume, &usage.host.id))
+            });
+        }
+    }
+}

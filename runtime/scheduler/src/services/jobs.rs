@@ -1,0 +1,77 @@
+//! The progress of a job. A slot is remembered by its ended task, which stays active until the next run.
+
+use std::collections::BTreeSet;
+
+use super::constraints::restart::{describe_failure, restart_by_policy};
+use super::constraints::{SlotId, wanted_slots};
+use super::{Service, ServiceStatus, TaskRef, TaskState};
+use crate::state::State;
+
+/// How far a job's current run is.
+#[derive(Debug, Clone, Default)]
+pub struct JobProgress {
+    /// Identifies the run; `None` before a schedule's first.
+    pub iteration: Option<u64>,
+    /// The slots of the run.
+    pub total: usize,
+    /// Those whose task runs.
+    pub running: usize,
+    /// Those whose task has succeeded.
+    pub completed: usize,
+    /// `task ID failed: ERR` if a slot has given up; otherwise empty.
+    pub failure: String,
+}
+
+/// The schedule of a job that has one.
+pub(crate) fn cron_of(service: &Service) -> Option<&str> {
+    service.current.settings.job.as_ref()?.cron.as_deref()
+}
+
+/// Identifies a job's current run. `status` may be that of an earlier generation.
+pub(crate) fn current_iteration(service: &Service, status: Option<&ServiceStatus>) -> Option<u64> {
+    match service.current.settings.job.as_ref()?.cron {
+        Some(_) => status?.cron_run,
+        None => Some(service.generation),
+    }
+}
+
+/// Whether a schedule's last run is over, so that further hosts and slots wait for the next one.
+pub(crate) fn is_run_over(service: &Service, status: &ServiceStatus) -> bool {
+    cron_of(service).is_some() && status.cron_run.is_some() && status.has_finished_tasks
+}
+
+/// Counts the slots of a job's current run, given all its tasks.
+#[must_use]
+pub fn job_progress(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> JobProgress {
+    let status = state.services.statuses.get(&service.id).map(|status| &*status.value);
+    let iteration = current_iteration(service, status);
+    let mut slots = if status.is_some_and(|status| is_run_over(service, status)) {
+        BTreeSet::new()
+    } else {
+        wanted_slots(state, service, tasks)
+    };
+    let (mut running, mut completed, mut failure) = (BTreeSet::new(), BTreeSet::new(), None);
+    for &one in tasks {
+        if one.task.is_retired() || iteration.is_none() || one.task.iteration != iteration {
+            continue;
+        }
+        let slot = SlotId::of(one.task);
+        if one.state() == TaskState::Complete {
+            completed.insert(slot);
+        } else if one.has_ended() && restart_by_policy(service, one).is_none() {
+            failure = failure.or_else(|| describe_failure(one));
+        } else if one.is_on_lost_host(state) {
+            continue;
+        } else if matches!(one.state(), TaskState::Starting | TaskState::Running) {
+            running.insert(slot);
+        }
+        slots.insert(slot);
+    }
+    JobProgress {
+        iteration,
+        total: slots.len(),
+        running: running.len(),
+        completed: completed.len(),
+        failure: failure.unwrap_or_default(),
+    }
+}

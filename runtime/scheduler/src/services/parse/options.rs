@@ -1,0 +1,121 @@
+//! The container label `berth.options`: the fields of the engine's create request that Swarm's spec lacks.
+
+use std::collections::BTreeSet;
+
+use berth_wire::docker::HostConfig;
+use serde_json::{Map, Value, json};
+
+use super::field::invalid;
+use super::json::{items, text, texts};
+use super::labels::OPTIONS_LABEL;
+use crate::services::ServiceError;
+
+/// The options that are not part of `HostConfig`.
+const CONFIG_FIELDS: [&str; 2] = ["ExposedPorts", "Domainname"];
+const NO_DEPENDENCIES: &str = "a task cannot depend on another container";
+
+/// Valid options, by field.
+#[derive(Debug, Default)]
+pub(crate) struct Options(Map<String, Value>);
+
+impl Options {
+    /// Reads the options of a `ContainerSpec`.
+    pub(crate) fn parse(container: &Value) -> Result<Self, ServiceError> {
+        let Some(label) = container["Labels"][OPTIONS_LABEL].as_str() else {
+            return Ok(Self::default());
+        };
+        let mut fields: Map<String, Value> = serde_json::from_str(label)
+            .map_err(|error| invalid(OPTIONS_LABEL, &format!("expected a JSON object: {error}")))?;
+        fields.retain(|_, value| !value.is_null());
+        for (name, value) in &fields {
+            let refuse = |reason: &str| invalid(OPTIONS_LABEL, &format!("{name}: {reason}"));
+            check_meaning(name, value).map_err(refuse)?;
+            if !CONFIG_FIELDS.contains(&name.as_str()) {
+                check_host_field(name, value).map_err(|reason| refuse(&reason))?;
+            }
+        }
+        Ok(Self(fields))
+    }
+
+    /// The host ports that each task occupies, such as `80/tcp`.
+    pub(super) fn fixed_ports(&self) -> BTreeSet<String> {
+        let all = self.0.get("PortBindings").into_iter().flat_map(bindings);
+        all.filter_map(|(target, published)| {
+            let protocol = target.split_once('/').map_or("tcp", |(_, protocol)| protocol);
+            let number = published.parse::<u16>().ok().filter(|number| *number != 0)?;
+            Some(format!("{number}/{protocol}"))
+        })
+        .collect()
+    }
+
+    /// Adds the options to the engine's create request.
+    pub(crate) fn apply(self, body: &mut Value) {
+        for (target, _) in self.0.get("PortBindings").into_iter().flat_map(bindings) {
+            body["ExposedPorts"][target] = json!({});
+        }
+        for (name, value) in self.0 {
+            if CONFIG_FIELDS.contains(&name.as_str()) {
+                merge(&mut body[name], value);
+            } else {
+                merge(&mut body["HostConfig"][name], value);
+            }
+        }
+    }
+}
+
+/// Refuses what the scheduler would not know of when it places or replaces a task, and values that no engine takes.
+fn check_meaning(name: &str, value: &Value) -> Result<(), &'static str> {
+    let is_host_path = |bind: &str| bind.starts_with('/') && bind.contains(':');
+    let is_port_range = |range: &str| range.is_empty() || range.splitn(2, '-').all(|end| end.parse::<u16>().is_ok());
+    Err(match name {
+        "NetworkMode" | "Links" => "use the service's networks",
+        "RestartPolicy" => "use the service's restart policy",
+        "Mounts" | "VolumeDriver" => "use the service's mounts",
+        "PublishAllPorts" => "use the service's ports",
+        "AutoRemove" | "ContainerIDFile" => "it does not apply to a task",
+        "VolumesFrom" => NO_DEPENDENCIES,
+        "IpcMode" | "PidMode" | "UTSMode" | "UsernsMode" | "CgroupnsMode" | "Cgroup"
+            if text(value).starts_with("container:") =>
+        {
+            NO_DEPENDENCIES
+        }
+        "Binds" if !texts(value).all(is_host_path) => "expected /PATH:/PATH; use the service's mounts for a volume",
+        "PortBindings" if !bindings(value).all(|(_, range)| is_port_range(range)) => "HostPort must be a port or range",
+        "ExposedPorts" if !value.is_object() => "expected an object",
+        "Domainname" if !value.is_string() => "expected a string",
+        _ => return Ok(()),
+    })
+}
+
+fn check_host_field(name: &str, value: &Value) -> Result<(), String> {
+    let read = |value: &Value| serde_json::from_value::<HostConfig>(json!({ name: value }));
+    // Unknown fields are skipped, and no known one takes a fraction.
+    if read(&json!(0.5)).is_ok() {
+        return Err("HostConfig has no such field".to_owned());
+    }
+    read(value).map(drop).map_err(|error| error.to_string())
+}
+
+/// The container port and `HostPort` of each entry of `PortBindings`.
+fn bindings(map: &Value) -> impl Iterator<Item = (&str, &str)> {
+    map.as_object().into_iter().flatten().flat_map(|(target, list)| {
+        let published = items(list).iter().map(|binding| text(&binding["HostPort"]));
+        published.map(move |published| (target.as_str(), published))
+    })
+}
+
+/// Appends to arrays, merges objects by key, and replaces anything else.
+fn merge(base: &mut Value, option: Value) {
+    match (base, option) {
+        (_, Value::Null) => {}
+        (Value::Array(list), Value::Array(more)) => list.extend(more),
+        // A single capability may be given as a string.
+        (Value::Array(list), one) => list.push(one),
+        (Value::Object(fields), Value::Object(more)) => {
+            for (name, value) in more {
+                merge(fields.entry(name).or_insert(Value::Null), value);
+            }
+        }
+        (base, option) => *base = option,
+    }
+}

@@ -1,0 +1,179 @@
+//! Proposes and orders moves of replicas to emptier hosts. The orchestrator carries out an order like a drain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::{Availability, MoveRow, Strategy};
+use berth_wire::transaction::Transaction;
+
+use super::constraints::query::{TaskQuery, count_by_host};
+use super::constraints::{is_bound, sort_by_slot};
+use super::guard::{check_v2, require_v2};
+use super::{Phase, Service, ServiceError, TaskRef, error, keys};
+use crate::documents::MoveOrder;
+use crate::ledger::ResourceLedger;
+use crate::state::State;
+use crate::writes::TransactionBuilder;
+
+const FEATURE: &str = "rebalancing a service";
+/// Seconds after which an order expires, which cancels a replacement that has not taken over.
+const ORDER_TTL_SECONDS: u64 = 600;
+
+/// What a move evens out.
+#[derive(Debug, Clone, Copy)]
+enum Goal {
+    /// The replicas of one service.
+    Replicas,
+    /// The tasks of all services, without concentrating any service.
+    Tasks,
+}
+
+/// Proposes moves to be made in order, at most one for each slot. `binpack` is unbalanced by design, and gets none.
+#[must_use]
+pub fn propose_moves(state: &State) -> Vec<MoveRow> {
+    if state.strategy == Strategy::Binpack || state.services.tasks.is_empty() || check_v2(state, FEATURE).is_err() {
+        return Vec::new();
+    }
+    let mut ledger = ResourceLedger::from_state(state);
+    let mut services = Vec::new();
+    for (id, tasks) in state.services.tasks_by_service() {
+        services.extend(
+            state
+                .services
+                .all
+                .get(id)
+                .map(|service| Replicas::new(state, service, tasks)),
+        );
+    }
+    let mut moves = Vec::new();
+    for goal in [Goal::Replicas, Goal::Tasks] {
+        for replicas in &mut services {
+            moves.extend(std::iter::from_fn(|| replicas.next_move(&mut ledger, goal)));
+        }
+    }
+    moves
+}
+
+/// Orders the task of the slot `SERVICE_ID.SLOT` to be replaced on the host with the ID `to`.
+///
+/// # Errors
+/// If a host's version is too old, the slot or host does not exist, or the slot cannot move now.
+pub fn order_move(state: &State, slot: &str, to: &str) -> Result<Transaction, ServiceError> {
+    let mut writes = TransactionBuilder::default();
+    require_v2(state, FEATURE, &mut writes)?;
+    let (id, name) = slot.split_once('.').unwrap_or_default();
+    let tasks = state
+        .services
+        .tasks_where(|task| task.service == id && task.slot_name() == name && !task.is_retired());
+    let service = state.services.all.get(id).filter(|_| !tasks.is_empty());
+    let service = service.ok_or_else(|| error(404, format!("slot {slot} not found")))?;
+    if !state.hosts.contains_key(to) {
+        return Err(error(404, format!("node {to} not found")));
+    }
+    let TaskRef { task, .. } = movable_task(state, service, &tasks)
+        .map_err(|reason| error(409, format!("{}.{name} cannot move: {reason}", service.name)))?;
+    let order = MoveOrder { to: to.to_owned() };
+    writes.if_key_unchanged(keys::task(&task.id), Some(task));
+    Ok(writes
+        .set_with_ttl(keys::order(&task.id), &order, ORDER_TTL_SECONDS)
+        .build())
+}
+
+/// The task to replace, given a slot's active ones, or why the slot cannot move.
+fn movable_task<'a>(state: &State, service: &Service, active: &[TaskRef<'a>]) -> Result<TaskRef<'a>, &'static str> {
+    let (settings, status) = (&service.current.settings, state.services.status(service));
+    if settings.job.is_some() || settings.replicas.is_none() {
+        return Err("its service is global or a job");
+    }
+    if status.is_none_or(|status| status.phase != Phase::Completed) {
+        return Err("its last deploy is not completed");
+    }
+    match *active {
+        [one] if is_bound(state, service, one.task) => Err("it has a local volume"),
+        [one] if one.is_serving() && state.is_host_ready(&one.task.host) => Ok(one),
+        _ => Err("it is not running, or is being replaced"),
+    }
+}
+
+/// Where a service's replicas are after the moves so far.
+struct Replicas<'a> {
+    service: &'a Service,
+    counts: BTreeMap<&'a str, u64>,
+    /// By host, lowest slot first.
+    movable: BTreeMap<&'a str, Vec<TaskRef<'a>>>,
+}
+
+impl<'a> Replicas<'a> {
+    fn new(state: &State, service: &'a Service, mut tasks: Vec<TaskRef<'a>>) -> Self {
+        tasks.retain(|one| !one.task.is_retired());
+        sort_by_slot(&mut tasks);
+        let mut movable: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for slot in tasks.chunk_by(|one, next| one.task.slot == next.task.slot) {
+            if let Ok(one) = movable_task(state, service, slot)
+                && state.availability(&one.task.host) != Availability::Drain
+            {
+                movable.entry(one.task.host.as_str()).or_default().push(one);
+            }
+        }
+        Self {
+            service,
+            counts: count_by_host(&tasks),
+            movable,
+        }
+    }
+
+    /// The service's replicas and all tasks on a host.
+    fn load(&self, ledger: &ResourceLedger<'a>, host: &str) -> (u64, usize) {
+        let tasks = ledger.host_usage(host).map_or(0, |usage| usage.task_count);
+        (self.counts.get(host).copied().unwrap_or(0), tasks)
+    }
+
+    /// Moves the highest slot of the fullest host that has a target.
+    fn next_move(&mut self, ledger: &mut ResourceLedger<'a>, goal: Goal) -> Option<MoveRow> {
+        let state = ledger.state;
+        let mut candidates: Vec<TaskRef<'a>> = self.movable.values().filter_map(|all| all.last().copied()).collect();
+        candidates.sort_by_key(|one| self.load(ledger, &one.task.host));
+        let mut fullest_first = candidates.into_iter().rev();
+        let (one, to) = fullest_first.find_map(|one| Some((one, self.select_target(ledger, one, goal)?)))?;
+        let (from, slot) = (one.task.host.as_str(), one.task.slot);
+        self.movable.get_mut(from)?.pop();
+        *self.counts.get_mut(from)? -= 1;
+        *self.counts.entry(to).or_default() += 1;
+        ledger.remove_task(one);
+        ledger.add_task(to, &state.services.revision(&one.task.revision)?.spec);
+        Some(MoveRow {
+            id: format!("{}.{slot}", self.service.id),
+            names: vec![format!("{}.{slot}", self.service.name)],
+            from: state.host_name(from).to_owned(),
+            to: state.host_name(to).to_owned(),
+        })
+    }
+
+    fn select_target(&self, ledger: &ResourceLedger<'a>, one: TaskRef<'a>, goal: Goal) -> Option<&'a str> {
+        let from = one.task.host.as_str();
+        let (own_replicas, own_tasks) = self.load(ledger, from);
+        let is_emptier = |host: &&str| {
+            let (replicas, tasks) = self.load(ledger, host);
+            match goal {
+                Goal::Replicas => replicas + 2 <= own_replicas,
+                Goal::Tasks => replicas < own_replicas && tasks + 2 <= own_tasks,
+            }
+        };
+        let emptier: BTreeSet<&str> = ledger
+            .state
+            .hosts
+            .keys()
+            .map(String::as_str)
+            .filter(is_emptier)
+            .collect();
+        if emptier.is_empty() {
+            return None;
+        }
+        let mut query = TaskQuery::new(ledger, one.task)?;
+        query.other_slots = self.counts.clone();
+        *query.other_slots.get_mut(from)? -= 1;
+        let source = query.rank(&[ledger.host_usage(from)?]).pop()?;
+        let mut targets = query.rank(&query.hosts_for_replacement()).into_iter();
+        let best = targets.find(|target| emptier.contains(target.host) && target.is_acceptable_after(&source))?;
+        Some(best.host)
+    }
+}

@@ -1,0 +1,100 @@
+//! Preferences, architectures, shared volumes, and the preview of a deploy.
+
+use super::*;
+use crate::Scheduler;
+use crate::volumes::old_copy_name;
+
+fn share_data(spec: &mut ParsedSpec) {
+    spec.task.volumes = ["data".to_owned()].into();
+    spec.settings.shared_volumes = ["data", "logs"].map(str::to_owned).into();
+}
+
+fn cluster_with_volumes(volumes: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::with_hosts(&HOSTS);
+    for &(host, name) in volumes {
+        cluster.publish_status(host, |status| status.inventory.volumes = [name.to_owned()].into());
+    }
+    cluster
+}
+
+#[test]
+fn replicas_spread_over_label_values_and_rebalance_keeps_that() {
+    let mut cluster = Cluster::with_hosts(&HOSTS);
+    cluster.set_host_label("c", "zone", "east");
+    let web = Web::create_in(cluster, |spec| {
+        spec.settings.replicas = Some(8);
+        spec.settings.spread_labels = vec!["zone".to_owned()];
+    });
+    assert_eq!(web.hosts().concat(), "acbcacbc");
+    assert!(crate::services::rebalance::propose_moves(&web.cluster.state).is_empty());
+}
+
+#[test]
+fn tasks_run_on_each_architecture_that_has_an_image() {
+    let mut web = Web::create(|spec| spec.settings.replicas = Some(0));
+    for (host, name) in [("a", "riscv64"), ("b", "amd64"), ("c", "arm64")] {
+        web.cluster.set_host_document(host, |host| {
+            host.facts.extend([("architecture".to_owned(), name.to_owned())])
+        });
+    }
+    let image = |name: &str| {
+        let image = Image {
+            id: name.to_owned(),
+            architecture: name.to_owned(),
+            ..Image::default()
+        };
+        (image, "a".to_owned())
+    };
+    web.spec.settings.replicas = Some(3);
+    let deploy = Deploy {
+        image: Some(image("amd64")),
+        other_images: vec![image("arm64")],
+        ..web.deploy()
+    };
+    let update = update_service(&web.cluster.state, "web", 1, &deploy).unwrap();
+    assert!(web.cluster.write(&update));
+    web.settle();
+    assert_eq!(web.hosts(), ["b", "c", "b"]);
+}
+
+#[test]
+fn replicas_use_one_copy_of_a_shared_volume() {
+    let old_copy = old_copy_name("data", "0123456789ab");
+    for (volumes, hosts) in [
+        (vec![], "aaa"),
+        (vec![("c", "data")], "ccc"),
+        (vec![("b", "logs")], "bbb"),
+        (vec![("a", old_copy.as_str())], "bbb"),
+        (vec![("a", "data"), ("b", "data")], ""),
+    ] {
+        let mut cluster = cluster_with_volumes(&volumes);
+        cluster.set_availability("c", Availability::Drain);
+        assert_eq!(
+            Web::create_in(cluster, share_data).hosts().concat(),
+            hosts,
+            "{volumes:?}"
+        );
+    }
+}
+
+#[test]
+fn update_that_adds_a_shared_volume_gathers_the_replicas() {
+    let mut web = Web::create(|_| {});
+    web.update(share_data);
+    web.wait(MONITOR_MS);
+    assert_eq!(web.hosts(), ["a"; 3]);
+}
+
+#[test]
+fn preview_reuses_the_capacity_of_replaced_tasks() {
+    let mut web = Web::create(|spec| (spec.settings.replicas, spec.task.reserved.memory) = (Some(6), 2 * GIB));
+    (web.spec.image, web.spec.settings.replicas) = ("v2".to_owned(), Some(7));
+    let update = update_service(&web.cluster.state, "web", 1, &web.deploy()).unwrap();
+    assert!(web.cluster.write(&update));
+    let mut hosts = Scheduler::preview_hosts(&web.cluster.state, "web");
+    assert_eq!(
+        hosts.pop().unwrap().unwrap_err(),
+        "no suitable node (2 GiB free: not a, b, c)"
+    );
+    assert_eq!(hosts.into_iter().flatten().collect::<String>(), "abcabc");
+}

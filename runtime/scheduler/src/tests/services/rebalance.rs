@@ -1,0 +1,53 @@
+//! Replicas move to emptier hosts on request.
+
+use super::*;
+use crate::services::rebalance::{order_move, propose_moves};
+
+/// Three replicas on `a`, beside two empty hosts.
+fn crowded(change: impl FnOnce(&mut ParsedSpec)) -> Web {
+    let mut web = Web::create(|spec| {
+        spec.settings.constraints = vec![parse_constraint("node.hostname==a").unwrap()];
+        change(spec);
+    });
+    web.update(|spec| spec.settings.constraints.clear());
+    web
+}
+
+fn order(web: &mut Web, slot: &str, to: &str) {
+    let order = order_move(&web.cluster.state, slot, to).unwrap();
+    assert!(web.cluster.write(&order));
+}
+
+#[test]
+fn proposed_moves_obey_the_update_policy() {
+    for (starts_first, capacity) in [(false, 2), (true, 3)] {
+        let mut web = crowded(|spec| spec.settings.update.starts_first = starts_first);
+        for row in propose_moves(&web.cluster.state) {
+            order(&mut web, &row.id, &row.to);
+        }
+        assert!(!explain_slots(&web.cluster.state)[2].is_settled);
+        web.settle();
+        assert_eq!((web.hosts(), web.min_running), (vec!["a", "c", "b"], capacity));
+        assert!(web.cluster.state.services.orders.is_empty());
+        assert!(propose_moves(&web.cluster.state).is_empty());
+    }
+}
+
+#[test]
+fn order_whose_target_does_not_fit_changes_nothing() {
+    let mut web = crowded(|_| {});
+    let before = web.cluster.state.services.tasks.clone();
+    order(&mut web, "web.1", "b");
+    web.drain("b");
+    assert_eq!(web.cluster.state.services.tasks, before);
+    assert!(web.cluster.state.services.orders.is_empty());
+}
+
+#[test]
+fn replica_with_a_volume_does_not_move() {
+    let web = crowded(|spec| spec.task.volumes = ["data".to_owned()].into());
+    assert!(propose_moves(&web.cluster.state).is_empty());
+    for (slot, status) in [("web.1", 409), ("web.4", 404), ("web", 404)] {
+        assert_eq!(order_move(&web.cluster.state, slot, "b").unwrap_err().status, status);
+    }
+}

@@ -1,0 +1,90 @@
+//! Slots follow their volumes. These tests write the hosts' part of a move by hand.
+
+use super::*;
+use crate::services::constraints::bound_replica_on;
+use crate::volumes::commands::drain_with_volumes;
+use crate::volumes::{MovePhase, VolumeMove};
+
+/// Two replicas that share the volume `data` on `a`.
+fn with_shared_volume() -> Web {
+    let mut web = Web::create(|spec| {
+        spec.settings.replicas = Some(2);
+        spec.settings.restart.condition = RestartCondition::Never;
+        spec.task.volumes = ["data".to_owned()].into();
+        spec.settings.shared_volumes = ["data".to_owned()].into();
+    });
+    report_volume_on(&mut web, "a");
+    web
+}
+
+fn report_volume_on(web: &mut Web, holder: &str) {
+    for host in HOSTS {
+        let volumes = (host == holder).then(|| "data".to_owned()).into_iter().collect();
+        web.cluster
+            .publish_status(host, |status| status.inventory.volumes = volumes);
+    }
+}
+
+fn begin_move(web: &mut Web) {
+    let drain = drain_with_volumes(&web.cluster.state, "a").unwrap();
+    assert!(web.cluster.write(&drain));
+    web.settle();
+}
+
+fn advance(web: &mut Web, phase: MovePhase) {
+    let mut moving = VolumeMove::clone(&web.cluster.state.volume_moves["a"]);
+    moving.phase = phase;
+    if phase == MovePhase::Arrived {
+        report_volume_on(web, &moving.target);
+    }
+    web.cluster.put_json(&keys::volume_move("a"), &moving);
+    web.settle();
+}
+
+#[test]
+fn slots_stop_together_and_start_on_the_target_without_failing_an_update() {
+    let mut web = with_shared_volume();
+    begin_move(&mut web);
+    assert_eq!(explain_slots(&web.cluster.state)[0].stays, "");
+    assert!(bound_replica_on(&web.cluster.state, "b").is_some());
+    assert_eq!(web.hosts(), ["a", "a"]);
+    advance(&mut web, MovePhase::Copied);
+    assert!(web.hosts().is_empty());
+    advance(&mut web, MovePhase::Committed);
+    web.set_image("v2");
+    web.wait(2 * DEADLINE_MS);
+    assert_eq!(
+        explain_slots(&web.cluster.state)[0].waits,
+        "waits for its volume data, which moves to b"
+    );
+    advance(&mut web, MovePhase::Arrived);
+    web.wait(MONITOR_MS);
+    assert_eq!((web.hosts(), web.images()), (vec!["b"; 2], vec!["v2"; 2]));
+    assert!(web.cluster.state.volume_moves.is_empty());
+}
+
+#[test]
+fn slots_return_to_the_source_after_an_abort() {
+    let mut web = with_shared_volume();
+    begin_move(&mut web);
+    advance(&mut web, MovePhase::Copied);
+    web.cluster.set_availability("a", Availability::Active);
+    web.settle();
+    assert_eq!((web.hosts(), web.min_running), (vec!["a"; 2], 0));
+}
+
+#[test]
+fn slot_that_gave_up_finds_its_volume_at_the_next_deploy() {
+    let mut web = with_shared_volume();
+    web.exit(2, "v1", 1);
+    begin_move(&mut web);
+    advance(&mut web, MovePhase::Copied);
+    advance(&mut web, MovePhase::Arrived);
+    assert_eq!(
+        (web.hosts(), bound_replica_on(&web.cluster.state, "a")),
+        (vec!["b"], None)
+    );
+    web.cluster.lose_hosts(&["a"]);
+    web.update(|_| {});
+    assert_eq!(web.hosts(), ["b", "b"]);
+}

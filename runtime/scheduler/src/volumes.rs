@@ -1,0 +1,16 @@
+//! Moves the local volumes of a drained host (ADR 30).
+//!
+//! ```text
+//!   scheduler   Copying ·········► Stopping ·······································► deletes the move
+//!   source         └─► copy ─► Copied  └─► lock, copy ─► Committed ─► set aside ─► Released
+//!   target                                                                            └─► unlock ─► Arrived
+//! ```
+//!
+//! Before `Committed`, the scheduler aborts a move by deleting it. The source gives up its copy on disk before the
+//! target unlocks its own, so that not even a restored store can lead to two usable copies.
+
+pub mod commands;
+mod documents;
+pub mod mover;
+
+pub use documents::{MovePhase, VolumeDrain, VolumeMove, old_copy_name, original_name};

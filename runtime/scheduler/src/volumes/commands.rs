@@ -1,0 +1,131 @@
+//! Starts a drain with volumes for a client, and reports its progress.
+
+use berth_wire::cluster::Availability;
+use berth_wire::transaction::Transaction;
+use serde_json::{Value, json};
+
+use super::mover::is_anonymous_volume;
+use super::{MovePhase, VolumeDrain, VolumeMove, old_copy_name};
+use crate::documents::StoredHostSettings;
+use crate::keys;
+use crate::services::guard::require_v2;
+use crate::services::{ServiceError, error};
+use crate::state::State;
+use crate::writes::TransactionBuilder;
+
+/// Drains the host with this ID, with its volumes. Repeating the command retries the moves that have failed.
+///
+/// # Errors
+/// If the host is unknown or fails [`check_drainable`], or any host's version is too old.
+pub fn drain_with_volumes(state: &State, host: &str) -> Result<Transaction, ServiceError> {
+    if !state.hosts.contains_key(host) {
+        return Err(error(404, format!("node {host} not found")));
+    }
+    check_drainable(state, host)?;
+    let mut writes = TransactionBuilder::default();
+    require_v2(state, "moving volumes", &mut writes)?;
+    let (key, known) = (keys::document_key("settings", host), state.settings.get(host));
+    let mut settings: StoredHostSettings = known.map(|known| (**known).clone()).unwrap_or_default();
+    settings.host.availability = Availability::Drain;
+    settings.availability_index = None;
+    settings.moves_volumes = true;
+    Ok(writes.if_key_unchanged(key.clone(), known).set(key, &settings).build())
+}
+
+/// Checks that the store knows what a drain of the host would move.
+///
+/// # Errors
+/// 503 if the host has not confirmed its containers since a restore.
+pub fn check_drainable(state: &State, host: &str) -> Result<(), ServiceError> {
+    if !state.restored.contains_key(host) {
+        return Ok(());
+    }
+    let name = state.host_name(host);
+    let message = format!(
+        "{name} has not confirmed its containers since the store was restored: drain it when it is back. If that host \
+         is gone for good: berth hosts rm {name}"
+    );
+    Err(error(503, message))
+}
+
+/// The response to a request that needs a volume while it moves.
+#[must_use]
+pub fn volume_moving_error(volume: &str) -> ServiceError {
+    error(409, format!("volume {volume} is moving to another host"))
+}
+
+/// Checks that a volume can be removed or get a new user.
+///
+/// # Errors
+/// 409 from the start of its move until it has arrived.
+pub fn check_not_moving(state: &State, volume: &str) -> Result<(), ServiceError> {
+    if state
+        .move_of_volume(volume)
+        .is_some_and(|moving| moving.phase < MovePhase::Arrived)
+    {
+        return Err(volume_moving_error(volume));
+    }
+    Ok(())
+}
+
+/// The volume that stands for several in a message: the first named one, if there is one.
+#[must_use]
+pub fn main_volume<'a>(volumes: impl IntoIterator<Item = &'a String>) -> &'a str {
+    let main = volumes.into_iter().min_by_key(|name| is_anonymous_volume(name));
+    main.map_or("", String::as_str)
+}
+
+/// The results so far of the host's latest command, never those of an earlier one.
+pub(crate) fn current_drain(state: &State, host: &str) -> VolumeDrain {
+    let since = state.availability_index(host).unwrap_or(0);
+    match state.volume_drains.get(host).filter(|drain| drain.since == since) {
+        Some(drain) => VolumeDrain::clone(drain),
+        None => VolumeDrain {
+            since,
+            ..VolumeDrain::default()
+        },
+    }
+}
+
+/// The response of `GET /berth/drains/{host}` for the host with this ID.
+#[must_use]
+pub fn drain_progress(state: &State, host: &str) -> Value {
+    let (drain, is_draining) = (current_drain(state, host), state.drains_volumes(host));
+    let moving = state.volume_moves.get(host).map(|moving| {
+        json!({
+            "volumes": moving.volumes, "to": state.host_name(&moving.target), "phase": moving.phase,
+            "copied_bytes": moving.copied_bytes, "total_bytes": moving.total_bytes,
+            "waits": wait_reason(state, moving).unwrap_or_default(),
+        })
+    });
+    let moved = drain.moved.iter().map(|(volume, (id, to))| {
+        json!({ "volume": volume, "to": state.host_name(to), "old_copy": old_copy_name(volume, id) })
+    });
+    let stays = drain
+        .stays
+        .iter()
+        .map(|(volume, reason)| json!({ "volume": volume, "reason": reason }));
+    let (moved, stays): (Value, Value) = (moved.collect(), stays.collect());
+    let is_finished = moving.is_none() && (drain.is_finished || !is_draining);
+    json!({ "is_draining": is_draining, "is_finished": is_finished, "moving": moving, "moved": moved, "stays": stays })
+}
+
+/// What holds up a move indefinitely. Before the commit, the same causes abort it.
+fn wait_reason(state: &State, moving: &VolumeMove) -> Option<String> {
+    let awaited = match moving.phase {
+        MovePhase::Copying | MovePhase::Copied | MovePhase::Stopping => return None,
+        MovePhase::Committed => &moving.source,
+        MovePhase::Released | MovePhase::Arrived => &moving.target,
+    };
+    if !state.is_host_ready(awaited) {
+        return Some(format!(
+            "waits for host {}, which is not ready",
+            state.host_name(awaited)
+        ));
+    }
+    moving.containers.keys().find_map(|id| {
+        let container = state.containers.get(id).filter(|one| one.is_handing_over())?;
+        let failure = container.current_failure()?;
+        Some(format!("waits for container {}: {}", container.name(), failure.message))
+    })
+}

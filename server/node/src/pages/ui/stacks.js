@@ -1,0 +1,215 @@
+// The stacks view: a table of the cluster's services and jobs, or one with its tasks and its last failure.
+
+import { age, logCommand } from './containers.js';
+import { el, showOnly, untrusted, update } from './dom.js';
+import { readLogTail } from './log.js';
+import { Polled, readCluster } from './monitor.js';
+import { containerLink, hostLink, route, serviceLink } from './route.js';
+import { Table, badge, card, detail } from './table.js';
+import { errorNotice } from './trouble.js';
+
+/**
+ * @typedef {{id: string, name: string, alias: string, host: string, host_id: string, state: string, error: string,
+ *   is_active: boolean, is_up_to_date: boolean, time: number}} Task
+ * @typedef {{id: string, name: string, stack: string, image: string, mode: string, cron: string, ports: ?object[],
+ *   desired: number, running: number, up_to_date: number, completed: number, state: string, message: string,
+ *   tasks: Task[]}} Service
+ */
+
+/** How much of a failed task's log is shown. */
+const LOG_LINES = 20;
+/** The CSS class for each state of a service, least urgent first. */
+const STATES = {
+  completed: 'dim',
+  scheduled: 'dim',
+  running: 'good',
+  deploying: 'new',
+  degraded: 'mild',
+  failed: 'bad',
+};
+/** The same for tasks. Any other state is on the way to `running`. */
+const TASK_STATES = {
+  complete: 'dim',
+  shutdown: 'dim',
+  running: 'good',
+  pending: 'mild',
+  failed: 'bad',
+  rejected: 'bad',
+};
+
+/** @type {(service: Service) => HTMLElement} */
+const stateOf = ({ state }) => badge(STATES[state] ?? 'dim', state);
+
+/** @type {(task: Task) => any} */
+const hostOf = ({ host, host_id: id }) => (id ? el('a', { href: hostLink(id) }, untrusted(host)) : 'no host');
+
+/** @type {(task: Task) => boolean} */
+const hasContainer = ({ host_id: host, state }) => host !== '' && !['pending', 'preparing', 'rejected'].includes(state);
+
+/** @type {(service: ?Service) => Task | undefined} */
+const lastFailure = (service) =>
+  service?.tasks.filter(({ error }) => error).sort((one, other) => other.time - one.time)[0];
+
+/** @param {Service} service @returns {any} The counts of slots, with a bar during a deploy. */
+function replicasOf({ mode, state, desired, running, up_to_date: upToDate, completed, tasks }) {
+  if (state === 'scheduled' && !tasks.length) return el('span', { class: 'dim' }, 'no run yet');
+  const isJob = mode.endsWith('-job');
+  const isDeploying = state === 'deploying';
+  const notes = [
+    isJob ? running && `${running} running` : completed && `${completed} completed`,
+    !isJob && (isDeploying || upToDate < running) && `${upToDate} up to date`,
+  ];
+  return [
+    isJob ? `${completed}/${desired} completed` : `${running}/${desired} running`,
+    isDeploying && el('progress', { max: desired, value: isJob ? completed : upToDate, 'aria-label': 'Progress' }),
+    el('small', {}, notes.filter(Boolean).join(' · ')),
+  ];
+}
+
+/** @type {import('./table.js').Column[]} */
+const SERVICE_COLUMNS = [
+  {
+    title: 'Service',
+    order: ({ name }) => name,
+    cell: ({ name, message }) => [
+      el('a', { href: serviceLink(name) }, untrusted(name)),
+      message && el('small', { class: 'mild' }, untrusted(message)),
+    ],
+  },
+  { title: 'State', order: ({ state }) => Object.keys(STATES).indexOf(state), cell: stateOf },
+  { title: 'Replicas', order: ({ desired }) => desired, cell: replicasOf },
+  { title: 'Image', order: ({ image }) => image, cell: ({ image }) => untrusted(image.split('@')[0], 'dim') },
+  { title: 'Stack', order: ({ stack }) => stack, cell: ({ stack }) => untrusted(stack || '–') },
+];
+
+/** @type {import('./table.js').Column[]} */
+const TASK_COLUMNS = [
+  {
+    title: 'Task',
+    order: ({ position }) => position,
+    cell: (task) => [
+      el(hasContainer(task) ? 'a' : 'span', hasContainer(task) ? { href: containerLink(task.id) } : {}, task.key),
+      task.error && el('small', { class: 'bad' }, untrusted(task.error)),
+    ],
+  },
+  {
+    title: 'Slot',
+    order: ({ name }) => name,
+    cell: ({ name, alias }) => [untrusted(name), el('small', {}, untrusted(alias))],
+  },
+  {
+    title: 'State',
+    order: ({ state }) => state,
+    cell: ({ state, is_active: isActive, is_up_to_date: isUpToDate }) => [
+      badge(TASK_STATES[state] ?? 'new', state),
+      el('small', {}, isActive ? !isUpToDate && 'outdated' : 'replaced'),
+    ],
+  },
+  { title: 'Host', order: ({ host }) => host, cell: hostOf },
+  { title: 'Changed', order: ({ time }) => time, cell: ({ time }) => age(time / 1e9) },
+];
+
+/** @param {Service} service @returns {object} */
+function serviceRow(service) {
+  const { id, name, stack, state, mode, image, message } = service;
+  return { ...service, key: id, text: [name, stack, state, mode, image, message].join(' ') };
+}
+
+/** @param {Task} task @param {number} position Within a slot, a newer task has a higher one. @returns {object} */
+function taskRow(task, position) {
+  const { id, name, alias, state, host, error } = task;
+  const key = id.slice(0, 12);
+  return { ...task, position, key, text: [key, name, alias, state, host, error].join(' ') };
+}
+
+/** @param {Service} service @returns {any[]} */
+function serviceDetails(service) {
+  const { name, stack, mode, cron, image, ports, message } = service;
+  const title = [el('a', { href: '#/stacks' }, 'Stacks'), '›', el('h1', {}, untrusted(name))];
+  const port = ({ PublishedPort, TargetPort, Protocol }) =>
+    `${PublishedPort ? `${PublishedPort}→` : ''}${TargetPort}/${Protocol}`;
+  const facts = [
+    message && detail('Problem', untrusted(message, 'mild')),
+    detail('Replicas', replicasOf(service)),
+    stack && detail('Stack', untrusted(stack)),
+    detail('Mode', mode),
+    cron && detail('Schedule', untrusted(cron, 'mono'), ' (UTC)'),
+    detail('Image', untrusted(image, 'mono')),
+    ports?.length > 0 && detail('Ports', untrusted(ports.map(port).join(', '), 'mono')),
+  ];
+  return [el('header', { class: 'title' }, title, stateOf(service)), card(null, el('dl', { class: 'facts' }, facts))];
+}
+
+/** @param {Task} task @param {Polled<HTMLElement[]>} log @returns {HTMLElement} */
+function failureCard(task, { value: lines, error }) {
+  return card(
+    'Last failure',
+    el('p', {}, untrusted(task.name), ' on ', hostOf(task), ', ', age(task.time / 1e9)),
+    el('p', { class: 'bad' }, untrusted(task.error)),
+    lines && el('div', { class: 'log mono', tabindex: '0', role: 'log' }, lines.length ? lines : 'no output'),
+    error && el('p', { class: 'dim' }, 'Its host does not provide the log.'),
+  );
+}
+
+export class Stacks {
+  /** @param {import('./monitor.js').Monitor} monitor @param {() => void} changed */
+  constructor(monitor, changed) {
+    Object.assign(this, { monitor, head: el('div', {}), failure: el('div', { class: 'failure' }), logPath: null });
+    this.list = new Polled(() => readCluster('stacks'), changed);
+    this.log = new Polled(() => readLogTail(this.logPath, LOG_LINES), changed);
+    this.services = new Table('services', SERVICE_COLUMNS);
+    this.tasks = new Table('tasks', TASK_COLUMNS);
+    this.element = el('section', { class: 'page stacks', 'aria-label': 'Stacks' });
+  }
+
+  /** Discards what was read, so that it is never shown later or to another user. */
+  clear() {
+    this.list.clear();
+    this.selectLog(null);
+  }
+
+  load() {
+    this.list.load();
+    if (this.logPath) this.log.load();
+  }
+
+  /** @param {?string} path */
+  selectLog(path) {
+    if (path === this.logPath) return;
+    this.logPath = path;
+    this.log.clear();
+    if (path) this.log.load();
+  }
+
+  /** @param {string} search */
+  render(search) {
+    const { value, error } = this.list;
+    const { id } = route();
+    const service = value?.find(({ name }) => name === id);
+    update(this.head, [id, service, Boolean(value), error?.message], () => [
+      this.notice(id !== '' && !service),
+      service && serviceDetails(service),
+    ]);
+    this.renderFailure(lastFailure(service));
+    const [table, rows] = id ? [this.tasks, service?.tasks.map(taskRow)] : [this.services, value?.map(serviceRow)];
+    if (rows) table.show(rows, search);
+    this.element.classList.toggle('stale', Boolean(error));
+    showOnly(this.element, this.head, this.failure, rows && table.element);
+  }
+
+  /** @param {boolean} isMissing @returns {any} */
+  notice(isMissing) {
+    const { value, error } = this.list;
+    if (error && error.status !== 404) return errorNotice('The services cannot be read', error);
+    if (!value) return el('p', { class: 'notice' }, error ? 'This store has no stacks.' : 'reading …');
+    return isMissing && el('p', { class: 'notice' }, 'There is no such service.');
+  }
+
+  /** @param {Task} [task] */
+  renderFailure(task) {
+    const mayRead = task && hasContainer(task) ? this.monitor.summary.value?.logs : null;
+    this.selectLog(mayRead ? [task.host_id, 'logs', task.id].map(encodeURIComponent).join('/') : null);
+    const shown = [task, mayRead, this.log.value?.map((line) => line.textContent), Boolean(this.log.error)];
+    update(this.failure, shown, () => task && [failureCard(task, this.log), mayRead === false && logCommand(task)]);
+  }
+}

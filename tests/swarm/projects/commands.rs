@@ -1,0 +1,181 @@
+//! Each subcommand of `berth compose` on a stack, and the keys that `docker stack deploy` drops.
+
+use std::fs;
+use std::os::unix::fs::FileTypeExt as _;
+
+use berth_harness::Process;
+use nix::sys::signal::Signal;
+
+use super::*;
+
+const SITE: &str = r#"
+x-app: &app {image: app, stop_signal: SIGKILL}
+secrets:
+  token: {file: ./token}
+configs:
+  page: {content: "${PAGE}"}
+services:
+  setup: {<<: *app, command: echo prepared}
+  web:
+    <<: *app
+    command: [sh, -c, "echo serving on $$HOSTNAME; exec httpd -f -h /www"]
+    environment: {FORMAT: "{{level}}"}
+    ports: ["8080:80"]
+    volumes: [/cache]
+    secrets: [token]
+    configs: [{source: page, target: /www/index.html}]
+    depends_on:
+      setup: {condition: service_completed_successfully}
+    deploy: {replicas: 2, update_config: {monitor: 500ms, parallelism: 0}}
+"#;
+
+/// Continues [`SITE`].
+const TOOL: &str = r#"
+  tool:
+    <<: *app
+    command: sleep 10000
+    container_name: toolbox
+    privileged: true
+    shm_size: 8m
+    devices: ["/dev/null:/dev/sink"]
+    volumes: ["./token:/token:ro"]
+    deploy: {update_config: {monitor: 500ms}}
+"#;
+
+#[test]
+fn subcommands_and_options_work_on_a_stack() {
+    let cluster = Fixture::start_berth();
+    let site = Project::new(cluster.hosts(), "site", &format!("{SITE}{TOOL}"));
+    site.write(".env", "PAGE=one");
+    site.write("token", "sesame");
+    assert_up(&site, 0, &["Service site_web Running 2/2"]);
+    cluster.expect_page(8080, "one");
+    check_options(&cluster);
+    check_lists(&site);
+    check_sessions(&cluster, &site);
+    check_rejected_commands(&cluster, &site);
+    check_restart_and_streams(&cluster, &site);
+    check_changes(&cluster, &site);
+
+    site.compose("down -v").ok();
+    assert_nothing_is_deployed(&cluster);
+    assert_eq!(all_volumes(&cluster), [""; 0]);
+}
+
+fn check_options(cluster: &Fixture) {
+    let tool = cluster.expect_running("site_tool", 1).remove(0);
+    assert_eq!(tool.host, Some(0), "its paths are those of the host that was asked");
+    assert_eq!(tool.read("/token"), "sesame");
+    // moby/moby#25303: services had no devices, no privileged mode and no size of /dev/shm.
+    assert!(
+        fs::metadata(tool.path("/dev/sink"))
+            .unwrap()
+            .file_type()
+            .is_char_device()
+    );
+    let docker = cluster_docker_cli(cluster.hosts(), 0);
+    assert_eq!(docker.inspect("toolbox", "/HostConfig/Privileged"), "true");
+    assert_prints(
+        &docker.run(&["exec", "toolbox", "grep", "/dev/shm", "/proc/mounts"]),
+        0,
+        &["size=8192k"],
+    );
+}
+
+fn check_lists(site: &Project) {
+    let names = site.compose("ps --format {{.Name}}");
+    assert_eq!(sorted_lines(names.ok()), ["site-web-1", "site-web-2", "toolbox"]);
+    for (line, fragments) in [
+        ("ps", ["site-web-2", "8080->80/tcp"]),
+        ("ps -a", ["site-setup-1", "Exited (0)"]),
+        ("ls", ["site", "running(3)"]),
+        ("port web 80", ["0.0.0.0", ":8080"]),
+        ("images", ["site-web-2", "app"]),
+        ("top web", ["web", "httpd"]),
+        ("stats --no-stream web", ["site-web-1", "site-web-2"]),
+        ("logs setup", ["setup-1", "prepared"]),
+        ("wait setup", ["site-setup-1", "status code 0"]),
+    ] {
+        assert_prints(&site.compose(line), 0, &fragments);
+    }
+}
+
+fn check_sessions(cluster: &Fixture, site: &Project) {
+    let web = cluster.expect_running("site_web", 2);
+    assert_eq!(
+        site.compose("exec -T --index 2 web hostname").ok(),
+        web[1].read("/etc/hostname").trim()
+    );
+    assert_prints(&site.compose("exec -T web env"), 0, &["FORMAT={{level}}"]);
+    site.compose("cp --index 2 token web:/tmp/copy").ok();
+    assert_eq!(web[1].read("/tmp/copy"), "sesame");
+    assert_eq!(site.compose("run --rm -T setup wget -qO- http://web/").ok(), "one");
+}
+
+fn check_rejected_commands(cluster: &Fixture, site: &Project) {
+    let web = cluster.expect_running("site_web", 2);
+    for command in ["create", "start", "stop", "kill", "rm", "pause", "unpause"] {
+        site.compose(command)
+            .assert_fails(&format!("compose {command} does not work on a stack: "));
+    }
+    for flag in ["--no-start", "--no-recreate", "--abort-on-container-exit"] {
+        site.compose(&format!("up {flag}")).assert_fails(flag);
+    }
+    site.compose("--dry-run down").assert_fails("--dry-run");
+    site.write("compose.yaml", &format!("{SITE}{TOOL}    volumes_from: [web]\n"));
+    site.compose("up -d --force-recreate").assert_fails("volumes_from");
+    site.write("compose.yaml", &format!("{SITE}{TOOL}"));
+    assert_eq!(cluster.expect_running("site_web", 2), web);
+}
+
+fn check_restart_and_streams(cluster: &Fixture, site: &Project) {
+    let start = |line: &str, file: &str| Process::start(&mut site.command(line), &site.path(file));
+    let count_starts = |log: &str| log.matches("serving on").count();
+    let (events, logs) = (start("events web", "events.out"), start("logs -f web", "logs.out"));
+    let mut attached = start("up", "up.out");
+    expect_eq(|| count_starts(&logs.output()), 2_usize);
+    expect_that(
+        || attached.output(),
+        |output| output.contains("Service site_web Unchanged"),
+    );
+
+    let old = cluster.expect_running("site_web", 2);
+    site.compose("restart web").ok();
+    let new = cluster.expect_replaced("site_web", &old);
+    expect_eq(|| count_starts(&logs.output()), 4_usize);
+    assert_eq!(count_starts(site.compose("logs web").ok()), 4);
+    expect_that(
+        || events.output(),
+        |output| output.contains(&format!("start {}", new[1].container)),
+    );
+    expect_that(
+        || attached.output(),
+        |output| output.contains(new[1].read("/etc/hostname").trim()),
+    );
+
+    attached.signal(Signal::SIGINT);
+    attached.wait(TIMEOUT);
+    assert_up(site, 0, &["Service site_web Unchanged"]);
+    assert_eq!(cluster.expect_running("site_web", 2), new, "Ctrl-C only detaches");
+}
+
+fn check_changes(cluster: &Fixture, site: &Project) {
+    let web = cluster.expect_running("site_web", 2);
+    assert_prints(&site.compose("scale web=3"), 0, &["Service site_web Running 3/3"]);
+    assert_eq!(cluster.expect_running("site_web", 3)[..2], web);
+
+    site.write("compose.yaml", SITE);
+    let plan = ["keep site_setup", "scale site_web on host", "remove site_tool"];
+    assert_prints(&site.compose("up --dry-run --remove-orphans"), 0, &plan);
+    assert_eq!(cluster.get("/services/site_tool").status, 200);
+
+    site.write(".env", "PAGE=two");
+    site.write("token", "changed");
+    let progress = ["Service site_setup Unchanged", "Service site_tool Removed"];
+    assert_prints(&site.compose("up -d --remove-orphans"), 0, &progress);
+    assert_eq!(
+        cluster.expect_replaced("site_web", &web)[0].read("/run/secrets/token"),
+        "changed"
+    );
+    cluster.expect_page(8080, "two");
+}
