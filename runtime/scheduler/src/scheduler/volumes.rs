@@ -17,6 +17,7 @@ use crate::keys;
 use crate::services::constraints::slots_have_followed;
 use crate::state::{State, Stored};
 use crate::volumes::commands::{current_drain, main_volume};
+use crate::volumes::mover::MAX_INVENTORY_ITEMS;
 use crate::volumes::{MovePhase, VolumeDrain, VolumeMove};
 use sets::{Obstacle, VolumeSet, volume_sets};
 
@@ -78,6 +79,11 @@ impl<'a> SchedulingRound<'a, '_> {
         let state = self.state;
         let (mut next, mut is_user_waiting) = (None, false);
         drain.stays.clear();
+        let status = state.status.get(source);
+        if status.is_some_and(|status| status.inventory.volumes.len() >= MAX_INVENTORY_ITEMS) {
+            let reason = format!("a host reports only {MAX_INVENTORY_ITEMS} volumes: remove old copies");
+            drain.stays.insert("(any unlisted)".to_owned(), reason);
+        }
         drain.is_finished = !state
             .volume_moves
             .values()

@@ -7,7 +7,9 @@ use berth_wire::docker::{ContainerSummary, MountPoint};
 
 use super::cluster::{Cluster, HOST_LEASE_VALUE, named_request, request_preferring_host};
 use crate::volumes::commands::{drain_progress, drain_with_volumes};
-use crate::volumes::mover::{LocalVolumes, Mark, MoverStep, Transfer, is_anonymous_volume, plan_steps};
+use crate::volumes::mover::{
+    LocalVolumes, MAX_INVENTORY_ITEMS, Mark, MoverStep, Transfer, is_anonymous_volume, plan_steps,
+};
 use crate::volumes::{MovePhase, VolumeMove, old_copy_name};
 use crate::{Agent, LocalResource, ResourceLocation, RunState, keys};
 
@@ -362,4 +364,20 @@ fn a_restore_aborts_the_move() {
         drain.cluster.revive(host);
     }
     drain.assert_ends_on("a");
+}
+
+#[test]
+fn a_full_inventory_may_hide_volumes_that_stay() {
+    let mut drain = Drain::with_volume("data");
+    let old = (1..MAX_INVENTORY_ITEMS).map(|number| old_copy_name(&format!("a{number}"), "0123456789ab"));
+    drain
+        .cluster
+        .publish_status("a", |status| status.inventory.volumes.extend(old));
+    drain.start();
+    drain.assert_ends_on("b");
+    assert!(
+        drain.cluster.state.volume_drains["a"]
+            .stays
+            .contains_key("(any unlisted)")
+    );
 }
