@@ -381,3 +381,15 @@ fn a_full_inventory_may_hide_volumes_that_stay() {
             .contains_key("(any unlisted)")
     );
 }
+
+#[test]
+fn an_anonymous_volume_of_a_local_container_is_reported_as_staying() {
+    let (mut drain, volume) = (Drain::with_volume("data"), "f".repeat(64));
+    drain.list_container("shell", &[volume.as_str()]);
+    drain.start();
+    drain.assert_ends_on("b");
+    assert_eq!(
+        drain.cluster.state.volume_drains["a"].stays[&volume],
+        "container shell of its own socket"
+    );
+}

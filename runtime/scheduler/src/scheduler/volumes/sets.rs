@@ -286,6 +286,10 @@ impl<'a> Partition<'a> {
                 let name = one.names.first().unwrap_or(&one.id).trim_start_matches('/');
                 let reason = format!("container {name} of its own socket");
                 self.obstacles.push((volumes(one), Obstacle::Stays(reason)));
+                // The inventory lacks anonymous volumes.
+                for volume in volumes(one) {
+                    self.join(VolumeSet::of([volume]));
+                }
             }
         }
     }
