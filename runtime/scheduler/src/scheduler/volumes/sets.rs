@@ -6,7 +6,7 @@ use berth_wire::docker::{ContainerSummary, MountPoint};
 
 use crate::documents::Image;
 use crate::group::{ColocationGroup, GroupMember};
-use crate::services::constraints::task_volumes;
+use crate::services::constraints::{meets_constraints, task_volumes};
 use crate::services::template::expand;
 use crate::services::{Service, Task, TaskRef};
 use crate::state::{ContainerState, State};
@@ -18,6 +18,8 @@ use crate::volumes::original_name;
 const MAX_SET_SIZE: usize = 256;
 /// The name of a volume's old copy must fit into a directory entry. A volume with a longer name stays.
 const MAX_NAME_BYTES: usize = 230;
+/// Marks the position of the slot number in an expanded name.
+const ANY_SLOT: u64 = u64::MAX;
 /// Identifies a task's container in a status that is older than the task's deletion.
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
@@ -40,6 +42,8 @@ pub(super) struct VolumeSet<'a> {
     pub(super) containers: BTreeMap<String, BTreeMap<String, String>>,
     /// The active tasks that follow the volumes, including those that have ended.
     pub(super) tasks: Vec<TaskRef<'a>>,
+    /// The services without an active task whose next one will need the volumes.
+    pub(super) idle_services: Vec<&'a Service>,
     pub(super) obstacle: Option<Obstacle>,
 }
 
@@ -87,6 +91,7 @@ impl<'a> VolumeSet<'a> {
         self.groups.extend(other.groups);
         self.containers.extend(other.containers);
         self.tasks.extend(other.tasks);
+        self.idle_services.extend(other.idle_services);
         self.add_obstacle(other.obstacle);
     }
 
@@ -245,17 +250,40 @@ impl<'a> Partition<'a> {
     }
 
     /// Keeps together what the service's next task will need, even if it has none now.
-    fn add_service(&mut self, service: &Service, inventory: &BTreeSet<String>) {
+    fn add_service(&mut self, service: &'a Service, inventory: &BTreeSet<String>) {
         let (state, host, settings) = (self.state, self.host, &service.current.settings);
         let revision = state.services.revision(&service.current.revision);
-        let templates = revision.into_iter().flat_map(|revision| &revision.spec.volumes);
-        let named = templates.map(|name| expand(name, state, service, &Task::default(), host));
-        let all = named.chain(settings.shared_volumes.iter().cloned());
-        let set = VolumeSet::of(all.filter(|name| inventory.contains(name)));
+        let names = |slot: u64, on: &str| -> BTreeSet<String> {
+            let task = Task {
+                slot,
+                ..Task::default()
+            };
+            let templates = revision.into_iter().flat_map(|revision| &revision.spec.volumes);
+            let expanded = templates.map(|name| expand(name, state, service, &task, on));
+            expanded.chain(settings.shared_volumes.iter().cloned()).collect()
+        };
         if settings.is_stateless {
-            self.disposable.extend(set.volumes);
-        } else if !set.volumes.is_empty() {
-            self.join(set);
+            self.disposable.extend(&names(0, host) & inventory);
+            return;
+        }
+        let active = state
+            .services
+            .tasks_where(|task| task.service == service.id && !task.is_retired());
+        let is_idle = active.is_empty() && meets_constraints(state, service, host);
+        for slot in slots_with_volumes(&names(ANY_SLOT, host), inventory) {
+            let volumes = &names(slot, host) & inventory;
+            if volumes.is_empty() {
+                continue;
+            }
+            if is_idle {
+                let reason = format!("service {} names its volume after the host", service.name);
+                self.obstacles
+                    .push((&volumes - &names(slot, ""), Obstacle::Stays(reason)));
+            }
+            self.join(VolumeSet {
+                idle_services: is_idle.then_some(service).into_iter().collect(),
+                ..VolumeSet::of(volumes)
+            });
         }
     }
 
@@ -313,6 +341,19 @@ impl<'a> Partition<'a> {
         sets.sort_by_cached_key(|set| (!set.is_used(), set.volumes.first().cloned()));
         sets
     }
+}
+
+/// The slots that may have volumes in `inventory`, given the names for [`ANY_SLOT`]. Always includes 0.
+fn slots_with_volumes(patterns: &BTreeSet<String>, inventory: &BTreeSet<String>) -> BTreeSet<u64> {
+    let (marker, mut slots) = (ANY_SLOT.to_string(), BTreeSet::from([0]));
+    for (prefix, suffix) in patterns
+        .iter()
+        .filter_map(|pattern| pattern.split_once(marker.as_str()))
+    {
+        let slot_of = |name: &String| name.strip_prefix(prefix)?.strip_suffix(suffix)?.parse::<u64>().ok();
+        slots.extend(inventory.iter().filter_map(slot_of));
+    }
+    slots
 }
 
 fn volume_mounts(container: &ContainerSummary) -> impl Iterator<Item = &MountPoint> {

@@ -93,7 +93,8 @@ impl<'a> SchedulingRound<'a, '_> {
         );
         // A slot whose task has ended needs no capacity, but its next task will follow the volumes.
         let ended = set.tasks.iter().filter(|one| one.has_ended());
-        for service in ended.filter_map(|one| state.services.all.get(&one.task.service)) {
+        let ended = ended.filter_map(|one| state.services.all.get(&one.task.service).map(|stored| &*stored.value));
+        for service in ended.chain(set.idle_services.iter().copied()) {
             let hosts = hosts_where(&|host: &str| meets_constraints(state, service, host));
             filters.push(HostCheck::OneOf(
                 format!("the constraints of service {}", service.name),

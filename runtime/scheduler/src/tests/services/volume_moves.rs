@@ -88,3 +88,21 @@ fn slot_that_gave_up_finds_its_volume_at_the_next_deploy() {
     web.update(|_| {});
     assert_eq!(web.hosts(), ["b", "b"]);
 }
+
+#[test]
+fn volumes_stay_usable_for_a_service_without_replicas() {
+    for (templates, names, moved) in [
+        (["d{{.Task.Slot}}", "e{{.Task.Slot}}"], ["d1", "e1"], Some(2)),
+        (["d{{.Node.ID}}", "logs"], ["da", "logs"], None),
+    ] {
+        let mut web = Web::create(|spec| {
+            spec.settings.replicas = Some(0);
+            spec.task.volumes = templates.map(str::to_owned).into();
+        });
+        web.cluster
+            .publish_status("a", |status| status.inventory.volumes = names.map(str::to_owned).into());
+        begin_move(&mut web);
+        let moving = web.cluster.state.volume_moves.get("a");
+        assert_eq!(moving.map(|moving| moving.volumes.len()), moved);
+    }
+}
