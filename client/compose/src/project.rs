@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::context::ServiceParseContext;
-use crate::definitions::{Network, Volume};
+use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Network, Volume};
 use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
@@ -30,6 +30,8 @@ pub struct Project {
     pub networks: BTreeMap<String, Network>,
     /// Volumes, keyed by their names in the Compose files.
     pub volumes: BTreeMap<String, Volume>,
+    /// The section and name of each external resource.
+    external: BTreeSet<(&'static str, String)>,
     /// Warnings from loading, with file and line.
     pub warnings: Vec<String>,
     /// Those of the warnings that also apply if the project runs as a stack.
@@ -118,6 +120,7 @@ impl Project {
             files,
             services,
             disabled_services: others,
+            external: external_names(&networks, &volumes, configs.values().chain(secrets.values())),
             networks,
             volumes,
             separator,
@@ -202,6 +205,14 @@ impl Project {
         self.services.contains_key(service) || self.disabled_services.contains(service)
     }
 
+    /// Whether a top-level section declares this name as external. The project may have created it earlier.
+    #[must_use]
+    pub fn is_external(&self, section: &'static str, name: &str) -> bool {
+        // The cluster socket may list it as `HOST/NAME`.
+        let name = name.rsplit_once('/').map_or(name, |(_, name)| name);
+        self.external.contains(&(section, name.to_owned()))
+    }
+
     /// Checks that all named services exist.
     ///
     /// # Errors
@@ -212,6 +223,21 @@ impl Project {
             None => Ok(()),
         }
     }
+}
+
+fn external_names<'a>(
+    networks: &BTreeMap<String, Network>,
+    volumes: &BTreeMap<String, Volume>,
+    files: impl Iterator<Item = &'a ConfigOrSecret>,
+) -> BTreeSet<(&'static str, String)> {
+    let networks = networks.values().filter(|network| network.external);
+    let volumes = volumes.values().filter(|volume| volume.external);
+    files
+        .filter(|file| file.source == ConfigOrSecretSource::External)
+        .map(|file| (file.section, file.name.clone()))
+        .chain(networks.map(|network| ("networks", network.create.name.clone())))
+        .chain(volumes.map(|volume| ("volumes", volume.create.name.clone())))
+        .collect()
 }
 
 /// Applies the active Compose profiles. Returns the enabled services and the names of the disabled ones.

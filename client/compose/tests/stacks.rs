@@ -5,12 +5,12 @@ use std::io;
 use std::path::Path;
 
 use berth_compose::stack::{DeployAction, ProjectKind, Rollout, StackPlan, StackStatus, Target, removal_order};
-use berth_compose::{ExistingResources, LoadEnvironment, LoadOptions, Project, UpOptions, names};
-use berth_wire::docker::{ContainerSummary, Empty, ImageInspect};
+use berth_compose::{DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions, names};
+use berth_wire::docker::{ContainerSummary, Empty, ImageInspect, VolumeResource};
 use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "
-volumes: {data: {}, cache: {}, nfs: {driver_opts: {type: nfs, device: ':/x'}}}
+volumes: {data: {}, cache: {}, kept: {external: true}, nfs: {driver_opts: {type: nfs, device: ':/x'}}}
 networks: {local: {driver: bridge}}
 secrets: {key: {file: ./key}, token: {external: true}}
 ";
@@ -348,4 +348,26 @@ fn a_slot_is_listed_as_its_serving_container_or_as_pending() {
     assert_eq!([&current[0].id, &current[0].names[0]], ["old", "/shop-web-1"]);
     assert_eq!(current[0].ports[0].public_port, Some(8080));
     assert_eq!(pending[0].status, "Pending (no suitable node)");
+}
+
+#[test]
+fn down_keeps_what_has_become_external() {
+    let project = web_with("scale: 1");
+    let mut existing = ExistingResources::default();
+    existing
+        .volumes
+        .extend(["kept", "shop_data"].map(|name| VolumeResource {
+            name: name.to_owned(),
+            labels: Some(BTreeMap::from([(names::PROJECT_LABEL.to_owned(), "shop".to_owned())])),
+            ..VolumeResource::default()
+        }));
+    let options = DownOptions {
+        volumes: true,
+        ..DownOptions::default()
+    };
+    let down = Plan::for_compose_down(&existing, "shop", Some(&project), &options);
+    let subjects: Vec<&str> = down.steps.iter().map(|step| step.subject.as_str()).collect();
+    assert_eq!(subjects, ["Volume shop_data"]);
+    assert!(project.is_external("secrets", "token"));
+    assert!(!project.is_external("secrets", "shop_key"));
 }

@@ -42,7 +42,7 @@ pub(in crate::compose) async fn down(
         wait_for_tasks(client, &context.name, is_removed).await?;
     }
     if args.services.is_empty() {
-        secrets::remove(client, &context.name).await?;
+        secrets::remove(client, &context.name, context.project.as_ref()).await?;
     }
     Ok(())
 }

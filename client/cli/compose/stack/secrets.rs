@@ -7,7 +7,7 @@ use std::io::Read as _;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_compose::{ConfigOrSecret, ConfigOrSecretSource, names};
+use berth_compose::{ConfigOrSecret, ConfigOrSecretSource, Project, names};
 use berth_sdk::EngineClient;
 use serde_json::{Value, json};
 
@@ -91,11 +91,14 @@ fn failure(file: &ConfigOrSecret, error: anyhow::Error) -> Failure {
     Failure::new(FAILED, error.context(describe(file)))
 }
 
-/// Removes all of the project's secrets and configs, except those that a service still uses.
-pub(super) async fn remove(client: &EngineClient, project: &str) -> Result<(), Failure> {
+/// Removes all of the project's secrets and configs, except those that a service still uses or that are now external.
+pub(super) async fn remove(client: &EngineClient, project: &str, files: Option<&Project>) -> Result<(), Failure> {
     let mut progress = Progress::new(false);
     for (section, title) in SECTIONS {
         for name in versions(client, project, section).await?.into_keys() {
+            if files.is_some_and(|files| files.is_external(section, &name)) {
+                continue;
+            }
             let status = match ignore_not_found(client.delete_value(&format!("/{section}/{name}")).await.map(drop)) {
                 Ok(()) => "Removed".to_owned(),
                 Err(error) if error.engine_status() == Some(400) => format!("left: {error}"),

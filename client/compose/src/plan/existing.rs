@@ -204,6 +204,12 @@ impl Plan {
         project: Option<&Project>,
         options: &DownOptions,
     ) -> Self {
+        let mut own = state.clone();
+        if let Some(project) = project {
+            own.networks.retain(|one| !project.is_external("networks", &one.name));
+            own.volumes.retain(|one| !project.is_external("volumes", &one.name));
+        }
+        let state = &own;
         let dependencies = service_dependency_graph(state, project);
         let is_known = |service: &str| project.is_none_or(|project| project.defines(service));
         let named = &options.services;
