@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 const DEFINITIONS: &str = "
 volumes: {data: {}, cache: {}, kept: {external: true}, nfs: {driver_opts: {type: nfs, device: ':/x'}}}
 networks: {local: {driver: bridge}}
-secrets: {key: {file: ./key}, token: {external: true}}
+secrets: {key: {file: ./key}, twin: {name: shop_key, file: ./twin}, token: {external: true}}
 ";
 
 const SHOP: &str = "db: {image: db}, \
@@ -370,4 +370,11 @@ fn down_keeps_what_has_become_external() {
     assert_eq!(subjects, ["Volume shop_data"]);
     assert!(project.is_external("secrets", "token"));
     assert!(!project.is_external("secrets", "shop_key"));
+}
+
+#[test]
+fn different_secrets_cannot_share_a_name() {
+    let project = project("web: {image: app, secrets: [key]}, db: {image: db, secrets: [twin]}");
+    let error = plan(&project, &status(&[])).unwrap_err();
+    assert!(error.contains("two different secrets"), "{error}");
 }

@@ -78,6 +78,7 @@ impl Project {
             .filter_map(|name| project.services.get(name))
             .map(|service| Deployment::read(project, service, status.service(&service.name), &warnings))
             .collect::<Result<Vec<_>>>()?;
+        check_file_names(project)?;
         let translator = Translator {
             project,
             status,
@@ -112,6 +113,23 @@ impl Project {
             services,
         })
     }
+}
+
+/// Plain containers ignore a secret's or config's `name`. In a stack, one definition would get the other's data.
+fn check_file_names(project: &Project) -> Result<()> {
+    let mut sources = BTreeMap::new();
+    for service in project.services.values() {
+        for file in service.mounts.files.iter().map(|file| &file.definition) {
+            let (section, name) = (file.section, &file.name);
+            let other = sources.insert((section, name), &file.source);
+            if other.is_some_and(|other| *other != file.source) {
+                return Err(service
+                    .location
+                    .error(format!("two different {section} have the name {name:?}")));
+            }
+        }
+    }
+    Ok(())
 }
 
 impl Translator<'_> {
