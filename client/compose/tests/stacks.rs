@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use berth_compose::stack::{DeployAction, ProjectKind, Rollout, StackPlan, StackStatus, Target, removal_order};
+use berth_compose::stack::{
+    DeployAction, ProjectKind, Rollout, StackPlan, StackStatus, Target, is_task, removal_order,
+};
 use berth_compose::{DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions, names};
 use berth_wire::docker::{ContainerSummary, Empty, ImageInspect, VolumeResource};
 use serde_json::{Value, json};
@@ -377,4 +379,16 @@ fn different_secrets_cannot_share_a_name() {
     let project = project("web: {image: app, secrets: [key]}, db: {image: db, secrets: [twin]}");
     let error = plan(&project, &status(&[])).unwrap_err();
     assert!(error.contains("two different secrets"), "{error}");
+}
+
+#[test]
+fn an_inherited_label_does_not_make_a_task() {
+    for (id, wanted) in [("abc123", true), ("def456", false)] {
+        let container = ContainerSummary {
+            id: id.to_owned(),
+            labels: BTreeMap::from([("com.docker.swarm.task.id".to_owned(), "abc".to_owned())]),
+            ..ContainerSummary::default()
+        };
+        assert_eq!(is_task(&container), wanted, "{id}");
+    }
 }

@@ -16,7 +16,9 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// Whether a container belongs to a service of the cluster, which alone may start, stop and remove it.
 #[must_use]
 pub fn is_task(container: &ContainerSummary) -> bool {
-    container.labels.contains_key("com.docker.swarm.task.id")
+    // An image that was committed from a task passes the label on to other containers.
+    let task = container.labels.get("com.docker.swarm.task.id");
+    task.is_some_and(|id| !id.is_empty() && container.id.starts_with(id.as_str()))
 }
 
 impl StackStatus {
