@@ -57,6 +57,7 @@ pub struct Service {
     pub(crate) host: HostConfig,
     pub(crate) deploy: resources::DeploySettings,
     pub(crate) mounts: DeclaredMounts,
+    pub(crate) has_profiles: bool,
     /// The port bindings that have `mode: host`.
     pub(crate) host_mode_ports: PortMap,
 }
@@ -156,10 +157,9 @@ impl Service {
             deploy,
             mounts: mounts.declared,
             host_mode_ports,
+            has_profiles: fields.take("profiles").is_some(),
         };
-        for known in ["profiles", "develop"] {
-            fields.take(known);
-        }
+        fields.take("develop");
         fields.warn_unknown_keys();
         Ok(service)
     }

@@ -392,3 +392,24 @@ fn an_inherited_label_does_not_make_a_task() {
         assert_eq!(is_task(&container), wanted, "{id}");
     }
 }
+
+#[test]
+fn a_tool_in_a_profile_does_not_change_its_dependencies() {
+    let db = "db: {image: app, volumes: ['data:/data']}";
+    let tool = "tool: {image: app, profiles: [tools], volumes: ['data:/data', 'cache:/cache', './out:/out']}";
+    let load = LoadOptions {
+        current_dir: "/srv/shop".into(),
+        services: vec!["tool".to_owned()],
+        ..LoadOptions::default()
+    };
+    let both = Project::load(&load, &ComposeFile(format!("services: {{{db}, {tool}}}{DEFINITIONS}"))).unwrap();
+    let options = UpOptions {
+        services: vec!["db".to_owned()],
+        ..UpOptions::default()
+    };
+    let planned = both.plan_stack(&status(&[]), &ExistingResources::default(), &BTreeMap::new(), &options);
+    assert_eq!(
+        planned.unwrap().services[0].spec,
+        specs(&project(db), &status(&[]))["db"]
+    );
+}

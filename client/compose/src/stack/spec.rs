@@ -76,6 +76,8 @@ impl Project {
         let deployments = order
             .iter()
             .filter_map(|name| project.services.get(name))
+            // A tool that is enabled only for `run` must not change the services whose volumes it shares.
+            .filter(|one| !one.has_profiles || selected.contains(&one.name) || status.service(&one.name).is_some())
             .map(|service| Deployment::read(project, service, status.service(&service.name), &warnings))
             .collect::<Result<Vec<_>>>()?;
         check_file_names(project)?;
