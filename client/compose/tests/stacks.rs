@@ -413,3 +413,11 @@ fn a_tool_in_a_profile_does_not_change_its_dependencies() {
         specs(&project(db), &status(&[]))["db"]
     );
 }
+
+#[test]
+fn two_services_cannot_publish_one_port() {
+    for (port, is_ok) in [("81:90", false), ("81:90/udp", true), ("80", true)] {
+        let services = format!("a: {{image: app, ports: ['81:80', 82]}}, b: {{image: app, ports: ['{port}']}}");
+        assert_eq!(plan(&project(&services), &status(&[])).is_ok(), is_ok, "{port}");
+    }
+}

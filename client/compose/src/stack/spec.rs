@@ -106,6 +106,7 @@ impl Project {
                 volumes: named_volumes(project, service).into_iter().cloned().collect(),
             });
         }
+        check_ports(&services)?;
         let files = files.into_values().cloned().collect();
         let mut networks = project.plan_overlays(existing, &selected)?;
         networks.warnings.extend(warnings.into_inner());
@@ -128,6 +129,28 @@ fn check_file_names(project: &Project) -> Result<()> {
                 return Err(service
                     .location
                     .error(format!("two different {section} have the name {name:?}")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The cluster checks each spec only against the services that it already has.
+fn check_ports(services: &[ServicePlan]) -> Result<()> {
+    let mut owners = BTreeMap::new();
+    for service in services {
+        for port in service.spec["EndpointSpec"]["Ports"].as_array().into_iter().flatten() {
+            let (name, is_ingress) = (&service.target.name, port["PublishMode"] == "ingress");
+            let number = port["PublishedPort"].as_u64().unwrap_or_default();
+            let owner = owners.insert((number, port["Protocol"].as_str()), (name, is_ingress));
+            if let Some((other, was_ingress)) = owner
+                && number != 0
+                && other != name
+                && (is_ingress || was_ingress)
+            {
+                return Err(ComposeError::Usage(format!(
+                    "services {other} and {name} both publish port {number}"
+                )));
             }
         }
     }
