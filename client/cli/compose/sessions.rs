@@ -99,7 +99,10 @@ async fn prepare_run(
     args: &ComposeRunArgs,
 ) -> Result<ProjectState, Failure> {
     let mut state = ProjectState::fetch(client, &project.name, Some(project)).await?;
-    let is_stack = state.stack.exists() && project.kind(&state.stack, &state.plain, None)? == ProjectKind::Stack;
+    let is_stack = match project.kind(&state.stack, &state.plain, None) {
+        Err(error) if state.stack.exists() => return Err(error.into()),
+        kind => kind == Ok(ProjectKind::Stack),
+    };
     print_warnings(project, is_stack);
     let selected = BTreeSet::from([service.name.clone()]);
     let creation = ContainerCreationArgs {

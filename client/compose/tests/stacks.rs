@@ -151,6 +151,11 @@ fn keys_reach_the_task_template() {
         ["restart: 'on-failure:3'", "/RestartPolicy/MaxAttempts", 3],
         ["volumes: ['./site:/site']", "/Placement/Constraints", ["node.id==a"]],
         [
+            "volumes: ['./site:/site'], deploy: {placement: {constraints: [node.role==manager]}}",
+            "/Placement/Constraints",
+            ["node.role==manager", "node.id==a"]
+        ],
+        [
             "volumes: ['/etc/localtime:/etc/localtime']",
             "/Placement/Constraints",
             []

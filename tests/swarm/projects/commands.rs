@@ -75,6 +75,9 @@ fn check_options(cluster: &Fixture) {
     );
     let docker = cluster_docker_cli(cluster.hosts(), 0);
     assert_eq!(docker.inspect("toolbox", "/HostConfig/Privileged"), "true");
+    docker
+        .run(&["create", "--name=toolbox", "app", "true"])
+        .assert_fails("already in use");
     assert_prints(
         &docker.run(&["exec", "toolbox", "grep", "/dev/shm", "/proc/mounts"]),
         0,

@@ -98,6 +98,11 @@ impl Planner {
             },
             Err(error) => return Err(error.into()),
         };
+        anyhow::ensure!(
+            stored.is_some() || change.action == DeployAction::Create,
+            "another project or client has created a service named {}",
+            service.spec["Name"]
+        );
         service.target.action = change.action;
         let is_well = stored.as_ref().is_some_and(StackService::is_well);
         if change.action != DeployAction::None || service.target.is_forced || !is_well {

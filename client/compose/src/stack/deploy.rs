@@ -35,6 +35,18 @@ pub(super) struct Placement {
     pub(super) max_replicas: Option<u64>,
 }
 
+impl Placement {
+    /// Whether a constraint picks particular hosts. All hosts usually have the same role and platform.
+    pub(super) fn chooses_hosts(&self) -> bool {
+        let is_general = |text: &str| {
+            ["node.role", "node.platform."]
+                .iter()
+                .any(|key| text.trim_start().starts_with(key))
+        };
+        !self.constraints.iter().all(|text| is_general(text))
+    }
+}
+
 #[derive(Debug, Default)]
 struct RestartLimits {
     delay: Option<i64>,

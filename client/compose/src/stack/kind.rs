@@ -51,7 +51,10 @@ impl Project {
             .values()
             .filter_map(|service| service.deploy.node.as_ref());
         sections
-            .flat_map(|deploy| STACK_KEYS.map(|key| deploy.get(key)))
+            .flat_map(|deploy| {
+                let schedule = deploy.get("labels").and_then(|labels| labels.get("berth.cron"));
+                STACK_KEYS.map(|key| deploy.get(key)).into_iter().chain([schedule])
+            })
             .flatten()
             .any(|node| node.value != Value::Null)
     }

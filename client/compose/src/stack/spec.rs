@@ -164,10 +164,10 @@ impl Translator<'_> {
         let group = VolumeGroup::of(self.project, deployment, self.deployments);
         let mut labels = self.service_labels(deployment, &group);
         let mut constraints = placement.constraints.clone();
-        if constraints.is_empty() {
+        if !placement.chooses_hosts() {
             // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
             let inherited = group.members.iter().flat_map(|member| &member.placement.constraints);
-            constraints.extend(inherited.cloned().collect::<BTreeSet<_>>());
+            constraints = Vec::from_iter(inherited.cloned().collect::<BTreeSet<_>>());
             if group
                 .members
                 .iter()

@@ -74,7 +74,7 @@ pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>)
         || named_volumes(project, service)
             .iter()
             .any(|volume| is_host_path(&volume.create));
-    uses_host && !deployment.mode.is_global && deployment.placement.constraints.is_empty()
+    uses_host && !deployment.mode.is_global && !deployment.placement.chooses_hosts()
 }
 
 /// The spec's `Mounts`, and the `Binds` of host paths with an SELinux option, for which a mount has no field.

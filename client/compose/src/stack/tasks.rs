@@ -83,6 +83,10 @@ fn with_alias_and_ports(service: &StackService, task: &StackTask, mut row: Conta
     if !task.alias.is_empty() {
         row.names = vec![format!("/{}", task.alias)];
     }
+    if task.is_up_to_date {
+        // A host shows an ID if the tag means another image there.
+        row.image.clone_from(&service.image);
+    }
     let is_running = row.state == "running";
     for port in service
         .ports

@@ -52,6 +52,7 @@ impl Router {
         }
         stacks::check_create(&self.store.snapshot(), &parsed.config.labels)?;
         let name = head.parameter("name").unwrap_or_default();
+        stacks::check_name(&self.store.snapshot(), name.trim_start_matches('/'))?;
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
         let Some((image, source)) = self.resolve_image_and_host(&parsed.config.image).await? else {
             // If the image name looks like a short ID, return "No such image" without asking the local

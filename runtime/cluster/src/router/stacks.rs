@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_scheduler::State;
 use berth_scheduler::services::docker::Filters;
-use berth_scheduler::services::stacks::is_compose_stack;
+use berth_scheduler::services::stacks::{find_slot_task, is_compose_stack};
 
 use crate::agent::documents::COMPOSE_PROJECT_LABEL;
 use crate::error::ClusterError;
@@ -18,6 +18,17 @@ pub(super) fn check_create(state: &State, labels: &BTreeMap<String, String>) -> 
         .is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let project = labels.get(COMPOSE_PROJECT_LABEL).filter(|_| !is_one_off);
     project.map_or(Ok(()), |project| check_project(state, project))
+}
+
+/// Refuses a name for a new container that would hide a task.
+pub(super) fn check_name(state: &State, name: &str) -> Result<(), ClusterError> {
+    match find_slot_task(state, name) {
+        Some(task) => Err(ClusterError::Conflict(format!(
+            "Conflict. The container name \"/{name}\" is already in use by container \"{}\", a task of a service",
+            task.id
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses the container list with which each command of Docker's Compose begins, before that changes anything.

@@ -11,6 +11,7 @@ pub use self::plan::plan_deploy;
 pub use self::revisions::images_of;
 use self::revisions::{build_revision, find_equal_revision};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
+use super::parse::labels::ALIAS_LABEL;
 use super::parse::{ParsedSpec, mode_name};
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
@@ -301,6 +302,7 @@ fn classify_update(state: &State, old: &Service, new: Deployment, is_scaling: bo
 fn write_service(state: &State, service: &Service, revision: &Revision) -> Result<Transaction, ServiceError> {
     check_slots(state, service)?;
     ports::check(state, service, &revision.spec)?;
+    check_alias(state, service)?;
     let mut writes = TransactionBuilder::default();
     if let Some(feature) = guard::v2_feature(&service.current.settings, revision) {
         guard::require_v2(state, feature, &mut writes)?;
@@ -338,6 +340,32 @@ fn check_slots(state: &State, service: &Service) -> Result<(), ServiceError> {
         return Err(error(400, message));
     }
     Ok(())
+}
+
+/// A name that means two containers would send commands to the wrong one.
+fn check_alias(state: &State, service: &Service) -> Result<(), ServiceError> {
+    let alias_of = |service: &Service| {
+        service.current.spec["TaskTemplate"]["ContainerSpec"]["Labels"][ALIAS_LABEL]
+            .as_str()
+            .map(str::to_owned)
+    };
+    let known = state.services.all.get(&service.id).and_then(|stored| alias_of(stored));
+    let Some(alias) = alias_of(service).filter(|alias| known.as_ref() != Some(alias)) else {
+        return Ok(());
+    };
+    let owner = match state
+        .services
+        .live()
+        .find(|other| alias_of(other).as_ref() == Some(&alias))
+    {
+        Some(other) => format!("service '{}'", other.name),
+        None if state.containers.values().any(|other| other.name() == alias) => "a container".to_owned(),
+        None => return Ok(()),
+    };
+    Err(error(
+        409,
+        format!("the container name {alias} is already in use by {owner}"),
+    ))
 }
 
 #[cfg(test)]
@@ -531,6 +559,26 @@ mod tests {
             let error = create_service(&state, "new", &deploy_spec("2", &spec_with(&path, value))).unwrap_err();
             assert!(error.status == 409 && error.message.starts_with(&feature), "{error:?}");
         }
+    }
+
+    #[test]
+    fn a_container_name_belongs_to_one_service() {
+        let mut spec = spec_with("TaskTemplate.ContainerSpec.Labels", json!({ ALIAS_LABEL: "db" }));
+        let mut state = cluster();
+        commit(&mut state, |state| {
+            create_service(state, "web", &deploy_spec("1", &spec))
+        });
+        commit(&mut state, |state| {
+            update_service(state, "web", 1, &deploy_spec("2", &spec))
+        });
+        spec["Name"] = json!("other");
+        let message = create_service(&state, "other", &deploy_spec("3", &spec))
+            .unwrap_err()
+            .message;
+        assert!(
+            message.starts_with("the container name db is already in use by service"),
+            "{message}"
+        );
     }
 
     #[test]

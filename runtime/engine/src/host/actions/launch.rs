@@ -261,7 +261,7 @@ impl Actions {
     ) -> Result<StartResources, LaunchFailure> {
         let shared = &self.shared;
         let devices = if container.spec.privileged {
-            berth_exec::all_devices()
+            privileged_devices(&container.spec.devices)
         } else {
             berth_exec::find_devices(&container.spec.devices)
         };
@@ -433,4 +433,17 @@ pub(super) fn launch_failure(error: LaunchError) -> LaunchFailure {
         message: chain(&error),
         kind,
     }
+}
+
+/// All of the host's devices, and those that are requested under another path.
+fn privileged_devices(requests: &[berth_plan::DeviceRequest]) -> Result<Vec<berth_plan::ResolvedDevice>, ExecError> {
+    let renamed: Vec<_> = requests
+        .iter()
+        .filter(|one| one.host != one.container)
+        .cloned()
+        .collect();
+    let (mut devices, renamed) = (berth_exec::all_devices()?, berth_exec::find_devices(&renamed)?);
+    devices.retain(|device| renamed.iter().all(|other| other.path != device.path));
+    devices.extend(renamed);
+    Ok(devices)
 }
