@@ -12,6 +12,8 @@ use crate::services::{Desired, TaskRef, TaskState};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 const MINUTE_MS: u64 = 60_000;
+/// The retries of a slot that a schedule lets finish. The next run replaces a later one.
+const MAX_AWAITED_RETRIES: u64 = 3;
 
 fn unix_millis(nanos: i64) -> u64 {
     u64::try_from(nanos).unwrap_or(0) / NANOS_PER_MILLI
@@ -52,7 +54,10 @@ impl<'a> Rollout<'a> {
 
     fn follow_schedule(&mut self, schedule: &Schedule, slots: &[Slot<'a>], timers: &mut Timers) {
         // A slot that finds no host or keeps failing must not block all further runs.
-        let lasts = self.first_attempts(slots).next().is_some() || !self.slots_to_start(slots).is_empty();
+        let retries = self
+            .unfinished_tasks(slots)
+            .any(|task| task.attempts <= MAX_AWAITED_RETRIES && task.state() >= TaskState::Starting && !task.is_gone());
+        let lasts = retries || self.first_attempts(slots).next().is_some() || !self.slots_to_start(slots).is_empty();
         self.status.has_finished_tasks |= !lasts && self.iteration().is_some() && self.vacant_slots(slots).is_empty();
         let now_ms = unix_millis(self.wall_clock);
         let (now, deployed) = (now_ms / MINUTE_MS, unix_millis(self.service.updated) / MINUTE_MS);

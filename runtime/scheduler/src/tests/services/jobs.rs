@@ -88,7 +88,13 @@ fn schedule_skips_runs_while_one_lasts_and_makes_up_missed_ones_once() {
     assert_eq!((web.task_count(), progress(&web).iteration), (2, Some(12)));
     web.exit(1, "v2", 1);
     web.wait(MINUTE_MS);
-    assert_eq!(progress(&web).iteration, Some(13), "a retry blocks no run");
+    assert_eq!(progress(&web).iteration, Some(12), "a retry may finish");
+    for _ in 0..3 {
+        web.exit(1, "v2", 1);
+        web.wait(1_000);
+    }
+    web.wait(MINUTE_MS);
+    assert_eq!(progress(&web).iteration, Some(14), "a crash loop blocks no run");
 }
 
 #[test]
