@@ -519,9 +519,14 @@ mod tests {
         let (mut same_name, mut host_port) = (deploy("2", 1, &[]), deploy("2", 1, &[80]));
         same_name.parsed.name = "SERVICE-web".to_owned();
         host_port.parsed.task.host_ports = std::mem::take(&mut host_port.parsed.settings.ingress);
-        let binding = spec_with_options(&json!({ "PortBindings": { "1/tcp": [{ "HostPort": "2379" }] } }));
+        let binding = |target: &str, port: &str| {
+            let options = json!({ "PortBindings": { target: [{ "HostPort": port }] } });
+            deploy_spec("2", &spec_with_options(&options))
+        };
         for (new, wanted, is_caused_by_web) in [
-            (deploy_spec("2", &binding), "Berth's store", false),
+            (binding("1/tcp", "2379"), "Berth's store", false),
+            (binding("1/TCP", "2380"), "Berth's store", false),
+            (binding("1", "4000-4002"), "Berth's store", false),
             (same_name, "already exists", true),
             (host_port, "in use by service 'service-web'", true),
             (deploy("2", 1, &[80]), "in use by service 'service-web'", true),

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use berth_wire::network::Transport;
 
 use crate::ledger::reserved_resources;
-use crate::services::parse::ParsedSpec;
+use crate::services::parse::{Options, ParsedSpec, port_key};
 use crate::services::{Port, Service, ServiceError, TaskSpec, error};
 use crate::state::State;
 
@@ -84,6 +84,16 @@ pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result
     for port in host_ports(task) {
         if let Some(owner @ (Owner::Ingress(_) | Owner::Store | Owner::Host(_))) = owners.get(&port) {
             return Err(owner.conflict(port.0));
+        }
+    }
+    // The engine takes any port of a range that is free, as the peer port is on a gateway.
+    let options = Options::parse(&task.template["ContainerSpec"])?;
+    owners.retain(|_, owner| matches!(owner, Owner::Store | Owner::Host(_)));
+    for (range, protocol) in options.port_ranges() {
+        for (&(number, transport), owner) in &owners {
+            if range.contains(&number) && port_key(number, transport) == format!("{number}/{protocol}") {
+                return Err(owner.conflict(number));
+            }
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! The container label `berth.options`: the fields of the engine's create request that Swarm's spec lacks.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use berth_wire::docker::HostConfig;
 use serde_json::{Map, Value, json};
@@ -39,13 +40,23 @@ impl Options {
 
     /// The host ports that each task occupies, such as `80/tcp`.
     pub(super) fn fixed_ports(&self) -> BTreeSet<String> {
+        let fixed = self
+            .port_ranges()
+            .filter(|(range, _)| range.start() == range.end() && *range.start() != 0);
+        fixed
+            .map(|(range, protocol)| format!("{}/{protocol}", range.start()))
+            .collect()
+    }
+
+    /// The host ports from which each binding takes one, with its protocol in lower case.
+    pub(crate) fn port_ranges(&self) -> impl Iterator<Item = (RangeInclusive<u16>, String)> {
         let all = self.0.get("PortBindings").into_iter().flat_map(bindings);
         all.filter_map(|(target, published)| {
-            let protocol = target.split_once('/').map_or("tcp", |(_, protocol)| protocol);
-            let number = published.parse::<u16>().ok().filter(|number| *number != 0)?;
-            Some(format!("{number}/{protocol}"))
+            let protocol = target.split_terminator('/').nth(1).unwrap_or("tcp");
+            let (first, last) = published.split_once('-').unwrap_or((published, published));
+            let range = first.parse::<u16>().ok()?..=last.parse::<u16>().ok()?;
+            Some((range, protocol.to_ascii_lowercase()))
         })
-        .collect()
     }
 
     /// Adds the options to the engine's create request.
