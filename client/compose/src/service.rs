@@ -172,6 +172,12 @@ impl Service {
                 .location
                 .error(format!("services.{}.deploy.mode: {reason}", self.name)));
         }
+        let deploy = self.deploy.node.as_ref();
+        let schedule = deploy.and_then(|deploy| deploy.get("labels")?.get("berth.cron"));
+        if schedule.is_some() || self.config.labels.contains_key("berth.cron") {
+            let reason = "berth.cron works only in deploy.labels, with deploy.mode replicated-job or global-job";
+            return Err(self.location.error(format!("services.{}: {reason}", self.name)));
+        }
         self.mounts.plain_error.clone().map_or(Ok(()), Err)
     }
 

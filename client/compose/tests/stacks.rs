@@ -119,6 +119,21 @@ fn a_project_is_a_stack_if_it_asks_for_one_and_keeps_its_kind() {
 }
 
 #[test]
+fn a_service_with_a_schedule_does_not_start_as_a_plain_container() {
+    for keys in [
+        "deploy: {labels: {berth.cron: '0 3 * * *'}}",
+        "deploy: {labels: ['berth.cron=0 3 * * *']}",
+        "labels: {berth.cron: '0 3 * * *'}",
+    ] {
+        let plan = web_with(keys).plan_up(&ExistingResources::default(), &UpOptions::default());
+        assert!(
+            plan.is_err_and(|error| error.to_string().contains("berth.cron")),
+            "{keys}"
+        );
+    }
+}
+
+#[test]
 fn keys_reach_the_task_template() {
     let cases = json!([
         ["entrypoint: []", "/ContainerSpec/Command", [""]],
