@@ -317,6 +317,11 @@ mod tests {
     }
 
     #[test]
+    fn compose_up_takes_a_wait_timeout_without_wait() {
+        assert!(Cli::try_parse_from("berth compose up -d --wait-timeout 60".split(' ')).is_ok());
+    }
+
+    #[test]
     fn args_after_the_image_go_to_the_container() {
         let args = "berth run -d --name web -p 8000:80 app httpd -f -p 80 --output json";
         let cli = Cli::try_parse_from(args.split(' ')).expect("a command line");

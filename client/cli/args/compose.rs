@@ -131,8 +131,8 @@ pub(crate) struct UpArgs {
     /// Wait until all services are running, and healthy if they have a health check
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Timeout for --wait, in seconds
-    #[arg(long, value_name = "SECONDS", requires = "wait")]
+    /// Timeout for the services to be ready, in seconds
+    #[arg(long, value_name = "SECONDS")]
     pub(crate) wait_timeout: Option<u64>,
     /// Stop all containers when one exits
     #[arg(long, conflicts_with = "detach")]
