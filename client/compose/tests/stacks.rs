@@ -8,7 +8,7 @@ use berth_compose::stack::{
     DeployAction, ProjectKind, Rollout, StackPlan, StackStatus, Target, is_task, removal_order,
 };
 use berth_compose::{DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions, names};
-use berth_wire::docker::{ContainerSummary, Empty, ImageInspect, VolumeResource};
+use berth_wire::docker::{ContainerSummary, Empty, ImageInspect, NetworkResource, VolumeResource};
 use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "
@@ -131,6 +131,20 @@ fn a_service_with_a_schedule_does_not_start_as_a_plain_container() {
             "{keys}"
         );
     }
+}
+
+#[test]
+fn a_project_from_before_the_cluster_is_told_how_to_become_a_stack() {
+    let mut existing = ExistingResources::default();
+    existing.containers.push(ContainerSummary::default());
+    existing.networks.push(NetworkResource {
+        name: "shop_default".to_owned(),
+        driver: "bridge".to_owned(),
+        labels: [(names::PROJECT_LABEL.to_owned(), "shop".to_owned())].into(),
+        ..NetworkResource::default()
+    });
+    let kind = web_with("deploy: {replicas: 2}").kind(&status(&[]), &existing, None);
+    assert!(matches!(kind, Ok(ProjectKind::Plain(Some(reason))) if reason.contains("down and then up")));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use berth_wire::docker::EndpointSettings;
 use super::status::StackStatus;
 use crate::definitions::Network;
 use crate::error::{ComposeError, Result};
+use crate::names;
 use crate::plan::ExistingResources;
 use crate::project::Project;
 use crate::service::{ContainerRef, Service};
@@ -76,7 +77,11 @@ impl Project {
             return Ok(ProjectKind::Plain(None));
         }
         if !status.exists() && existing.has_service_containers() {
-            let reason = || self.obstacle(existing).unwrap_or_else(|| HAS_CONTAINERS.to_owned());
+            // `down` removes the project's own networks, so their drivers do not count.
+            let mut kept = existing.clone();
+            kept.networks
+                .retain(|network| network.labels.get(names::PROJECT_LABEL) != Some(name));
+            let reason = || self.obstacle(&kept).unwrap_or_else(|| HAS_CONTAINERS.to_owned());
             return Ok(ProjectKind::Plain(is_wanted.then(reason)));
         }
         if let Some(other) = status.services.iter().find(|service| !service.is_from_compose()) {
