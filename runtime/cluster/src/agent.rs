@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_discovery::announce::{RegisteredServices, SHORT_ID_LEN};
-use berth_scheduler::{Container, PlacementFailure, ReconcileStep};
+use berth_scheduler::services::standby;
+use berth_scheduler::{Container, LocalState, PlacementFailure, ReconcileStep, State};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
@@ -171,7 +172,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             observer.sync_with_cluster(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();
             taken.extend(recovery::recover_records(&agent, &view, &observer.local).await);
-            for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
+            for (id, step) in next_steps(&agent, &view, &observer.local) {
                 let name = if let ReconcileStep::Prefetch(image) = &step {
                     image.id.clone()
                 } else {
@@ -202,6 +203,14 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
         }
     }
+}
+
+/// The steps for containers, and the prefetch of one service's image, so that copies do not hold up those steps.
+fn next_steps(agent: &AgentState, view: &State, local: &LocalState) -> Vec<(String, ReconcileStep)> {
+    let mut steps = agent.identity.as_agent().reconcile(view, local);
+    let image = standby::missing_images(view, &agent.identity.id).find(|image| !local.images.contains(&image.id));
+    steps.extend(image.map(|image| (String::new(), ReconcileStep::Prefetch(image.clone()))));
+    steps
 }
 
 async fn postpone_reconcile_step() -> StepOutcome {

@@ -27,6 +27,7 @@ pub mod restore;
 pub mod secrets;
 mod spec;
 pub mod stacks;
+pub mod standby;
 mod state;
 pub(crate) mod template;
 

@@ -380,6 +380,7 @@ mod tests {
     use crate::keys::document_key;
     use crate::services::parse::parse_spec;
     use crate::services::parse::tests::{cluster, spec_with, spec_with_options};
+    use crate::services::standby::missing_images;
     use crate::services::{Port, SERVICES_ATTRIBUTE, ServiceStatus};
     use crate::writes::to_json;
 
@@ -448,6 +449,26 @@ mod tests {
         let web = live_service(state, "web").unwrap();
         let previous = web.previous.as_ref().map(|previous| previous.revision.as_str());
         (web.change, &web.current.revision, previous)
+    }
+
+    #[test]
+    fn a_deployed_image_is_kept_on_two_hosts() {
+        let mut state = cluster_with(&deploy("1", 0, &[]));
+        let hosts = ["a", "b", "c"];
+        for id in hosts {
+            let host = json!({ "id": id, "name": id, "port": 2377 });
+            state.apply(&document_key("hosts", id), Some(&host.to_string()), state.index + 1);
+            state.leases.insert(id.to_owned(), "lease".to_owned());
+        }
+        let fetches = |state: &State| hosts.map(|id| missing_images(state, id).count());
+        assert_eq!(fetches(&state), [0, 0, 0]);
+        let status = json!({ "inventory": { "images": { "1": [] } } }).to_string();
+        for (holder, wanted) in [("c", [1, 0, 0]), ("b", [0, 0, 0])] {
+            state.apply(&document_key("status", holder), Some(&status), state.index + 1);
+            assert_eq!(fetches(&state), wanted);
+        }
+        state.leases.remove("c");
+        assert_eq!(fetches(&state), [1, 0, 0]);
     }
 
     #[test]
