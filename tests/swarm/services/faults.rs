@@ -221,6 +221,11 @@ fn removed_host_stops_its_tasks_and_takes_no_image_with_it() {
     cluster.expect_lines("ps -aq", &[]);
 
     // The remaining hosts have the tag only on the first build.
+    let docker = crate::cluster_docker_cli(cluster.hosts(), 1);
+    expect_eq(
+        || docker.run(&["run", "--rm", "web", "cat", "/www/index.html"]).stdout,
+        "two",
+    );
     cluster
         .docker_on(1, "service update -q --no-resolve-image --force web")
         .ok();

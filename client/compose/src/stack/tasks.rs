@@ -58,7 +58,7 @@ impl StackStatus {
         for service in self.services() {
             for slot in slots(service) {
                 let waits = |task: &&&StackTask| {
-                    task.is_active && ["pending", "preparing", "ready"].contains(&task.state.as_str())
+                    task.is_active && ["pending", "preparing", "ready", "rejected"].contains(&task.state.as_str())
                 };
                 if let Some(task) = slot.iter().find(waits)
                     && !slot.iter().any(may_run)

@@ -85,7 +85,12 @@ pub(super) fn slots_of<'a>(state: &'a State, service: &Service, is_selected: imp
     tasks.sort_by_key(|one| one.task.sequence);
     let mut slots = Slots::new();
     for one in tasks {
-        slots.entry(one.task.slot_name()).or_default().push(one);
+        let name = if one.task.slot == 0 {
+            one.task.home.clone()
+        } else {
+            one.task.slot.to_string()
+        };
+        slots.entry(name).or_default().push(one);
     }
     slots
 }

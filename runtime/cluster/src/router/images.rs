@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_scheduler::services::commands::images_of;
-use berth_scheduler::{ContainerState, Image};
+use berth_scheduler::{ContainerState, Image, State};
 use berth_wire::docker::{ImageInspect, ImageSummary};
 use http::Method;
 use serde_json::Value;
@@ -26,6 +26,33 @@ pub(super) fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
 /// The normalized repository name, without the tag.
 fn repository_name(name: &str) -> String {
     familiar_name(name).rsplit_once(':').unwrap_or_default().0.to_owned()
+}
+
+/// A ready host with a deployed image that got `name` after `found` did, on a host that has since left, and its ID.
+/// The other hosts' copies have no tag, so the name would mean an earlier build.
+fn find_lost_tag<'a>(state: &'a State, name: &str, found: Option<&ImageInspect>) -> Option<(&'a str, &'a str)> {
+    let revisions = state
+        .services
+        .live()
+        .filter_map(|service| state.services.revision(&service.current.revision));
+    let is_later = |image: &Image| {
+        found.is_none_or(|found| {
+            let tagged = last_tag_time(found).map(time::OffsetDateTime::unix_timestamp_nanos);
+            image.architecture == found.architecture && image.tagged.map(i128::from) > tagged
+        })
+    };
+    let named = revisions
+        .flat_map(images_of)
+        .filter(|(image, _)| familiar_name(&image.name) == familiar_name(name) && is_later(image));
+    let (image, origin) = named.max_by_key(|(image, _)| image.tagged)?;
+    if state.hosts.contains_key(origin) || name.contains('@') || found.is_some_and(|found| found.id == image.id) {
+        return None;
+    }
+    let host = state
+        .hosts
+        .keys()
+        .find(|host| state.is_host_ready(host) && state.has_image(host, &image.id))?;
+    Some((host, &image.id))
 }
 
 impl Router {
@@ -263,11 +290,22 @@ impl Router {
         Ok(Some(image.id))
     }
 
-    /// Resolves an image name to the most recently tagged match among reachable hosts, and a host that has it.
+    /// Resolves an image name to the most recently tagged match among reachable hosts, and a host that has it. Restores
+    /// the tag of a deployed image if it left the cluster with its host.
     pub(super) async fn find_latest_image(
         self: &Arc<Self>,
         name: &str,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
+        let (found, view) = (self.find_latest_tag(name).await?, self.store.snapshot());
+        let Some((host, id)) = find_lost_tag(&view, name, found.as_ref().map(|(_, image)| image)) else {
+            return Ok(found);
+        };
+        let engine = self.engines.for_host(host);
+        engine.tag(id, name).await?;
+        Ok(engine.image(name).await?.map(|image| (host.to_owned(), image)))
+    }
+
+    async fn find_latest_tag(self: &Arc<Self>, name: &str) -> Result<Option<(String, ImageInspect)>, ClusterError> {
         let target = image_path(&self.disambiguate_image(name).await?, "json");
         let read = |(host, image)| Some((host, from_value::<ImageInspect>(&image).ok()?));
         let holders = self.locate_object(&target, |_| false).await?;

@@ -193,13 +193,13 @@ pub struct Task {
 }
 
 impl Task {
-    /// The slot's number or, in global mode, its host's ID.
+    /// The slot's number or, in global mode, its host's ID. As in Swarm, a job's slots count from 0.
     #[must_use]
     pub fn slot_name(&self) -> String {
         if self.slot == 0 {
             self.home.clone()
         } else {
-            self.slot.to_string()
+            (self.slot - u64::from(self.iteration.is_some())).to_string()
         }
     }
 

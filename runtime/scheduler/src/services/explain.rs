@@ -156,7 +156,11 @@ struct SlotView<'a> {
 
 impl<'a> SlotView<'a> {
     fn name(&self) -> String {
-        format!("{}.{}", self.service.name, self.id)
+        let slot = self
+            .tasks
+            .first()
+            .map_or_else(|| self.id.to_string(), |one| one.task.slot_name());
+        format!("{}.{slot}", self.service.name)
     }
 
     fn active(&self) -> impl DoubleEndedIterator<Item = TaskRef<'a>> {

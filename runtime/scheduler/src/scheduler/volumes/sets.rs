@@ -256,6 +256,8 @@ impl<'a> Partition<'a> {
         let names = |slot: u64, on: &str| -> BTreeSet<String> {
             let task = Task {
                 slot,
+                // Slot 0 is the first of a job, or else stands for the host.
+                home: if settings.job.is_some() { "0" } else { "" }.to_owned(),
                 ..Task::default()
             };
             let templates = revision.into_iter().flat_map(|revision| &revision.spec.volumes);

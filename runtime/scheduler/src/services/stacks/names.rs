@@ -42,7 +42,7 @@ pub fn find_slot_task<'a>(state: &'a State, name: &str) -> Option<&'a Task> {
 }
 
 pub(super) fn slot_name(state: &State, service: &Service, task: &Task) -> String {
-    format!("{}.{}", service.name, number_or_host(state, task))
+    format!("{}.{}", service.name, state.host_name(&task.slot_name()))
 }
 
 pub(super) fn alias_pattern(service: &Service) -> Option<&str> {
