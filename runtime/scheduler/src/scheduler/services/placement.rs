@@ -41,6 +41,11 @@ impl<'a> SchedulingRound<'a, '_> {
         if !service.current.settings.shared_volumes.is_empty() {
             query.siblings = locate_siblings(slots, slot);
         }
+        if let Some(home) = query.moved_home() {
+            // The next round places it.
+            home.clone_into(&mut slots[index].tasks[newest].edit().home);
+            return;
+        }
         let ordered = slot.active().find_map(|task| task.ordered_to);
         let mut selection = query.select_host(ordered);
         if selection.is_err() && query.starts_first {

@@ -106,3 +106,21 @@ fn volumes_stay_usable_for_a_service_without_replicas() {
         assert_eq!(moving.map(|moving| moving.volumes.len()), moved);
     }
 }
+
+/// Two slots that have ended on `a`, which no longer has their volume.
+fn with_forgotten_move() -> Web {
+    let mut web = with_shared_volume();
+    web.exit(1, "v1", 1);
+    web.exit(2, "v1", 1);
+    report_volume_on(&mut web, "");
+    web
+}
+
+#[test]
+fn slots_follow_a_move_that_a_restore_has_forgotten() {
+    let mut web = with_forgotten_move();
+    report_volume_on(&mut web, "b");
+    web.update(|_| {});
+    web.wait(MONITOR_MS);
+    assert_eq!(web.hosts(), ["b", "b"]);
+}

@@ -8,6 +8,7 @@ use crate::ledger::HostUsage;
 use crate::services::TaskState;
 use crate::services::constraints::{meets_constraints, pinning_volumes};
 use crate::services::template::expand;
+use crate::volumes::mover::is_volume_reported;
 
 fn is_per_slot(volume: &str) -> bool {
     volume.contains(".Task.Slot")
@@ -79,6 +80,30 @@ impl<'a> TaskQuery<'_, 'a> {
     pub(super) fn hosts_of_shared_set(&self) -> BTreeSet<&'a str> {
         let set = &self.service.current.settings.shared_volumes;
         self.hosts_where(|usage| set.iter().any(|volume| usage.has_volume(volume)))
+    }
+
+    /// The only host with the task's volumes, if its home has none of them, as when a restore has forgotten a move.
+    pub(crate) fn moved_home(&self) -> Option<&'a str> {
+        let home = self.task.home.as_str();
+        let usage = self.ledger.host_usage(home).filter(|_| self.task.slot != 0)?;
+        let mut hosts = BTreeSet::new();
+        for volume in self.pinning_volumes() {
+            let name = self.name_on(volume, home);
+            // The other slots of a shared volume have the same outdated home.
+            let holders = if self.is_shared(volume) {
+                self.hosts_where(|other| other.has_volume(&name))
+            } else {
+                self.holders(volume)
+            };
+            let may_be_home = usage.has_volume(&name) || is_volume_reported(self.ledger.state, home, &name);
+            // A slot that stayed behind would find the copy taken, and get an empty volume.
+            let splits_slots = self.other_slots.contains_key(home) && !is_per_slot(volume) && !self.is_shared(volume);
+            if may_be_home || splits_slots || holders.is_empty() {
+                return None;
+            }
+            hosts.extend(holders);
+        }
+        hosts.first().copied().filter(|_| hosts.len() == 1)
     }
 
     pub(super) fn filter_by_volumes(&self, candidates: &mut Candidates<'_, 'a>) {
