@@ -124,3 +124,23 @@ fn slots_follow_a_move_that_a_restore_has_forgotten() {
     web.wait(MONITOR_MS);
     assert_eq!(web.hosts(), ["b", "b"]);
 }
+
+#[test]
+fn no_volume_is_created_until_all_hosts_have_reported_after_a_restore() {
+    let (mut web, marker) = (with_forgotten_move(), keys::document_key("restored", "b"));
+    web.cluster.lose_hosts(&["b"]);
+    web.cluster.put_json(&marker, &true);
+    web.update(|_| {});
+    web.wait(30_000);
+    assert!(web.hosts().is_empty());
+    assert!(
+        web.active()[0]
+            .task
+            .pending_reason
+            .contains("b may have got since the backup")
+    );
+    report_volume_on(&mut web, "b");
+    web.cluster.revive("b");
+    web.wait(MONITOR_MS);
+    assert_eq!(web.hosts(), ["b", "b"]);
+}

@@ -110,6 +110,7 @@ impl<'a> TaskQuery<'_, 'a> {
         let home = self.task.home.as_str();
         for volume in self.pinning_volumes() {
             let mut holders = self.holders(volume);
+            self.await_restored_hosts(volume, candidates);
             // An update may have added a volume that only another host has.
             if let Some(usage) = self.ledger.host_usage(home)
                 && (holders.is_empty() || usage.has_volume(&self.name_on(volume, home)))
@@ -127,6 +128,19 @@ impl<'a> TaskQuery<'_, 'a> {
         } else {
             candidates.require("the slot's host", |usage| usage.host.id == home);
         }
+    }
+
+    /// No volume is created while a host's inventory is still that of a backup, since the data may be there.
+    fn await_restored_hosts(&self, volume: &str, candidates: &mut Candidates<'_, 'a>) {
+        let state = self.ledger.state;
+        let Some(host) = state.restored.keys().find(|host| state.hosts.contains_key(*host)) else {
+            return;
+        };
+        let (name, host) = (self.name_on(volume, host), state.host_name(host));
+        candidates.require(
+            &format!("has volume {name}, which {host} may have got since the backup"),
+            |usage| usage.has_volume(&self.name_on(volume, &usage.host.id)),
+        );
     }
 
     /// If a service starts with more copies of a volume than it needs, none is known to be current.
