@@ -138,18 +138,25 @@ fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>
     let completed = count_finished_slots(state, service, tasks);
     let has_no_host = service.current.settings.replicas.is_none() && slots.desired == 0;
     let failure = failure_message(service, status).or_else(|| has_no_host.then(|| no_host_message(service)));
+    let mut active = tasks.iter().filter(|one| !one.task.is_retired() && !one.has_ended());
+    let unconfirmed = active
+        .find(|one| state.restored.contains_key(&one.task.host))
+        .map(|one| {
+            let host = state.host_name(&one.task.host);
+            format!("host {host} has not confirmed its tasks since the store was restored")
+        });
     let health = if status.is_none_or(|status| status.phase == Phase::Deploying && status.failure.is_empty()) {
         Health::Deploying
     } else if failure.is_some() {
         Health::Failed
-    } else if slots.up_to_date + completed >= slots.desired {
+    } else if slots.up_to_date + completed >= slots.desired && unconfirmed.is_none() {
         Health::Running
     } else {
         Health::Degraded
     };
     Assessment {
         health,
-        failure,
+        failure: failure.or(unconfirmed),
         iteration: None,
         desired: slots.desired,
         running: slots.running,

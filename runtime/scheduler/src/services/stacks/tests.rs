@@ -127,3 +127,13 @@ fn a_global_slot_is_named_after_its_host() {
     assert_eq!(find_slot_task(&state, "web.b"), Some(&on_b));
     assert_eq!(find_slot_task(&state, "web.a"), None);
 }
+
+#[test]
+fn a_report_from_a_backup_does_not_make_a_service_well() {
+    let mut state = cluster();
+    deploy(&mut state, &compose_spec());
+    add_task(&mut state, &task('1', 1, "id-a"), TaskState::Running);
+    set_status(&mut state, 2, Phase::Completed, "");
+    put(&mut state, &crate::keys::document_key("restored", "id-a"), &json!(true));
+    assert_eq!(health(&state)[0], "degraded");
+}
