@@ -210,6 +210,18 @@ fn restored_backup_keeps_later_updates_services_and_secrets() {
 }
 
 #[test]
+fn single_replica_survives_the_loss_of_the_host_that_built_its_image() {
+    let mut cluster = Fixture::start_berth();
+    cluster.swarm.build_app("web", "one");
+    assert_eq!(hosts_of(&cluster.run_service("web", 1, "-p 8080:80 web")), [0]);
+    let image = cluster.docker("image inspect -f {{.Id}} web").ok().to_owned();
+    let has_copy = |index| cluster.docker_on(index, &format!("image inspect {image}")).code == 0;
+    expect_eq(|| has_copy(1) || has_copy(2), true);
+    cluster.swarm.power_off(0);
+    expect_eq(|| cluster.fetch(1, 8080), "one");
+}
+
+#[test]
 fn removed_host_stops_its_tasks_and_takes_no_image_with_it() {
     let cluster = Fixture::start_berth();
     cluster.swarm.build_app("web", "one");
