@@ -249,6 +249,19 @@ fn services_that_volumes_connect_share_them_and_their_host() {
 }
 
 #[test]
+fn a_service_does_not_run_where_the_writer_of_its_path_cannot() {
+    let project = project(
+        "db: {image: app, volumes: ['/srv/db:/data'], deploy: {placement: {constraints: [node.hostname==c]}}}, \
+         backup: {image: app, volumes: ['/srv/db/wal:/wal:ro']}, \
+         web: {image: app, volumes: ['/srv/dbx:/site']}",
+    );
+    let specs = specs(&project, &status(&[]));
+    let constraints = |name: &str| specs[name]["TaskTemplate"]["Placement"]["Constraints"].clone();
+    assert_eq!(constraints("backup"), json!(["node.hostname==c", "node.id==a"]));
+    assert_eq!(constraints("web"), json!(["node.id==a"]));
+}
+
+#[test]
 fn an_images_volume_gets_a_stable_name_per_slot() {
     let specs = specs(&project(SHOP), &status(&[]));
     let mount = &specs["db"]["TaskTemplate"]["ContainerSpec"]["Mounts"][0];

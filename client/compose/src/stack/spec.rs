@@ -11,7 +11,7 @@ use super::deploy::Deployment;
 use super::networks::{attachments, take_ports};
 use super::rollout::Target;
 use super::status::StackStatus;
-use super::storage::{VolumeGroup, mounts, named_volumes, needs_project_host};
+use super::storage::{VolumeGroup, mounts, named_volumes, needs_project_host, reads_files_of};
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Volume};
 use crate::error::{ComposeError, Result};
 use crate::interpolate::Warnings;
@@ -166,7 +166,13 @@ impl Translator<'_> {
         let mut constraints = placement.constraints.clone();
         if !placement.chooses_hosts() {
             // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
-            let inherited = group.members.iter().flat_map(|member| &member.placement.constraints);
+            let members = group.members.iter().copied();
+            // On a host that their writer avoids, shared paths would be empty.
+            let writers = self
+                .deployments
+                .iter()
+                .filter(|other| deployment.keeps_data() && reads_files_of(deployment, other));
+            let inherited = members.chain(writers).flat_map(|member| &member.placement.constraints);
             constraints = Vec::from_iter(inherited.cloned().collect::<BTreeSet<_>>());
             if group
                 .members

@@ -61,8 +61,7 @@ fn is_host_path(volume: &VolumeCreate) -> bool {
 /// Whether a service uses a path, device or address of one host, and does not say which host that is.
 pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>) -> bool {
     let service = deployment.service;
-    let mut mounts = service.mounts.volumes.iter();
-    let uses_host = mounts.any(|(mount, _)| mount.kind == "bind" && holds_files(&mount.source))
+    let uses_host = file_binds(service).next().is_some()
         || service.host.devices.is_some()
         || service
             .host
@@ -75,6 +74,18 @@ pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>)
             .iter()
             .any(|volume| is_host_path(&volume.create));
     uses_host && !deployment.mode.is_global && !deployment.placement.chooses_hosts()
+}
+
+/// Whether `reader` binds a host path that `writer` may fill, or one above or below it.
+pub(super) fn reads_files_of(reader: &Deployment<'_>, writer: &Deployment<'_>) -> bool {
+    let mut written = file_binds(writer.service).filter(|mount| writer.keeps_data() && !mount.read_only);
+    let is_within = |inner: &Mount, outer: &Mount| Path::new(&inner.source).starts_with(&outer.source);
+    written.any(|one| file_binds(reader.service).any(|other| is_within(one, other) || is_within(other, one)))
+}
+
+fn file_binds(service: &Service) -> impl Iterator<Item = &Mount> {
+    let mounts = service.mounts.volumes.iter().map(|(mount, _)| mount);
+    mounts.filter(|mount| mount.kind == "bind" && holds_files(&mount.source))
 }
 
 /// The spec's `Mounts`, and the `Binds` of host paths with an SELinux option, for which a mount has no field.
