@@ -63,12 +63,18 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     executor
         .execute(project.plan_networks_and_volumes(&state.plain, args.service())?)
         .await?;
-    let (name, mut request) = project.build_one_off_request(&state.plain, one_off_container_options(args)?)?;
+    let options = one_off_container_options(args)?;
+    let has_own_mounts = !options.volumes.is_empty();
+    let (name, mut request) = project.build_one_off_request(&state.plain, options)?;
     if state.stack.exists() {
         // A link needs a container of that name. A stack's services have the links' aliases instead.
         for settings in request.networking_config.endpoints_config.values_mut().flatten() {
             settings.links = None;
         }
+    }
+    // A constraint would make a path on the command line mean another host's.
+    if !has_own_mounts && project.kind(&state.stack, &state.plain, None) == Ok(ProjectKind::Stack) {
+        request.config.env.extend(project.one_off_constraints(service)?);
     }
     if let Some(size) = Size::of_stdout().filter(|_| request.config.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];

@@ -262,6 +262,14 @@ fn a_service_does_not_run_where_the_writer_of_its_path_cannot() {
 }
 
 #[test]
+fn a_one_off_container_with_mounts_obeys_the_services_constraints() {
+    let deploy = "deploy: {placement: {constraints: [node.hostname == c, node.labels.disk!=hdd, node.role==manager]}}";
+    let project = web_with(&format!("volumes: ['data:/data'], {deploy}"));
+    let constraints = project.one_off_constraints(&project.services["web"]).unwrap();
+    assert_eq!(constraints, ["constraint:node==c", "constraint:disk!=hdd"]);
+}
+
+#[test]
 fn an_images_volume_gets_a_stable_name_per_slot() {
     let specs = specs(&project(SHOP), &status(&[]));
     let mount = &specs["db"]["TaskTemplate"]["ContainerSpec"]["Mounts"][0];

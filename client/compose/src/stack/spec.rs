@@ -59,6 +59,27 @@ impl Project {
         format!("{}_{service}", self.name)
     }
 
+    /// The environment entries that keep a one-off container on the hosts that its service's mounts refer to.
+    ///
+    /// # Errors
+    /// On an invalid `deploy` key.
+    pub fn one_off_constraints(&self, service: &Service) -> Result<Vec<String>> {
+        if service.mounts.volumes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let placement = Deployment::read(self, service, None, &Warnings::default())?.placement;
+        let translated = placement.constraints.iter().filter_map(|text| {
+            let operator = if text.contains("==") { "==" } else { "!=" };
+            let (key, value) = text.split_once(operator)?;
+            let key = match key.trim() {
+                "node.id" | "node.hostname" => "node",
+                other => other.split_once(".labels.")?.1,
+            };
+            Some(format!("constraint:{key}{operator}{}", value.trim()))
+        });
+        Ok(translated.collect())
+    }
+
     /// Translates the services that `options` selects. `images` is keyed by the names that they use.
     ///
     /// # Errors
