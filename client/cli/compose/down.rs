@@ -1,12 +1,15 @@
 //! `berth compose down`: stops and removes a project's services, containers and networks.
 
+use std::collections::BTreeSet;
+
 use berth_compose::{DownOptions, ImageRemoval, Plan};
 
 use super::executor::PlanExecutor;
 use super::state::ProjectState;
 use super::{ProjectContext, stack};
 use crate::args::DownArgs;
-use crate::exit::Outcome;
+use crate::exit::{Failure, Outcome};
+use crate::terminal::print_diagnostic;
 
 pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     // Pass the project only with `--rmi`, to avoid looking up its images needlessly.
@@ -30,14 +33,33 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .with_stop_timeout(args.timeout)
         .execute(plan)
         .await?;
-    // Inspect each volume to report any left on an unreachable cluster host: listings omit such volumes, but
-    // inspecting one returns an error that names the host.
-    let declared = context.project.iter().flat_map(|project| project.volumes.values());
-    for volume in declared.filter(|volume| args.volumes && args.services.is_empty() && !volume.external) {
-        match context.client.inspect_volume(&volume.create.name).await {
+    if args.volumes && args.services.is_empty() {
+        report_remaining_volumes(context, &state).await?;
+    }
+    Ok(0)
+}
+
+/// A listing omits duplicates and the volumes of unreachable hosts. Inspecting the latter fails and names the host.
+async fn report_remaining_volumes(context: &ProjectContext, state: &ProjectState) -> Result<(), Failure> {
+    let prefix = format!("{}_", context.name);
+    let mounted = state
+        .tasks
+        .iter()
+        .flat_map(|task| &task.mounts)
+        .map(|mount| &mount.name);
+    let mut names: BTreeSet<&String> = mounted.filter(|name| name.starts_with(&prefix)).collect();
+    if let Some(project) = &context.project {
+        names.extend(project.volumes.values().map(|volume| &volume.create.name));
+        names.retain(|name| !project.is_external("volumes", name));
+    }
+    for name in names {
+        match context.client.inspect_volume(name).await {
             Err(error) if error.engine_status() != Some(404) => return Err(error.into()),
+            Ok(_) if state.stack.is_cluster_socket => print_diagnostic(&format!(
+                "warning: volume {name} still exists: run berth volume rm {name} on each host that has it"
+            )),
             Ok(_) | Err(_) => {}
         }
     }
-    Ok(0)
+    Ok(())
 }

@@ -60,6 +60,7 @@ fn subcommands_and_options_work_on_a_stack() {
     site.compose("down -v").ok();
     assert_nothing_is_deployed(&cluster);
     assert_eq!(all_volumes(&cluster), [""; 0]);
+    check_remaining_copies(&cluster);
 }
 
 fn check_options(cluster: &Fixture) {
@@ -181,4 +182,13 @@ fn check_changes(cluster: &Fixture, site: &Project) {
         "changed"
     );
     cluster.expect_page(8080, "two");
+}
+
+fn check_remaining_copies(cluster: &Fixture) {
+    let file = "volumes: {data: {}}
+services: {agent: {image: app, command: 'true', volumes: ['data:/data'], deploy: {mode: global-job}}}";
+    let logs = Project::new(cluster.hosts(), "logs", file);
+    logs.compose("up -d").ok();
+    let stderr = logs.compose("down -v").stderr;
+    assert!(stderr.contains("volume logs_data still exists"), "{stderr}");
 }
