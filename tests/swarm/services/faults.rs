@@ -222,6 +222,23 @@ fn single_replica_survives_the_loss_of_the_host_that_built_its_image() {
 }
 
 #[test]
+fn deployed_image_keeps_its_name_while_the_host_that_built_it_is_lost() {
+    let mut cluster = Fixture::start_berth();
+    cluster.swarm.build_app("web", "one");
+    let old = cluster.run_service("web", 3, "--replicas 3 --update-parallelism 0 web");
+    cluster.swarm.build_app("web", "two");
+    cluster.update("web", "-d").ok();
+    cluster.expect_replaced("web", &old);
+    cluster.expect_update_state("web", "completed");
+    cluster.swarm.power_off(0);
+    let docker = crate::cluster_docker_cli(cluster.hosts(), 1);
+    expect_eq(
+        || docker.run(&["run", "--rm", "web", "cat", "/www/index.html"]).stdout,
+        "two",
+    );
+}
+
+#[test]
 fn removed_host_stops_its_tasks_and_takes_no_image_with_it() {
     let cluster = Fixture::start_berth();
     cluster.swarm.build_app("web", "one");

@@ -28,7 +28,15 @@ fn repository_name(name: &str) -> String {
     familiar_name(name).rsplit_once(':').unwrap_or_default().0.to_owned()
 }
 
-/// A ready host with a deployed image that got `name` after `found` did, on a host that has since left, and its ID.
+/// Whether `origin` has left, or was lost while the image still had its name there. A lost host may return with a later
+/// build, which a restored tag would hide.
+fn is_tag_lost(state: &State, image: &Image, origin: &str) -> bool {
+    let status = state.status.get(origin).filter(|_| state.is_host_lost(origin));
+    let names = status.and_then(|status| status.inventory.images.get(&image.id));
+    !state.hosts.contains_key(origin) || names.is_some_and(|names| names.contains(&familiar_name(&image.name)))
+}
+
+/// A ready host with a deployed image that got `name` after `found` did, on a host that is now gone, and its ID.
 /// The other hosts' copies have no tag, so the name would mean an earlier build.
 fn find_lost_tag<'a>(state: &'a State, name: &str, found: Option<&ImageInspect>) -> Option<(&'a str, &'a str)> {
     let revisions = state
@@ -45,7 +53,7 @@ fn find_lost_tag<'a>(state: &'a State, name: &str, found: Option<&ImageInspect>)
         .flat_map(images_of)
         .filter(|(image, _)| familiar_name(&image.name) == familiar_name(name) && is_later(image));
     let (image, origin) = named.max_by_key(|(image, _)| image.tagged)?;
-    if state.hosts.contains_key(origin) || name.contains('@') || found.is_some_and(|found| found.id == image.id) {
+    if !is_tag_lost(state, image, origin) || name.contains('@') || found.is_some_and(|found| found.id == image.id) {
         return None;
     }
     let host = state
@@ -291,7 +299,7 @@ impl Router {
     }
 
     /// Resolves an image name to the most recently tagged match among reachable hosts, and a host that has it. Restores
-    /// the tag of a deployed image if it left the cluster with its host.
+    /// the tag of a deployed image if it is gone with its host.
     pub(super) async fn find_latest_image(
         self: &Arc<Self>,
         name: &str,
