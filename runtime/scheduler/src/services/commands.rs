@@ -453,7 +453,13 @@ mod tests {
 
     #[test]
     fn a_deployed_image_is_kept_on_two_hosts() {
-        let mut state = cluster_with(&deploy("1", 0, &[]));
+        assert_two_copies(&deploy("1", 0, &[]));
+        let pinned = spec_with("TaskTemplate.Placement", json!({ "Constraints": ["node.hostname==c"] }));
+        assert_two_copies(&deploy_spec("1", &pinned));
+    }
+
+    fn assert_two_copies(web: &Deploy) {
+        let mut state = cluster_with(web);
         let hosts = ["a", "b", "c"];
         for id in hosts {
             let host = json!({ "id": id, "name": id, "port": 2377 });

@@ -32,10 +32,11 @@ fn missing_image<'a>(state: &'a State, service: &Service, host: &str) -> Option<
             .is_some_and(|faults| faults.value.images.contains_key(&image.id))
     };
     let mut candidates: Vec<&String> = ready()
-        .filter(|id| state.availability(id) == Availability::Active && meets_constraints(state, service, id))
+        .filter(|id| state.availability(id) == Availability::Active)
         .filter(|id| image_on(id) == Some(image) && !has_failed(id))
         .collect();
-    candidates.sort_by_key(|id| !state.has_image(id, &image.id));
+    // If only one host meets the constraints, another keeps the image for its replacement.
+    candidates.sort_by_key(|id| (!meets_constraints(state, service, id), !state.has_image(id, &image.id)));
     let is_chosen = candidates.into_iter().take(COPIES).any(|id| id == host);
     (is_chosen && ready().any(|id| state.has_image(id, &image.id))).then_some(image)
 }
