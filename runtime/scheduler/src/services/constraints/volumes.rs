@@ -82,7 +82,11 @@ pub(crate) fn awaited_move(state: &State, service: &Service, task: &Task) -> Opt
             // A job that started now would be stopped halfway.
             moving.phase >= MovePhase::Stopping || settings.job.is_some()
         } else {
-            task.home == moving.target || !state.hosts.contains_key(&task.home)
+            // For a while no host lists the volume, and a third one would create it empty.
+            let is_hidden = moving.phase >= MovePhase::Stopping && task.slot != 0 && !settings.is_stateless;
+            let home = state.status.get(&task.home);
+            let has_own_copy = home.is_some_and(|status| status.inventory.volumes.contains(name));
+            task.home == moving.target || !state.hosts.contains_key(&task.home) || (is_hidden && !has_own_copy)
         };
         waits.then(|| {
             format!(

@@ -107,6 +107,29 @@ fn volumes_stay_usable_for_a_service_without_replicas() {
     }
 }
 
+#[test]
+fn third_host_does_not_create_a_volume_that_is_in_transit() {
+    let mut cluster = Cluster::with_hosts(&HOSTS);
+    cluster.publish_status("c", |status| status.inventory.volumes = ["own".to_owned()].into());
+    let mut web = Web::create_in(cluster, |spec| {
+        spec.settings.replicas = Some(1);
+        spec.task.volumes = ["own".to_owned()].into();
+    });
+    assert_eq!(web.hosts(), ["c"]);
+    let moving = VolumeMove {
+        source: "a".to_owned(),
+        target: "b".to_owned(),
+        volumes: ["data".to_owned()].into(),
+        phase: MovePhase::Released,
+        ..VolumeMove::default()
+    };
+    web.cluster.put_json(&keys::volume_move("a"), &moving);
+    web.spec.task.volumes.insert("data".to_owned());
+    web.set_image("v2");
+    web.wait(MONITOR_MS);
+    assert_eq!(web.images(), ["v1"]);
+}
+
 /// Two slots that have ended on `a`, which no longer has their volume.
 fn with_forgotten_move() -> Web {
     let mut web = with_shared_volume();
