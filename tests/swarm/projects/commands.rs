@@ -63,6 +63,17 @@ fn subcommands_and_options_work_on_a_stack() {
     check_remaining_copies(&cluster);
 }
 
+#[test]
+fn unchanged_up_fails_without_a_quorum() {
+    let cluster = Fixture::start_berth();
+    let file = "services: {idle: {image: app, command: sleep 600, deploy: {update_config: {monitor: 500ms}}}}";
+    let site = Project::new(cluster.hosts(), "site", file);
+    assert_up(&site, 0, &["Service site_idle Running 1/1"]);
+    cluster.swarm.lan().isolate(0);
+    assert_up(&site, 1, &["does not reach a majority"]);
+    cluster.swarm.lan().heal();
+}
+
 fn check_options(cluster: &Fixture) {
     let tool = cluster.expect_running("site_tool", 1).remove(0);
     assert_eq!(tool.host, Some(0), "its paths are those of the host that was asked");

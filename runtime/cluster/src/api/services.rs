@@ -178,7 +178,8 @@ struct PlanQuery {
 
 /// Says what a deploy of the spec would do to the service of its name. Writes and pulls nothing.
 async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body: Bytes) -> ApiResult {
-    let view = joined.store.services_view().await?;
+    // No write follows a plan without changes, so nothing else would notice an outdated view.
+    let view = joined.store.confirmed_services_view().await?;
     guard::check_supported(&view)?;
     let request = DeployRequest::read(&joined, &body).await?;
     let view = joined.store.snapshot();

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::commit::{CommitOutcome, unconfirmed_write_error};
 use super::view::View;
-use super::{ClusterStore, change_rejected_error};
+use super::{ClusterStore, QUORUM_TIMEOUT, change_rejected_error};
 use crate::error::ClusterError;
 
 /// After this time a read uses the view as it is, so that it works without a majority.
@@ -34,6 +34,16 @@ impl ClusterStore {
         };
         drop(timeout(CATCH_UP_TIMEOUT, catch_up).await);
         Ok(self.snapshot())
+    }
+
+    /// Like [`Self::services_view`], but fails without a majority.
+    pub(crate) async fn confirmed_services_view(&self) -> Result<Arc<View>, ClusterError> {
+        if !self.has_majority_now().await && timeout(QUORUM_TIMEOUT, self.sync_entire_cache()).await.is_err() {
+            return Err(ClusterError::unavailable(
+                "this host does not reach a majority of the cluster's store: berth hosts shows which hosts are silent",
+            ));
+        }
+        self.services_view().await
     }
 
     /// Commits the transaction that `decide` makes of the current state, and calls it again after a conflict.
