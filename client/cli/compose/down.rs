@@ -14,10 +14,14 @@ use crate::terminal::print_diagnostic;
 pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     // Pass the project only with `--rmi`, to avoid looking up its images needlessly.
     let project = context.project.as_ref().filter(|_| args.rmi.is_some());
-    let state = ProjectState::fetch(&context.client, &context.name, project).await?;
+    let mut state = ProjectState::fetch(&context.client, &context.name, project).await?;
     context.check_services(&args.services, &state)?;
     if state.stack.exists() || (state.stack.is_cluster_socket && !state.plain.has_service_containers()) {
         stack::down(context, &state, args).await?;
+        // A task may have created a volume since the first listing, which also omits hosts that respond late.
+        let mut later = context.client.volumes(&[]).await?;
+        later.retain(|volume| state.plain.volumes.iter().all(|known| known.name != volume.name));
+        state.plain.volumes.extend(later);
     }
     let options = DownOptions {
         services: args.services.clone(),

@@ -10,7 +10,7 @@ pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// Label: a container's replica number, starting at 1.
 pub const CONTAINER_NUMBER_LABEL: &str = "com.docker.compose.container-number";
 /// Label that names the host a container runs on; present in cluster-wide container listings.
-pub(crate) const HOST_LABEL: &str = "berth.host";
+pub const HOST_LABEL: &str = "berth.host";
 /// Label: `True` for a container created by `compose run`.
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label: hash of the configuration that a container was created from.

@@ -57,9 +57,10 @@ fn subcommands_and_options_work_on_a_stack() {
     check_restart_and_streams(&cluster, &site);
     check_changes(&cluster, &site);
 
-    site.compose("down -v").ok();
+    let down = site.compose("down -v");
+    down.ok();
     assert_nothing_is_deployed(&cluster);
-    assert_eq!(all_volumes(&cluster), [""; 0]);
+    assert_eq!(all_volumes(&cluster), [""; 0], "{down:?}");
     check_remaining_copies(&cluster);
 }
 

@@ -76,20 +76,17 @@ pub(super) async fn remove_services(
     Ok(())
 }
 
-/// Waits until the hosts that respond have no task of the removed services. The others remove theirs when they return.
+/// Waits until the live hosts have no task of the removed services. The others remove theirs when they return.
 async fn wait_for_tasks(
     client: &EngineClient,
     project: &str,
     is_removed: impl Fn(&str) -> bool,
 ) -> Result<(), Failure> {
     let is_left = |row: &ContainerSummary| {
-        is_task(row)
-            && row.labels.contains_key(names::ALIAS_LABEL)
-            && !has_unknown_state(row)
-            && is_removed(service_name_of(row))
+        is_task(row) && row.labels.contains_key(names::ALIAS_LABEL) && is_removed(service_name_of(row))
     };
     let started = Instant::now();
-    while let Some(task) = list_containers(client, project).await?.into_iter().find(is_left) {
+    while let Some(task) = list_on_live_hosts(client, project).await?.into_iter().find(is_left) {
         if started.elapsed() >= REMOVAL_TIMEOUT {
             let (name, seconds) = (container_display_name(&task), REMOVAL_TIMEOUT.as_secs());
             return Err(Failure::usage(format!(
@@ -99,4 +96,16 @@ async fn wait_for_tasks(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// The project's containers, including those of a host that is live but responds late, and so still uses its volumes.
+async fn list_on_live_hosts(client: &EngineClient, project: &str) -> Result<Vec<ContainerSummary>, Failure> {
+    let mut rows = list_containers(client, project).await?;
+    if rows.iter().any(has_unknown_state) {
+        let mut live = client.hosts().await?;
+        live.retain(|row| row.silent.is_none());
+        let is_live = |name: &String| live.iter().any(|row| row.host.name == *name);
+        rows.retain(|row| row.labels.get(names::HOST_LABEL).is_some_and(is_live));
+    }
+    Ok(rows)
 }
