@@ -108,6 +108,12 @@ pub(super) async fn stack_status(client: &EngineClient, name: &str) -> Result<St
     Ok(serde_json::from_value(stack_document(client, name).await?)?)
 }
 
+/// The status for a command that waits. Fails without quorum, since then no deadline passes.
+pub(super) async fn confirmed_stack_status(client: &EngineClient, name: &str) -> Result<StackStatus, Failure> {
+    let path = format!("/berth/stacks/{}?quorum=1", percent_encode(name));
+    Ok(serde_json::from_value(client.get_value(&path).await?)?)
+}
+
 async fn stack_document(client: &EngineClient, name: &str) -> Result<Value, SdkError> {
     client
         .get_value(&format!("/berth/stacks/{}", percent_encode(name)))

@@ -72,6 +72,8 @@ fn unchanged_up_fails_without_a_quorum() {
     assert_up(&site, 0, &["Service site_idle Running 1/1"]);
     cluster.swarm.lan().isolate(0);
     assert_up(&site, 1, &["does not reach a majority"]);
+    let polled = cluster.get("/berth/stacks/site?quorum=1");
+    assert_eq!(polled.status, 503, "a deploy must not wait on an outdated view");
     cluster.swarm.lan().heal();
 }
 

@@ -7,15 +7,15 @@ use berth_compose::stack::{Rollout, ServiceWrite, StackService, StackStatus, Tar
 use berth_sdk::{EngineClient, LogsOptions};
 use serde_json::Value;
 
-use crate::compose::state::stack_status;
+use crate::compose::state::confirmed_stack_status;
 use crate::docker::registry::{credentials_for, parse_reference};
 use crate::exit::{FAILED, Failure};
 use crate::progress::Progress;
 use crate::terminal::{eprint_line, print_diagnostic};
 
-/// A poll reads only the host's view of the store, so it can be frequent.
+/// A poll writes nothing and asks no engine, so it can be frequent.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Outlasts a restart of the daemon. If polls fail for longer, the command fails.
+/// Outlasts a restart of the daemon or an election. If polls fail for longer, the command fails.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The task's host may be down. After this time, a failure is reported without the log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,8 @@ impl<'a> Deploy<'a> {
         let (mut rollout, mut progress) = (Rollout::new(self.targets.clone()), Progress::new(false));
         let started = Instant::now();
         loop {
-            let status = self.poll().await?;
+            let remaining = timeout.unwrap_or(Duration::MAX).saturating_sub(started.elapsed());
+            let status = self.poll(remaining.min(UNAVAILABLE_TIMEOUT)).await?;
             let writes = rollout.advance(&status);
             self.show(&rollout, &mut progress);
             // The cluster commits one change of a service at a time, so concurrent writes would only conflict.
@@ -72,11 +73,11 @@ impl<'a> Deploy<'a> {
         self.report_failures(&rollout).await
     }
 
-    async fn poll(&self) -> Result<StackStatus, Failure> {
+    async fn poll(&self, timeout: Duration) -> Result<StackStatus, Failure> {
         let started = Instant::now();
         loop {
-            let status = stack_status(self.client, self.project).await;
-            if status.is_ok() || started.elapsed() >= UNAVAILABLE_TIMEOUT {
+            let status = confirmed_stack_status(self.client, self.project).await;
+            if status.is_ok() || started.elapsed() >= timeout {
                 return status;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

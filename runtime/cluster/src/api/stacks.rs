@@ -23,6 +23,9 @@ struct SocketQuery {
     /// The router sets it when it forwards the request.
     #[serde(default, rename = "berth-cluster")]
     is_cluster_socket: BoolQueryParam,
+    /// Whether to fail without a majority, instead of reporting the last known state.
+    #[serde(default)]
+    quorum: BoolQueryParam,
 }
 
 async fn list(InCluster(joined): InCluster, Query(query): Query<SocketQuery>) -> ApiResult {
@@ -39,7 +42,9 @@ async fn inspect(
 
 async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery) -> ApiResult {
     // A plain project at a host's own socket must not wait for the store.
-    let view = if query.is_cluster_socket.0 || joined.store.snapshot().services.guard.is_some() {
+    let view = if query.quorum.0 {
+        joined.store.confirmed_services_view().await?
+    } else if query.is_cluster_socket.0 || joined.store.snapshot().services.guard.is_some() {
         joined.store.services_view().await?
     } else {
         joined.store.snapshot()
