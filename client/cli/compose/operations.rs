@@ -1,6 +1,8 @@
 //! Compose commands on running services (`pause`, `wait`, `cp`, `stats`), and `version`.
 
-use berth_compose::stack::is_task;
+use std::time::Duration;
+
+use berth_compose::stack::{StackService, StackStatus, is_task};
 use berth_compose::{has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::WaitCondition;
 use berth_wire::docker::ContainerSummary;
@@ -8,6 +10,7 @@ use tokio::task::JoinSet;
 
 use super::ProjectContext;
 use super::down::down;
+use super::state::confirmed_stack_status;
 use crate::args::{
     ComposeCpArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, DownArgs, GlobalFlags, StatsArgs,
 };
@@ -17,6 +20,8 @@ use crate::terminal::{eprint_line, print_line};
 
 /// The Docker Compose version that Berth is compatible with. Scripts check it against their minimum.
 const COMPOSE_COMPAT_VERSION: &str = "2.40.3";
+/// How often `wait` asks whether a deploy has started a task.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `berth compose version`.
 pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
@@ -74,9 +79,34 @@ pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses:
     Ok(0)
 }
 
+/// The containers for `wait`, once the deploys of `services` have started one each.
+async fn started_containers(context: &ProjectContext, services: &[String]) -> Result<Vec<ContainerSummary>, Failure> {
+    let is_starting = |stack: &StackStatus| {
+        services
+            .iter()
+            .filter_map(|name| stack.service(name))
+            .any(StackService::is_starting)
+    };
+    let mut state = context.state(services).await?;
+    if is_starting(&state.stack) {
+        while is_starting(&confirmed_stack_status(&context.client, &context.name).await?) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        state = context.state(services).await?;
+    }
+    let started: Vec<&str> = state
+        .stack
+        .services()
+        .flat_map(StackService::started_containers)
+        .collect();
+    let mut containers = state.containers();
+    containers.retain(|row| !is_task(row) || started.contains(&row.id.as_str()));
+    Ok(containers)
+}
+
 /// `berth compose wait`: returns the exit code of the first container to exit.
 pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Outcome {
-    let containers = context.state(&args.services).await?.containers();
+    let containers = started_containers(context, &args.services).await?;
     let mut waiting = JoinSet::new();
     for container in service_containers(&containers, &args.services) {
         let (client, id) = (context.client.clone(), container.id.clone());

@@ -376,6 +376,26 @@ fn a_crash_loop_from_an_earlier_deploy_gets_one_more_attempt() {
 }
 
 #[test]
+fn only_a_started_task_of_the_current_run_has_an_exit_code() {
+    for (state, task_state, wanted, is_starting) in [
+        ("deploying", "ready", None, true),
+        ("deploying", "running", Some("new"), false),
+        ("failed", "rejected", None, false),
+        ("failed", "failed", Some("new"), false),
+    ] {
+        let mut job = service("migrate", 2, state);
+        job["tasks"] = json!([
+            { "id": "old", "state": "complete" },
+            { "id": "new", "state": task_state, "is_active": true, "is_up_to_date": true },
+        ]);
+        let status = status(&[&job]);
+        let stored = status.service("migrate").unwrap();
+        assert_eq!(stored.started_containers().next(), wanted, "{task_state}");
+        assert_eq!(stored.is_starting(), is_starting, "{task_state}");
+    }
+}
+
+#[test]
 fn dependents_are_removed_first() {
     let [db, _, mut web] = deployed_shop();
     web["labels"][names::DEPENDS_ON_LABEL] = json!("db:service_started:false");

@@ -143,6 +143,26 @@ impl StackService {
         )
     }
 
+    /// The IDs of the containers whose exit code counts: none that has yet to start, and none of a job's earlier run.
+    pub fn started_containers(&self) -> impl Iterator<Item = &str> {
+        let started = self.tasks.iter().filter(|task| match task.state.as_str() {
+            "starting" | "running" => task.is_up_to_date || task.is_active && !self.has_open_run(),
+            "complete" | "failed" => task.is_up_to_date,
+            _ => false,
+        });
+        started.map(|task| task.id.as_str())
+    }
+
+    /// Whether its deploy has yet to start a container.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        self.state == ServiceState::Deploying && self.started_containers().next().is_none()
+    }
+
+    fn has_open_run(&self) -> bool {
+        self.is_job() && self.state == ServiceState::Deploying
+    }
+
     /// Why it is not well.
     #[must_use]
     pub fn problem(&self) -> String {
