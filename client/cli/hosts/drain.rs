@@ -19,6 +19,8 @@ use crate::terminal::{confirm, eprint_line, print, print_line};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of polls while waiting for a drained host to report no running containers.
 const MAX_EMPTY_HOST_POLLS: usize = 30;
+/// Outlasts an election. After this time without quorum, the wait for a container fails.
+const QUORUM_GRACE_SECONDS: u64 = 30;
 
 pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     let engine = engine_client(global)?;
@@ -111,6 +113,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
         if pending.is_empty() {
             return Ok(done);
         }
+        require_quorum(&engine.hosts().await?, QUORUM_GRACE_SECONDS)?;
         sleep(POLL_INTERVAL).await;
         all = engine.placements(None).await?;
         let drained = find_host(engine, name).await?;
@@ -142,9 +145,8 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
                         volumes_left_behind_note(row)
                     ))?;
                 }
-                // Moving this container to another host failed and is being retried. Stop waiting for it; the
-                // caller reports the failure.
-                None if row.waits.contains(" tries again: ") => {}
+                // The caller reports the failure.
+                None if waits_indefinitely(row) => {}
                 None => {
                     progress.report(row);
                     pending.insert(id, progress);
@@ -154,6 +156,21 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
             done.push(id);
         }
     }
+}
+
+/// Whether a move has failed and is being retried, or has taken a replica's volume to a host that is now lost.
+fn waits_indefinitely(row: &PlacementRow) -> bool {
+    row.waits.contains(" tries again: ") || row.waits.contains(", which has its volume ")
+}
+
+/// Without a majority no lease expires, so the reported progress would never change.
+fn require_quorum(hosts: &[HostRow], grace_seconds: u64) -> Result<(), Failure> {
+    let silent = hosts.iter().find(|row| row.is_own).and_then(|row| row.silent);
+    if silent.is_some_and(|seconds| seconds >= grace_seconds) {
+        let message = "this host cannot reach a majority of the store's members: repeat the command when it is ready";
+        return Err(Failure::usage(message.to_owned()));
+    }
+    Ok(())
 }
 
 /// Why a container cannot leave a drained host; `None` while it may still move.
@@ -291,6 +308,38 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
                 return Ok(troubled.is_none());
             }
         }
+        require_quorum(&engine.hosts().await?, QUORUM_GRACE_SECONDS)?;
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_loss_of_quorum_ends_the_wait() {
+        for (is_own, seconds, is_ok) in [(true, 5, true), (true, 30, false), (false, 30, true)] {
+            let row = HostRow {
+                is_own,
+                silent: Some(seconds),
+                ..HostRow::default()
+            };
+            assert_eq!(require_quorum(&[row], QUORUM_GRACE_SECONDS).is_ok(), is_ok);
+        }
+    }
+
+    #[test]
+    fn a_drain_does_not_wait_for_the_lost_host_of_a_volume() {
+        for (waits, wanted) in [
+            ("waits for host b, which has its volume data", true),
+            ("waits for its volume data", false),
+        ] {
+            let row = PlacementRow {
+                waits: waits.to_owned(),
+                ..PlacementRow::default()
+            };
+            assert_eq!(waits_indefinitely(&row), wanted, "{waits}");
+        }
     }
 }

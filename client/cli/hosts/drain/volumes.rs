@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::POLL_INTERVAL;
+use super::{POLL_INTERVAL, require_quorum};
 use crate::docker::output::format_size;
 use crate::exit::Failure;
 use crate::terminal::{eprint_line, print_line};
@@ -96,7 +96,7 @@ pub(super) async fn move_volumes(engine: &EngineClient, host: &HostDocument) -> 
             eprint_line(&status);
             last_status = status;
         }
-        require_store(engine).await?;
+        require_quorum(&engine.hosts().await?, 0)?;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -119,20 +119,6 @@ fn require_progress(progress: &Progress, host: &str) -> Result<(), Failure> {
         return Err(Failure::usage(format!(
             "{subject} {waits}. Its move to {to} then continues by itself"
         )));
-    }
-    Ok(())
-}
-
-/// Without a majority no lease expires, so the reported progress would never change.
-async fn require_store(engine: &EngineClient) -> Result<(), Failure> {
-    if engine
-        .hosts()
-        .await?
-        .iter()
-        .any(|row| row.is_own && row.silent.is_some())
-    {
-        let message = "this host cannot reach a majority of the store's members: repeat the command when it is ready";
-        return Err(Failure::usage(message.to_owned()));
     }
     Ok(())
 }
