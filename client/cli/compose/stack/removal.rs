@@ -15,6 +15,7 @@ use crate::compose::operations::container_display_name;
 use crate::compose::state::{ProjectState, list_containers};
 use crate::exit::Failure;
 use crate::progress::Progress;
+use crate::terminal::print_diagnostic;
 
 /// How often the hosts are asked whether the tasks are gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -94,6 +95,12 @@ async fn wait_for_tasks(
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    for task in list_containers(client, project).await?.into_iter().filter(is_left) {
+        let name = container_display_name(&task);
+        print_diagnostic(&format!(
+            "warning: task {name} may still run: its host removes it when it is back"
+        ));
     }
     Ok(())
 }
