@@ -262,6 +262,12 @@ impl ProjectContext {
 
     /// Rejects service names that match neither the compose files nor anything that is deployed.
     fn check_services(&self, services: &[String], state: &ProjectState) -> Result<(), Failure> {
+        if let Some(error) = &state.stack_error
+            && !state.plain.has_service_containers()
+        {
+            // The project may be a stack on other hosts, which must not look empty.
+            return Err(Failure::usage(error.chain()));
+        }
         let is_known = |name: &String| {
             self.project.as_ref().is_some_and(|project| project.defines(name))
                 || state.stack.service(name).is_some()
