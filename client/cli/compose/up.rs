@@ -101,7 +101,10 @@ async fn up_stack(
         ..LogsOptions::default()
     };
     stack::warn_about_stop_timeout(args.timeout);
-    let timeout = args.wait_timeout.map(Duration::from_secs);
+    let timeout = args
+        .wait_timeout
+        .filter(|seconds| *seconds > 0)
+        .map(Duration::from_secs);
     stack::up(client, project, state, options, &args.making, timeout).await?;
     let services = attached_services(project, options)?;
     if args.detach || args.wait || services.is_empty() {

@@ -496,3 +496,14 @@ fn two_services_cannot_publish_one_port() {
         assert_eq!(plan(&project(&services), &status(&[])).is_ok(), is_ok, "{port}");
     }
 }
+
+#[test]
+fn scaling_does_not_undo_a_later_deploy() {
+    let before = status(&[&service("web", 1, "running")]);
+    let mut rollout = Rollout::new(vec![Target::of(before.service("web").unwrap(), DeployAction::Scale)]);
+    assert_eq!(rollout.advance(&status(&[&service("web", 2, "running")])), []);
+    assert_eq!(
+        rollout.failures().next().unwrap().1.message,
+        "another client has changed it"
+    );
+}

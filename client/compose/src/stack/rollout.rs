@@ -46,6 +46,8 @@ pub struct Target {
     pub version: Option<u64>,
     /// Whether to replace its tasks even if nothing has changed.
     pub is_forced: bool,
+    /// Whether its spec was read from the service, so that sending it would undo a later change.
+    pub is_stored_spec: bool,
 }
 
 /// An order to send a service's spec, and to report the result with [`Rollout::record_write`].
@@ -116,6 +118,7 @@ impl Target {
             action,
             version: Some(service.version),
             is_forced: false,
+            is_stored_spec: true,
         }
     }
 }
@@ -256,6 +259,10 @@ impl Entry {
             "Creating".clone_into(&mut self.progress);
             return Some(ServiceWrite { name, is_forced: false });
         };
+        if self.target.is_stored_spec && self.target.version != Some(stored.version) {
+            self.phase = Phase::Failed(RolloutFailure::new(REPLACED.to_owned(), None));
+            return None;
+        }
         self.watch = Watch {
             id: stored.id.clone(),
             version: stored.version,

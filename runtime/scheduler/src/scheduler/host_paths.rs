@@ -124,4 +124,3 @@ fn project_uses<'a>(
     }
     uses
 }
-
