@@ -34,7 +34,7 @@ pub const BUILD_DIGEST_LABEL: &str = "berth.compose.context";
 /// Label: a network's name in the Compose files.
 const NETWORK_LABEL: &str = "com.docker.compose.network";
 /// Label: a volume's name in the Compose files.
-const VOLUME_LABEL: &str = "com.docker.compose.volume";
+pub(crate) const VOLUME_LABEL: &str = "com.docker.compose.volume";
 /// Label: the Compose version that created the resource.
 const VERSION_LABEL: &str = "com.docker.compose.version";
 

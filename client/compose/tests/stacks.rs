@@ -428,12 +428,12 @@ fn a_slot_is_listed_as_its_serving_container_or_as_pending() {
 }
 
 #[test]
-fn down_keeps_what_has_become_external() {
+fn down_keeps_what_has_become_external_or_undeclared() {
     let project = web_with("scale: 1");
     let mut existing = ExistingResources::default();
     existing
         .volumes
-        .extend(["kept", "shop_data"].map(|name| VolumeResource {
+        .extend(["kept", "shop_data", "shop_dropped"].map(|name| VolumeResource {
             name: name.to_owned(),
             labels: Some(BTreeMap::from([(names::PROJECT_LABEL.to_owned(), "shop".to_owned())])),
             ..VolumeResource::default()

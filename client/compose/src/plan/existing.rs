@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::docker::ContainerSummary;
+use berth_wire::docker::{ContainerSummary, VolumeResource};
 
 use super::engine_state::{container_name_of, has_unknown_state, is_one_off, is_running, service_name_of};
 use super::{EngineCall, ExistingResources, Plan};
@@ -207,7 +207,7 @@ impl Plan {
         let mut own = state.clone();
         if let Some(project) = project {
             own.networks.retain(|one| !project.is_external("networks", &one.name));
-            own.volumes.retain(|one| !project.is_external("volumes", &one.name));
+            own.volumes.retain(|one| is_declared(project, one));
         }
         let state = &own;
         let dependencies = service_dependency_graph(state, project);
@@ -298,4 +298,15 @@ impl Plan {
             }
         }
     }
+}
+
+/// Whether the files still claim a volume. One that they have dropped or renamed keeps the project's label.
+fn is_declared(project: &Project, volume: &VolumeResource) -> bool {
+    let label = |label: &str| volume.labels.as_ref().and_then(|labels| labels.get(label));
+    // The cluster socket may list it as `HOST/NAME`.
+    let name = volume.name.rsplit('/').next().unwrap_or_default();
+    let is_named = project.volumes.iter().any(|(key, own)| {
+        own.create.name == name || (own.create.name.contains("{{") && label(names::VOLUME_LABEL) == Some(key))
+    });
+    (is_named || label(names::SERVICE_LABEL).is_some()) && !project.is_external("volumes", name)
 }
