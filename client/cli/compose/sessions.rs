@@ -74,7 +74,10 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     }
     // A constraint would make a path on the command line mean another host's.
     if !has_own_mounts && project.kind(&state.stack, &state.plain, None) == Ok(ProjectKind::Stack) {
-        request.config.env.extend(project.one_off_constraints(service)?);
+        request
+            .config
+            .env
+            .extend(project.one_off_constraints(service, &state.stack)?);
     }
     if let Some(size) = Size::of_stdout().filter(|_| request.config.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];

@@ -265,8 +265,18 @@ fn a_service_does_not_run_where_the_writer_of_its_path_cannot() {
 fn a_one_off_container_with_mounts_obeys_the_services_constraints() {
     let deploy = "deploy: {placement: {constraints: [node.hostname == c, node.labels.disk!=hdd, node.role==manager]}}";
     let project = web_with(&format!("volumes: ['data:/data'], {deploy}"));
-    let constraints = project.one_off_constraints(&project.services["web"]).unwrap();
+    let constraints = project
+        .one_off_constraints(&project.services["web"], &status(&[]))
+        .unwrap();
     assert_eq!(constraints, ["constraint:node==c", "constraint:disk!=hdd"]);
+}
+
+#[test]
+fn a_one_off_container_runs_on_the_host_of_its_services_paths() {
+    let (project, mut web) = (web_with("volumes: ['./site:/site']"), service("web", 1, "running"));
+    web["labels"]["berth.compose.host"] = json!("b");
+    let constraints = project.one_off_constraints(&project.services["web"], &status(&[&web]));
+    assert_eq!(constraints.unwrap(), ["constraint:node==b"]);
 }
 
 #[test]

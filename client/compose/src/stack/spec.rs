@@ -63,11 +63,15 @@ impl Project {
     ///
     /// # Errors
     /// On an invalid `deploy` key.
-    pub fn one_off_constraints(&self, service: &Service) -> Result<Vec<String>> {
+    pub fn one_off_constraints(&self, service: &Service, status: &StackStatus) -> Result<Vec<String>> {
         if service.mounts.volumes.is_empty() {
             return Ok(Vec::new());
         }
         let placement = Deployment::read(self, service, None, &Warnings::default())?.placement;
+        let stored = status.service(&service.name).filter(|_| !placement.chooses_hosts());
+        if let Some(host) = stored.and_then(|stored| stored.labels.get(PROJECT_HOST_LABEL)) {
+            return Ok(vec![format!("constraint:node=={host}")]);
+        }
         let translated = placement.constraints.iter().filter_map(|text| {
             let operator = if text.contains("==") { "==" } else { "!=" };
             let (key, value) = text.split_once(operator)?;
