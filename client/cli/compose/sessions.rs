@@ -15,7 +15,7 @@ use super::{ProjectContext, print_warnings, stack, up};
 use crate::args::{ComposeExecArgs, ComposeRunArgs, ContainerCreationArgs, ExecArgs, GlobalFlags, RunArgs};
 use crate::docker::containers::{attach, run as plain};
 use crate::exit::{self, Failure, Outcome};
-use crate::terminal::print_line;
+use crate::terminal::{print_diagnostic, print_line};
 
 /// The service's running container with this replica number, or its first running one.
 pub(super) fn running_container<'a>(
@@ -84,6 +84,9 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     }
     let engine_error = |error| Failure::new(exit::ENGINE_ERROR, error);
     let created = client.create(Some(&name), &request).await.map_err(engine_error)?;
+    for warning in &created.warnings {
+        print_diagnostic(&format!("warning: {name}: {warning}"));
+    }
     for file in &service.uploads {
         executor.upload(&created.id, file).await?;
     }

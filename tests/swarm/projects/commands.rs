@@ -203,6 +203,8 @@ fn check_remaining_copies(cluster: &Fixture) {
 services: {agent: {image: app, command: 'true', volumes: ['data:/data'], deploy: {mode: global-job}}}";
     let logs = Project::new(cluster.hosts(), "logs", file);
     logs.compose("up -d").ok();
+    let stderr = logs.compose("run --rm -T agent").stderr;
+    assert!(stderr.contains("this container gets that of"), "{stderr}");
     let stderr = logs.compose("down -v").stderr;
     assert!(stderr.contains("volume logs_data still exists"), "{stderr}");
 }
