@@ -280,6 +280,18 @@ fn a_one_off_container_runs_on_the_host_of_its_services_paths() {
 }
 
 #[test]
+fn driver_options_do_not_release_a_service_from_its_local_volume() {
+    let (project, mut existing) = (web_with("volumes: ['nfs:/data']"), ExistingResources::default());
+    existing.volumes.push(VolumeResource {
+        name: "shop_nfs".to_owned(),
+        ..VolumeResource::default()
+    });
+    let plan = project.plan_stack(&status(&[]), &existing, &BTreeMap::new(), &UpOptions::default());
+    let error = plan.unwrap_err().to_string();
+    assert!(error.contains("shop_nfs exists without driver_opts"), "{error}");
+}
+
+#[test]
 fn an_images_volume_gets_a_stable_name_per_slot() {
     let specs = specs(&project(SHOP), &status(&[]));
     let mount = &specs["db"]["TaskTemplate"]["ContainerSpec"]["Mounts"][0];

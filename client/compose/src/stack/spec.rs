@@ -11,7 +11,7 @@ use super::deploy::Deployment;
 use super::networks::{attachments, take_ports};
 use super::rollout::Target;
 use super::status::StackStatus;
-use super::storage::{VolumeGroup, mounts, named_volumes, needs_project_host, reads_files_of};
+use super::storage::{VolumeGroup, check_volume_options, mounts, named_volumes, needs_project_host, reads_files_of};
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Volume};
 use crate::error::{ComposeError, Result};
 use crate::interpolate::Warnings;
@@ -115,6 +115,7 @@ impl Project {
         let (mut files, mut services) = (BTreeMap::new(), Vec::new());
         for deployment in deployments.iter().filter(|one| selected.contains(&one.service.name)) {
             let service = deployment.service;
+            check_volume_options(project, deployment, &existing.volumes)?;
             let image = images.get(&service.image).map(|image| image.config.clone());
             let used = service.mounts.files.iter().map(|file| &file.definition);
             let own = used.filter(|file| file.source != ConfigOrSecretSource::External);

@@ -1,16 +1,17 @@
 //! Gives a stack's data the meaning that it has on one host: one copy of a named volume, anonymous volumes that
 //! survive an update, and host paths on one host.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use berth_wire::docker::{ImageConfig, Mount, VolumeCreate, VolumeDriver};
+use berth_wire::docker::{ImageConfig, Mount, VolumeCreate, VolumeDriver, VolumeResource};
 use berth_wire::host_paths::holds_files;
 use sha2::{Digest as _, Sha256};
 
 use super::deploy::Deployment;
 use super::networks::has_host_address;
 use crate::definitions::Volume;
+use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::paths::clean_path;
 use crate::project::Project;
@@ -56,6 +57,26 @@ fn shared_volumes<'a>(project: &'a Project, deployment: &Deployment<'_>) -> BTre
 fn is_host_path(volume: &VolumeCreate) -> bool {
     let option = |name: &str| volume.driver_opts.get(name).map_or("", String::as_str);
     option("o").split(',').any(|flag| matches!(flag, "bind" | "rbind")) || option("device").starts_with("/dev/")
+}
+
+/// Engines ignore new options for an existing volume, but those would let the service's tasks leave its data behind.
+pub(super) fn check_volume_options(
+    project: &Project,
+    deployment: &Deployment<'_>,
+    existing: &[VolumeResource],
+) -> Result<()> {
+    let pinning = shared_volumes(project, deployment);
+    for volume in named_volumes(project, deployment.service) {
+        let name = volume.create.name.as_str();
+        let is_local =
+            |known: &VolumeResource| known.name == name && known.options.as_ref().is_none_or(BTreeMap::is_empty);
+        if deployment.keeps_data() && !pinning.contains(name) && existing.iter().any(is_local) {
+            return Err(ComposeError::Usage(format!(
+                "the volume {name} exists without driver_opts: give the new volume another name, or remove the old one"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Whether a service uses a path, device or address of one host, and does not say which host that is.
