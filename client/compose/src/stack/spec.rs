@@ -67,12 +67,20 @@ impl Project {
         if service.mounts.volumes.is_empty() {
             return Ok(Vec::new());
         }
-        let placement = Deployment::read(self, service, None, &Warnings::default())?.placement;
-        let stored = status.service(&service.name).filter(|_| !placement.chooses_hosts());
-        if let Some(host) = stored.and_then(|stored| stored.labels.get(PROJECT_HOST_LABEL)) {
-            return Ok(vec![format!("constraint:node=={host}")]);
-        }
-        let translated = placement.constraints.iter().filter_map(|text| {
+        let warnings = &Warnings::default();
+        let read = |service| Deployment::read(self, service, None, warnings);
+        let (own, deployments) = (
+            read(service)?,
+            self.services.values().map(read).collect::<Result<Vec<_>>>()?,
+        );
+        let translator = Translator {
+            project: self,
+            status,
+            deployments: &deployments,
+            warnings,
+        };
+        let (constraints, _) = translator.constraints(&own, &VolumeGroup::of(self, &own, &deployments));
+        let translated = constraints.iter().filter_map(|text| {
             let operator = if text.contains("==") { "==" } else { "!=" };
             let (key, value) = text.split_once(operator)?;
             let key = match key.trim() {
@@ -189,27 +197,8 @@ impl Translator<'_> {
         let (service, placement) = (deployment.service, &deployment.placement);
         let group = VolumeGroup::of(self.project, deployment, self.deployments);
         let mut labels = self.service_labels(deployment, &group);
-        let mut constraints = placement.constraints.clone();
-        if !placement.chooses_hosts() {
-            // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
-            let members = group.members.iter().copied();
-            // On a host that their writer avoids, shared paths would be empty.
-            let writers = self
-                .deployments
-                .iter()
-                .filter(|other| deployment.keeps_data() && reads_files_of(deployment, other));
-            let inherited = members.chain(writers).flat_map(|member| &member.placement.constraints);
-            constraints = Vec::from_iter(inherited.cloned().collect::<BTreeSet<_>>());
-            if group
-                .members
-                .iter()
-                .any(|member| needs_project_host(self.project, member))
-            {
-                let host = self.project_host(service);
-                constraints.push(format!("node.id=={host}"));
-                labels.insert(PROJECT_HOST_LABEL.to_owned(), host.to_owned());
-            }
-        }
+        let (constraints, host) = self.constraints(deployment, &group);
+        labels.extend(host.map(|host| (PROJECT_HOST_LABEL.to_owned(), host.to_owned())));
         let mut request = self.request(deployment, image);
         let ports = take_ports(deployment, &mut request, self.warnings);
         let mut template = task_template(service, &request, image)?;
@@ -230,6 +219,29 @@ impl Translator<'_> {
             "RollbackConfig": deployment.rollback,
             "EndpointSpec": { "Mode": deployment.endpoint_mode, "Ports": ports },
         }))
+    }
+
+    /// A service's own constraints or those that its data implies, and the project's host if that is one of them.
+    fn constraints(&self, deployment: &Deployment<'_>, group: &VolumeGroup<'_>) -> (Vec<String>, Option<&str>) {
+        if deployment.placement.chooses_hosts() {
+            return (deployment.placement.constraints.clone(), None);
+        }
+        // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
+        let members = group.members.iter().copied();
+        // On a host that their writer avoids, shared paths would be empty.
+        let writers = self
+            .deployments
+            .iter()
+            .filter(|other| deployment.keeps_data() && reads_files_of(deployment, other));
+        let inherited = members.chain(writers).flat_map(|member| &member.placement.constraints);
+        let mut constraints = Vec::from_iter(inherited.cloned().collect::<BTreeSet<_>>());
+        let needs_host = group
+            .members
+            .iter()
+            .any(|member| needs_project_host(self.project, member));
+        let host = needs_host.then(|| self.project_host(deployment.service));
+        constraints.extend(host.map(|host| format!("node.id=={host}")));
+        (constraints, host)
     }
 
     fn check_mode(&self, deployment: &Deployment<'_>) -> Result<()> {
