@@ -19,9 +19,9 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     if state.stack.exists() || (state.stack.is_cluster_socket && !state.plain.has_service_containers()) {
         stack::down(context, &state, args).await?;
         // A task may have created a volume since the first listing, which also omits hosts that respond late.
-        let mut later = context.client.volumes(&[]).await?;
-        later.retain(|volume| state.plain.volumes.iter().all(|known| known.name != volume.name));
-        state.plain.volumes.extend(later);
+        state.plain.volumes.extend(context.client.volumes(&[]).await?);
+        let mut seen = BTreeSet::new();
+        state.plain.volumes.retain(|volume| seen.insert(volume.name.clone()));
     }
     let options = DownOptions {
         services: args.services.clone(),
