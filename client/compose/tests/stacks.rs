@@ -473,6 +473,27 @@ fn down_keeps_what_has_become_external_or_undeclared() {
 }
 
 #[test]
+fn down_removes_a_slots_volume_only_with_its_service() {
+    let project = web_with("scale: 1");
+    for (owner, remove_orphans, wanted) in [("web", false, 1), ("old", false, 0), ("old", true, 1)] {
+        let labels = [(names::PROJECT_LABEL, "shop"), (names::SERVICE_LABEL, owner)];
+        let mut existing = ExistingResources::default();
+        existing.volumes.push(VolumeResource {
+            name: format!("shop_{owner}_bd47413b_1"),
+            labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
+            ..VolumeResource::default()
+        });
+        let options = DownOptions {
+            volumes: true,
+            remove_orphans,
+            ..DownOptions::default()
+        };
+        let down = Plan::for_compose_down(&existing, "shop", Some(&project), &options);
+        assert_eq!(down.steps.len(), wanted, "{owner}, {remove_orphans}");
+    }
+}
+
+#[test]
 fn different_secrets_cannot_share_a_name() {
     let project = project("web: {image: app, secrets: [key]}, db: {image: db, secrets: [twin]}");
     let error = plan(&project, &status(&[])).unwrap_err();

@@ -207,7 +207,7 @@ impl Plan {
         let mut own = state.clone();
         if let Some(project) = project {
             own.networks.retain(|one| !project.is_external("networks", &one.name));
-            own.volumes.retain(|one| is_declared(project, one));
+            own.volumes.retain(|one| is_declared(project, one, options));
         }
         let state = &own;
         let dependencies = service_dependency_graph(state, project);
@@ -301,12 +301,15 @@ impl Plan {
 }
 
 /// Whether the files still claim a volume. One that they have dropped or renamed keeps the project's label.
-fn is_declared(project: &Project, volume: &VolumeResource) -> bool {
+fn is_declared(project: &Project, volume: &VolumeResource, options: &DownOptions) -> bool {
     let label = |label: &str| volume.labels.as_ref().and_then(|labels| labels.get(label));
     // The cluster socket may list it as `HOST/NAME`.
     let name = volume.name.rsplit('/').next().unwrap_or_default();
     let is_named = project.volumes.iter().any(|(key, own)| {
         own.create.name == name || (own.create.name.contains("{{") && label(names::VOLUME_LABEL) == Some(key))
     });
-    (is_named || label(names::SERVICE_LABEL).is_some()) && !project.is_external("volumes", name)
+    // An orphaned service that stays keeps the volumes of its slots.
+    let is_removed =
+        |service: &String| options.remove_orphans || project.defines(service) || options.services.contains(service);
+    (is_named || label(names::SERVICE_LABEL).is_some_and(is_removed)) && !project.is_external("volumes", name)
 }
