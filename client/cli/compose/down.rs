@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use berth_compose::names::PROJECT_LABEL;
 use berth_compose::{DownOptions, ImageRemoval, Plan};
+use berth_wire::docker::VolumeResource;
 
 use super::executor::PlanExecutor;
 use super::state::ProjectState;
@@ -56,10 +58,15 @@ async fn report_remaining_volumes(context: &ProjectContext, state: &ProjectState
         names.extend(project.volumes.values().map(|volume| &volume.create.name));
         names.retain(|name| !project.is_external("volumes", name));
     }
+    // Without files, only the label tells the project's volumes from external ones.
+    let is_own = |volume: &VolumeResource| {
+        let owner = volume.labels.as_ref().and_then(|labels| labels.get(PROJECT_LABEL));
+        context.project.is_some() || owner == Some(&context.name)
+    };
     for name in names {
         match context.client.inspect_volume(name).await {
             Err(error) if error.engine_status() != Some(404) => return Err(error.into()),
-            Ok(_) if state.stack.is_cluster_socket => print_diagnostic(&format!(
+            Ok(volume) if state.stack.is_cluster_socket && is_own(&volume) => print_diagnostic(&format!(
                 "warning: volume {name} still exists: run berth volume rm {name} on each host that has it"
             )),
             Ok(_) | Err(_) => {}
