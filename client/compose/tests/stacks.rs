@@ -263,13 +263,13 @@ fn a_service_does_not_run_where_the_writer_of_its_path_cannot() {
 
 #[test]
 fn a_one_off_container_with_mounts_obeys_the_services_constraints() {
-    let deploy = "deploy: {placement: {constraints: [node.hostname == c, node.labels.disk!=hdd, node.role==manager]}}";
+    let deploy = "deploy: {placement: {constraints: [node.hostname == c, node.labels.disk!=v1.0, node.role==manager]}}";
     let user = "image: app, volumes: ['data:/data']";
     let project = project(&format!("web: {{{user}}}, db: {{{user}, {deploy}}}"));
     let constraints = project
         .one_off_constraints(&project.services["web"], &status(&[]))
         .unwrap();
-    assert_eq!(constraints, ["constraint:node==c", "constraint:disk!=hdd"]);
+    assert_eq!(constraints, ["constraint:node==c", r"constraint:disk!=/(?i)^v1\.0$/"]);
 }
 
 #[test]

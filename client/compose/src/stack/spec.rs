@@ -83,11 +83,18 @@ impl Project {
         let translated = constraints.iter().filter_map(|text| {
             let operator = if text.contains("==") { "==" } else { "!=" };
             let (key, value) = text.split_once(operator)?;
-            let key = match key.trim() {
+            let key = key.trim().to_ascii_lowercase();
+            let key = match key.as_str() {
                 "node.id" | "node.hostname" => "node",
                 other => other.split_once(".labels.")?.1,
             };
-            Some(format!("constraint:{key}{operator}{}", value.trim()))
+            // Only an exact name tells the scheduler that the container requires one host.
+            let value = if (key, operator) == ("node", "==") {
+                value.trim().to_owned()
+            } else {
+                literal_pattern(value.trim())
+            };
+            Some(format!("constraint:{key}{operator}{value}"))
         });
         Ok(translated.collect())
     }
@@ -189,6 +196,18 @@ fn check_ports(services: &[ServicePlan]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// A classic pattern that matches like a service's constraint: literally, and ignoring case.
+fn literal_pattern(value: &str) -> String {
+    let mut pattern = "/(?i)^".to_owned();
+    for character in value.chars() {
+        if r"\.+*?()|[]{}^$".contains(character) {
+            pattern.push('\\');
+        }
+        pattern.push(character);
+    }
+    pattern + "$/"
 }
 
 impl Translator<'_> {
