@@ -268,6 +268,9 @@ impl ProjectContext {
             // The project may be a stack on other hosts, which must not look empty.
             return Err(Failure::usage(error.chain()));
         }
+        if state.stack.is_cluster_socket && !state.stack.exists() && !state.plain.has_service_containers() {
+            state.stack.refuse_docker_stack(&self.name)?;
+        }
         let is_known = |name: &String| {
             self.project.as_ref().is_some_and(|project| project.defines(name))
                 || state.stack.service(name).is_some()

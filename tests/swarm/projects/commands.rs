@@ -62,6 +62,7 @@ fn subcommands_and_options_work_on_a_stack() {
     assert_nothing_is_deployed(&cluster);
     assert_eq!(all_volumes(&cluster), [""; 0], "{down:?}");
     check_remaining_copies(&cluster);
+    check_docker_stack_is_refused(&cluster, &site);
 }
 
 #[test]
@@ -207,4 +208,12 @@ services: {agent: {image: app, command: 'true', volumes: ['data:/data'], deploy:
     assert!(stderr.contains("this container gets that of"), "{stderr}");
     let stderr = logs.compose("down -v").stderr;
     assert!(stderr.contains("volume logs_data still exists"), "{stderr}");
+}
+
+fn check_docker_stack_is_refused(cluster: &Fixture, site: &Project) {
+    let arguments = "--replicas 0 --label com.docker.stack.namespace=site app true";
+    cluster.create("site_web", arguments).ok();
+    for command in ["up -d", "ps", "stop", "restart", "down -v"] {
+        site.compose(command).assert_fails("docker stack rm site");
+    }
 }

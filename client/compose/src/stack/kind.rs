@@ -43,6 +43,23 @@ pub enum ProjectKind {
     Stack,
 }
 
+impl StackStatus {
+    /// Keeps a command from taking a stack of Docker's for the project `name`.
+    ///
+    /// # Errors
+    /// If `docker stack deploy` has made one of the services.
+    pub fn refuse_docker_stack(&self, name: &str) -> Result<()> {
+        if let Some(other) = self.services.iter().find(|service| !service.is_from_compose()) {
+            return Err(ComposeError::Usage(format!(
+                "project {name}: docker stack deploy has made the service {}: remove it with docker stack rm {name}, \
+                 or choose another project name",
+                other.name
+            )));
+        }
+        Ok(())
+    }
+}
+
 impl Project {
     /// Whether a service has a `deploy` key that asks for a stack.
     #[must_use]
@@ -84,13 +101,7 @@ impl Project {
             let reason = || self.obstacle(&kept).unwrap_or_else(|| HAS_CONTAINERS.to_owned());
             return Ok(ProjectKind::Plain(is_wanted.then(reason)));
         }
-        if let Some(other) = status.services.iter().find(|service| !service.is_from_compose()) {
-            return Err(ComposeError::Usage(format!(
-                "project {name}: docker stack deploy has made the service {}: remove it with docker stack rm {name}, \
-                 or choose another project name",
-                other.name
-            )));
-        }
+        status.refuse_docker_stack(name)?;
         let flag = plain_flag.map(|flag| format!("{flag} does not work on a stack"));
         match flag.or_else(|| self.obstacle(existing)) {
             _ if !is_wanted => Ok(ProjectKind::Plain(None)),
