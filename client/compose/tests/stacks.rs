@@ -551,3 +551,15 @@ fn scaling_does_not_undo_a_later_deploy() {
         "another client has changed it"
     );
 }
+
+#[test]
+fn a_removal_notices_a_service_that_is_deployed_again() {
+    let mut web = service("web", 1, "running");
+    let before = status(&[&web]);
+    let old: Vec<_> = before.services().collect();
+    assert_eq!(before.recreated_service(&old, |_| true), None);
+    web["id"] = json!("new");
+    let after = status(&[&service("db", 1, "running"), &web]);
+    assert_eq!(after.recreated_service(&old, |_| false), Some("web"));
+    assert_eq!(after.recreated_service(&[], |name| name == "web"), Some("web"));
+}

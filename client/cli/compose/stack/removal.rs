@@ -12,7 +12,7 @@ use crate::args::DownArgs;
 use crate::compose::ProjectContext;
 use crate::compose::executor::ignore_not_found;
 use crate::compose::operations::container_display_name;
-use crate::compose::state::{ProjectState, list_containers};
+use crate::compose::state::{ProjectState, list_containers, stack_status};
 use crate::exit::Failure;
 use crate::progress::Progress;
 use crate::terminal::print_diagnostic;
@@ -40,7 +40,7 @@ pub(in crate::compose) async fn down(
     remove_services(client, &context.name, services).await?;
     let is_removed = |service: &str| stack.service(service).is_none();
     if state.tasks.iter().any(|task| is_removed(service_name_of(task))) {
-        wait_for_tasks(client, &context.name, is_removed).await?;
+        wait_for_tasks(client, &context.name, &[], is_removed).await?;
     }
     if args.services.is_empty() {
         secrets::remove(client, &context.name, context.project.as_ref()).await?;
@@ -55,7 +55,7 @@ pub(super) async fn remove_services(
     services: Vec<&StackService>,
 ) -> Result<(), Failure> {
     let mut progress = Progress::new(false);
-    for batch in removal_order(services) {
+    for batch in removal_order(services.clone()) {
         for service in &batch {
             progress.show_pending(&format!("Service {}", service.name), "Removing");
             ignore_not_found(
@@ -65,7 +65,7 @@ pub(super) async fn remove_services(
                     .map(drop),
             )?;
         }
-        wait_for_tasks(client, project, |name| {
+        wait_for_tasks(client, project, &services, |name| {
             batch.iter().any(|service| service.compose_name() == name)
         })
         .await?;
@@ -78,16 +78,26 @@ pub(super) async fn remove_services(
 }
 
 /// Waits until the live hosts have no task of the removed services. The others remove theirs when they return.
+/// Fails if another client creates one of them, or of the command's `targets`, again: it needs what is left.
 async fn wait_for_tasks(
     client: &EngineClient,
     project: &str,
+    targets: &[&StackService],
     is_removed: impl Fn(&str) -> bool,
 ) -> Result<(), Failure> {
     let is_left = |row: &ContainerSummary| {
         is_task(row) && row.labels.contains_key(names::ALIAS_LABEL) && is_removed(service_name_of(row))
     };
     let started = Instant::now();
-    while let Some(task) = list_on_live_hosts(client, project).await?.into_iter().find(is_left) {
+    loop {
+        let left = list_on_live_hosts(client, project).await?.into_iter().find(is_left);
+        let status = stack_status(client, project).await?;
+        if let Some(name) = status.recreated_service(targets, &is_removed) {
+            return Err(Failure::usage(format!(
+                "service {name}: another client has deployed it again"
+            )));
+        }
+        let Some(task) = left else { break };
         if started.elapsed() >= REMOVAL_TIMEOUT {
             let (name, seconds) = (container_display_name(&task), REMOVAL_TIMEOUT.as_secs());
             return Err(Failure::usage(format!(

@@ -113,6 +113,15 @@ impl StackStatus {
     pub fn service(&self, name: &str) -> Option<&StackService> {
         self.services().find(|service| service.compose_name() == name)
     }
+
+    /// The Compose name of a new service that has taken the name of one of `old`, or a removed name.
+    #[must_use]
+    pub fn recreated_service(&self, old: &[&StackService], is_removed: impl Fn(&str) -> bool) -> Option<&str> {
+        self.services()
+            .filter(|service| old.iter().all(|one| one.id != service.id))
+            .map(StackService::compose_name)
+            .find(|&name| is_removed(name) || old.iter().any(|one| one.compose_name() == name))
+    }
 }
 
 impl StackService {
