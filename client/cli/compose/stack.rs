@@ -100,7 +100,11 @@ pub(super) async fn scale(
             deploy.add(Target::of(service, DeployAction::Scale), Some(spec));
         }
     }
-    deploy.run(None).await.map(|()| 0)
+    deploy.run(None).await?;
+    for name in counts.keys() {
+        removal::wait_for_scale_down(client, project, name).await?;
+    }
+    Ok(0)
 }
 
 /// `berth compose restart`: replaces the tasks as an update would. A job runs again only if it is named.

@@ -563,3 +563,16 @@ fn a_removal_notices_a_service_that_is_deployed_again() {
     assert_eq!(after.recreated_service(&old, |_| false), Some("web"));
     assert_eq!(after.recreated_service(&[], |name| name == "web"), Some("web"));
 }
+
+#[test]
+fn a_service_is_stopping_until_its_surplus_tasks_have_ended() {
+    for (is_active, state, wanted) in [
+        (false, "running", true),
+        (false, "shutdown", false),
+        (true, "running", false),
+    ] {
+        let mut db = service("db", 2, "running");
+        db["tasks"] = json!([{ "is_active": is_active, "state": state }]);
+        assert_eq!(status(&[&db]).service("db").expect("db").is_stopping(), wanted);
+    }
+}

@@ -12,7 +12,7 @@ use crate::args::DownArgs;
 use crate::compose::ProjectContext;
 use crate::compose::executor::ignore_not_found;
 use crate::compose::operations::container_display_name;
-use crate::compose::state::{ProjectState, list_containers, stack_status};
+use crate::compose::state::{ProjectState, confirmed_stack_status, list_containers, stack_status};
 use crate::exit::Failure;
 use crate::progress::Progress;
 use crate::terminal::print_diagnostic;
@@ -111,6 +111,25 @@ async fn wait_for_tasks(
         print_diagnostic(&format!(
             "warning: task {name} may still run: its host removes it when it is back"
         ));
+    }
+    Ok(())
+}
+
+/// Waits until the live hosts have stopped the tasks that a service no longer wants.
+pub(super) async fn wait_for_scale_down(client: &EngineClient, project: &str, name: &str) -> Result<(), Failure> {
+    let started = Instant::now();
+    while confirmed_stack_status(client, project)
+        .await?
+        .service(name)
+        .is_some_and(StackService::is_stopping)
+    {
+        if started.elapsed() >= REMOVAL_TIMEOUT {
+            let seconds = REMOVAL_TIMEOUT.as_secs();
+            return Err(Failure::usage(format!(
+                "service {name}: a task has not stopped after {seconds} s"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -168,6 +168,14 @@ impl StackService {
         self.state == ServiceState::Deploying && self.started_containers().next().is_none()
     }
 
+    /// Whether a task that was replaced or scaled away still runs on a live host.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.tasks
+            .iter()
+            .any(|task| !task.is_active && ["starting", "running"].contains(&task.state.as_str()))
+    }
+
     fn has_open_run(&self) -> bool {
         self.is_job() && self.state == ServiceState::Deploying
     }
