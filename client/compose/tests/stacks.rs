@@ -262,6 +262,16 @@ fn a_service_does_not_run_where_the_writer_of_its_path_cannot() {
 }
 
 #[test]
+fn a_role_or_platform_in_any_case_keeps_a_bind_on_its_host() {
+    for constraint in ["Node.Role==manager", "node.Platform.OS==linux"] {
+        let keys = format!("volumes: ['./site:/site'], deploy: {{placement: {{constraints: [{constraint}]}}}}");
+        let specs = specs(&web_with(&keys), &status(&[]));
+        let placement = &specs["web"]["TaskTemplate"]["Placement"];
+        assert_eq!(placement["Constraints"], json!([constraint, "node.id==a"]));
+    }
+}
+
+#[test]
 fn a_one_off_container_with_mounts_obeys_the_services_constraints() {
     let deploy = "deploy: {placement: {constraints: [node.hostname == c, node.labels.disk!=v1.0, node.role==manager]}}";
     let user = "image: app, volumes: ['data:/data']";

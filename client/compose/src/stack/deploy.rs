@@ -41,7 +41,7 @@ impl Placement {
         let is_general = |text: &str| {
             ["node.role", "node.platform."]
                 .iter()
-                .any(|key| text.trim_start().starts_with(key))
+                .any(|key| text.trim_start().to_ascii_lowercase().starts_with(key))
         };
         !self.constraints.iter().all(|text| is_general(text))
     }
