@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use berth_compose::names::PROJECT_LABEL;
-use berth_compose::{DownOptions, ImageRemoval, Plan};
+use berth_compose::{DownOptions, ImageRemoval, Plan, service_name_of};
 use berth_wire::docker::VolumeResource;
 
 use super::executor::PlanExecutor;
@@ -40,17 +40,24 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .execute(plan)
         .await?;
     if args.volumes && args.services.is_empty() {
-        report_remaining_volumes(context, &state).await?;
+        report_remaining_volumes(context, &state, args).await?;
     }
     Ok(0)
 }
 
 /// A listing omits duplicates and the volumes of unreachable hosts. Inspecting the latter fails and names the host.
-async fn report_remaining_volumes(context: &ProjectContext, state: &ProjectState) -> Result<(), Failure> {
+async fn report_remaining_volumes(
+    context: &ProjectContext,
+    state: &ProjectState,
+    args: &DownArgs,
+) -> Result<(), Failure> {
     let prefix = format!("{}_", context.name);
+    let is_removed =
+        |service: &str| args.remove_orphans || context.project.as_ref().is_none_or(|project| project.defines(service));
     let mounted = state
         .tasks
         .iter()
+        .filter(|task| is_removed(service_name_of(task)))
         .flat_map(|task| &task.mounts)
         .map(|mount| &mount.name);
     let mut names: BTreeSet<&String> = mounted.filter(|name| name.starts_with(&prefix)).collect();

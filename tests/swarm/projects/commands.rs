@@ -62,6 +62,7 @@ fn subcommands_and_options_work_on_a_stack() {
     assert_nothing_is_deployed(&cluster);
     assert_eq!(all_volumes(&cluster), [""; 0], "{down:?}");
     check_remaining_copies(&cluster);
+    check_orphans_volume_is_not_reported(&cluster);
     check_docker_stack_is_refused(&cluster, &site);
 }
 
@@ -208,6 +209,18 @@ services: {agent: {image: app, command: 'true', volumes: ['data:/data'], deploy:
     assert!(stderr.contains("this container gets that of"), "{stderr}");
     let stderr = logs.compose("down -v").stderr;
     assert!(stderr.contains("volume logs_data still exists"), "{stderr}");
+}
+
+fn check_orphans_volume_is_not_reported(cluster: &Fixture) {
+    let file = "volumes: {data: {}}
+services:
+  old: {image: app, command: 'true', network_mode: host, volumes: ['data:/data'], deploy: {mode: replicated-job}}";
+    let tools = Project::new(cluster.hosts(), "tools", file);
+    tools.compose("up -d").ok();
+    tools.write("compose.yaml", "services: {new: {image: app}}");
+    let down = tools.compose("down -v");
+    down.ok();
+    assert!(!down.stderr.contains("volume rm"), "{down:?}");
 }
 
 fn check_docker_stack_is_refused(cluster: &Fixture, site: &Project) {
