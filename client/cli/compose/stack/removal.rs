@@ -118,11 +118,15 @@ async fn wait_for_tasks(
 /// Waits until the live hosts have stopped the tasks that a service no longer wants.
 pub(super) async fn wait_for_scale_down(client: &EngineClient, project: &str, name: &str) -> Result<(), Failure> {
     let started = Instant::now();
-    while confirmed_stack_status(client, project)
-        .await?
-        .service(name)
-        .is_some_and(StackService::is_stopping)
-    {
+    loop {
+        let status = confirmed_stack_status(client, project).await?;
+        let Some(service) = status.service(name) else {
+            // Another client has removed the service, so only the hosts know whether its tasks still run.
+            return wait_for_tasks(client, project, &[], |removed| removed == name).await;
+        };
+        if !service.is_stopping() {
+            return Ok(());
+        }
         if started.elapsed() >= REMOVAL_TIMEOUT {
             let seconds = REMOVAL_TIMEOUT.as_secs();
             return Err(Failure::usage(format!(
@@ -131,7 +135,6 @@ pub(super) async fn wait_for_scale_down(client: &EngineClient, project: &str, na
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 /// The project's containers, including those of a host that is live but responds late, and so still uses its volumes.
