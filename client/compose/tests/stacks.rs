@@ -586,3 +586,12 @@ fn a_service_is_stopping_until_its_surplus_tasks_have_ended() {
         assert_eq!(status(&[&db]).service("db").expect("db").is_stopping(), wanted);
     }
 }
+
+#[test]
+fn a_service_wants_neither_retired_nor_forgotten_tasks() {
+    let mut db = service("db", 2, "running");
+    db["tasks"] = json!([{ "id": "active", "is_active": true }, { "id": "retired", "is_active": false }]);
+    for (id, wanted) in [("active", true), ("retired", false), ("forgotten", false)] {
+        assert_eq!(status(&[&db]).service("db").expect("db").wants_task(id), wanted, "{id}");
+    }
+}

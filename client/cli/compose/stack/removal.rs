@@ -107,12 +107,16 @@ async fn wait_for_tasks(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     for task in list_containers(client, project).await?.into_iter().filter(is_left) {
-        let name = container_display_name(&task);
-        print_diagnostic(&format!(
-            "warning: task {name} may still run: its host removes it when it is back"
-        ));
+        warn_about_silent_task(&task);
     }
     Ok(())
+}
+
+fn warn_about_silent_task(task: &ContainerSummary) {
+    let name = container_display_name(task);
+    print_diagnostic(&format!(
+        "warning: task {name} may still run: its host removes it when it is back"
+    ));
 }
 
 /// Waits until the live hosts have stopped the tasks that a service no longer wants.
@@ -125,6 +129,12 @@ pub(super) async fn wait_for_scale_down(client: &EngineClient, project: &str, na
             return wait_for_tasks(client, project, &[], |removed| removed == name).await;
         };
         if !service.is_stopping() {
+            for row in list_containers(client, project).await? {
+                let is_surplus = is_task(&row) && service_name_of(&row) == name && !service.wants_task(&row.id);
+                if is_surplus && has_unknown_state(&row) {
+                    warn_about_silent_task(&row);
+                }
+            }
             return Ok(());
         }
         if started.elapsed() >= REMOVAL_TIMEOUT {

@@ -176,6 +176,12 @@ impl StackService {
             .any(|task| !task.is_active && ["starting", "running"].contains(&task.state.as_str()))
     }
 
+    /// Whether the container with this ID is a task that has not been replaced or scaled away.
+    #[must_use]
+    pub fn wants_task(&self, id: &str) -> bool {
+        self.tasks.iter().any(|task| task.is_active && task.id == id)
+    }
+
     fn has_open_run(&self) -> bool {
         self.is_job() && self.state == ServiceState::Deploying
     }
