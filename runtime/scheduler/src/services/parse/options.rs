@@ -53,9 +53,7 @@ impl Options {
         let all = self.0.get("PortBindings").into_iter().flat_map(bindings);
         all.filter_map(|(target, published)| {
             let protocol = target.split_terminator('/').nth(1).unwrap_or("tcp");
-            let (first, last) = published.split_once('-').unwrap_or((published, published));
-            let range = first.parse::<u16>().ok()?..=last.parse::<u16>().ok()?;
-            Some((range, protocol.to_ascii_lowercase()))
+            Some((parse_port_range(published)?, protocol.to_ascii_lowercase()))
         })
     }
 
@@ -77,7 +75,7 @@ impl Options {
 /// Refuses what the scheduler would not know of when it places or replaces a task, and values that no engine takes.
 fn check_meaning(name: &str, value: &Value) -> Result<(), &'static str> {
     let is_host_path = |bind: &str| bind.starts_with('/') && bind.contains(':');
-    let is_port_range = |range: &str| range.is_empty() || range.splitn(2, '-').all(|end| end.parse::<u16>().is_ok());
+    let is_port_range = |range: &str| range.is_empty() || parse_port_range(range).is_some();
     Err(match name {
         "NetworkMode" | "Links" => "use the service's networks",
         "RestartPolicy" => "use the service's restart policy",
@@ -91,6 +89,7 @@ fn check_meaning(name: &str, value: &Value) -> Result<(), &'static str> {
             NO_DEPENDENCIES
         }
         "Binds" if !texts(value).all(is_host_path) => "expected /PATH:/PATH; use the service's mounts for a volume",
+        "PortBindings" if !has_known_binding_fields(value) => "expected objects with only HostIp and HostPort",
         "PortBindings" if !bindings(value).all(|(_, range)| is_port_range(range)) => "HostPort must be a port or range",
         "ExposedPorts" if !value.is_object() => "expected an object",
         "Domainname" if !value.is_string() => "expected a string",
@@ -105,6 +104,19 @@ fn check_host_field(name: &str, value: &Value) -> Result<(), String> {
         return Err("HostConfig has no such field".to_owned());
     }
     read(value).map(drop).map_err(|error| error.to_string())
+}
+
+/// The engine also reads a binding from an array, which the port checks would miss, and ignores a misspelled field.
+fn has_known_binding_fields(map: &Value) -> bool {
+    let is_known = |name: &String| name == "HostIp" || name == "HostPort";
+    let mut all = map.as_object().into_iter().flatten().flat_map(|(_, list)| items(list));
+    all.all(|binding| binding.as_object().is_some_and(|fields| fields.keys().all(is_known)))
+}
+
+fn parse_port_range(range: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let (first, last) = (first.parse::<u16>().ok()?, last.parse::<u16>().ok()?);
+    (first <= last).then_some(first..=last)
 }
 
 /// The container port and `HostPort` of each entry of `PortBindings`.

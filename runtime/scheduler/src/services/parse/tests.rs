@@ -348,6 +348,9 @@ fn refuses_options_by_name() {
         [{ "Binds": ["data:/data"] }, "Binds"],
         [{ "Binds": ["/anonymous"] }, "Binds"],
         [{ "PortBindings": { "80/tcp": [{ "HostPort": "65536" }] } }, "PortBindings"],
+        [{ "PortBindings": { "80/tcp": [{ "HostPort": "90-80" }] } }, "PortBindings: HostPort"],
+        [{ "PortBindings": { "80/tcp": [{ "hostPort": "80" }] } }, "PortBindings: expected objects"],
+        [{ "PortBindings": { "80/tcp": [["", "2380"]] } }, "PortBindings: expected objects"],
         [{ "ExposedPorts": [] }, "ExposedPorts"],
     ]);
     for case in items(&cases) {
