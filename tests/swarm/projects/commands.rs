@@ -79,6 +79,24 @@ fn unchanged_up_fails_without_a_quorum() {
     cluster.swarm.lan().heal();
 }
 
+#[test]
+fn network_removal_does_not_wait_for_tasks_without_a_quorum() {
+    let cluster = Fixture::start_berth();
+    // As PID 1, `sleep` ignores SIGTERM, so the task keeps its address.
+    let file = "services: {idle: {image: app, command: sleep 600, stop_grace_period: 20s, \
+                deploy: {update_config: {monitor: 500ms}}}}";
+    let site = Project::new(cluster.hosts(), "site", file);
+    assert_up(&site, 0, &["Service site_idle Running 1/1"]);
+    let docker = cluster_docker_cli(cluster.hosts(), 0);
+    docker.run(&["service", "rm", "site_idle"]).ok();
+    cluster.swarm.lan().isolate(0);
+    let started = std::time::Instant::now();
+    let removal = docker.run(&["network", "rm", "site_default"]);
+    removal.assert_fails("does not reach a majority");
+    assert!(started.elapsed().as_secs() < 60, "it waited on an outdated view");
+    cluster.swarm.lan().heal();
+}
+
 fn check_options(cluster: &Fixture) {
     let tool = cluster.expect_running("site_tool", 1).remove(0);
     assert_eq!(tool.host, Some(0), "its paths are those of the host that was asked");

@@ -101,18 +101,21 @@ impl NetworkAgent {
     }
 
     /// Waits until removed services have left an overlay: `docker stack rm` removes its networks right after them.
-    async fn wait_for_tasks_to_leave(&self, overlay: &str) {
-        // Another host may have just removed the service.
-        if self.store.snapshot().services.guard.is_some() && self.store.services_view().await.is_ok() {
+    /// Fails without quorum, since then the cached state does not change.
+    async fn wait_for_tasks_to_leave(&self, overlay: &str) -> Result<(), ClusterError> {
+        if self.store.snapshot().services.guard.is_some() {
+            // Another host may have just removed the service.
+            self.store.confirmed_services_view().await?;
             let left = self.store.wait_for_cached_state(TASK_STOP_TIMEOUT, |view| {
                 (!network::is_being_released(view, overlay)).then_some(())
             });
             left.await;
         }
+        Ok(())
     }
 
     pub(crate) async fn remove_overlay(&self, id: &str) -> Result<(), ClusterError> {
-        self.wait_for_tasks_to_leave(id).await;
+        self.wait_for_tasks_to_leave(id).await?;
         let released = self.store.wait_for_cached_state(RELEASE_TIMEOUT, |view| {
             let mut claims = view.network.claims.values().filter(|claim| claim.network == id);
             claims
