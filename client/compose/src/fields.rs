@@ -257,11 +257,11 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    /// Warns about keys that have no effect on a single host.
+    /// Warns about keys that have no effect on plain containers.
     pub(crate) fn warn_no_effect(&mut self, keys: &[&str]) {
         for key in keys {
             if let Some(node) = self.take(key) {
-                let message = format!("{}: it has no effect on a single host", self.key_path(key));
+                let message = format!("{}: it has no effect on plain containers", self.key_path(key));
                 self.warnings.add_plain_only(&node.location, &message);
             }
         }
