@@ -27,6 +27,7 @@ pub use moves::MoveMark;
 
 const METADATA_FILE: &str = "volume.json";
 const DATA_DIR: &str = "_data";
+const COMPOSE_VOLUME_LABEL: &str = "com.docker.compose.volume";
 
 /// Only the daemon may list these directories: containers' setuid files must stay out of reach of host users.
 const PRIVATE_MODE: u32 = 0o701;
@@ -170,13 +171,19 @@ impl Volumes {
     }
 
     /// Like `get_or_create`, for `volume create`: it accepts a volume that has moved, but not one that is moving.
+    /// Compose creates every missing volume unasked, so its request fails for both.
     pub(crate) fn create(
         &self,
         name: &str,
         settings: (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
-        let (volume, is_new) = self.get_or_insert(&mut self.lock_volume_map(), name, settings, anonymous)?;
+        let (labels, _) = settings;
+        let mut by_name = self.lock_volume_map();
+        if labels.contains_key(COMPOSE_VOLUME_LABEL) {
+            moves::check_not_moved(&by_name, name)?;
+        }
+        let (volume, is_new) = self.get_or_insert(&mut by_name, name, settings, anonymous)?;
         volume.check_unmarked()?;
         Ok((volume, is_new))
     }

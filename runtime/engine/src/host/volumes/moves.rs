@@ -279,7 +279,11 @@ mod tests {
         assert_eq!(volumes.size(&name), 5);
         let implicit = volumes.get_or_create("data", (&NONE, &NONE), false);
         assert!(matches!(implicit, Err(Failure::VolumeMoved { .. })));
+        let compose = BTreeMap::from([("com.docker.compose.volume".to_owned(), "data".to_owned())]);
+        let by_compose = volumes.create("data", (&compose, &NONE), false);
+        assert!(matches!(by_compose, Err(Failure::VolumeMoved { .. })));
         assert!(volumes.create("data", (&NONE, &NONE), false).unwrap().1);
+        assert!(!volumes.create("data", (&compose, &NONE), false).unwrap().1);
         volumes.remove(&name).unwrap();
     }
 
