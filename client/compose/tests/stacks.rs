@@ -134,7 +134,7 @@ fn a_service_with_a_schedule_does_not_start_as_a_plain_container() {
 }
 
 #[test]
-fn a_project_from_before_the_cluster_is_told_how_to_become_a_stack() {
+fn a_project_from_before_the_cluster_gets_instructions_to_become_a_stack() {
     let mut existing = ExistingResources::default();
     existing.containers.push(ContainerSummary::default());
     existing.networks.push(NetworkResource {

@@ -28,7 +28,7 @@ const TASK: &str = "service create -d --no-resolve-image --name db --update-moni
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// The daemon is killed, and its containers go on.
+    /// The daemon is killed, and its containers keep running.
     Kill,
     /// The host is cut off until its lease has expired.
     Partition,

@@ -102,7 +102,7 @@ struct Watch {
     missed_polls_left: u32,
     earlier_tasks: BTreeSet<String>,
     earlier_failures: u32,
-    /// Whether dependents may go on before the cluster's monitoring period has ended.
+    /// Whether dependents may proceed before the cluster's monitoring period has ended.
     is_serving: bool,
     /// Whether the deploy has replaced tasks, which `depends_on.restart` reacts to.
     is_recreated: bool,

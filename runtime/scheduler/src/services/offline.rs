@@ -1,4 +1,4 @@
-//! Without quorum nobody can replace a task, so its host restarts it in place.
+//! Without quorum a task cannot be replaced, so its host restarts it in place.
 
 use super::agent::{LocalTask, LocalTasks, others_in_slot};
 use super::constraints::restart::covers_exit;

@@ -143,7 +143,7 @@ impl<'a> Rollout<'a> {
 }
 
 impl Slot<'_> {
-    /// The index of the slot's task in this iteration. Before a schedule's first, an earlier run goes on.
+    /// The index of the slot's task in this iteration. Before a schedule's first, an earlier run continues.
     fn job_task(&self, iteration: Option<u64>) -> Option<usize> {
         let tasks = self.tasks.iter().enumerate();
         let current =
