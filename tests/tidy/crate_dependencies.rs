@@ -10,6 +10,7 @@ use crate::{assert_no_violations, read_repository_file, repository_root};
 /// The workspace crates that each workspace crate may depend on. Every crate must be listed.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-wire", &[]),
+    ("berth-access", &["berth-wire"]),
     ("berth-tls", &["berth-wire"]),
     ("berth-sdk", &["berth-etcd3", "berth-tls", "berth-wire"]),
     ("berth-compose", &["berth-wire"]),
@@ -50,6 +51,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "berth-node",
         &[
+            "berth-access",
             "berth-bolt",
             "berth-etcd3",
             "berth-grpc",
@@ -68,6 +70,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "berth-engine",
         &[
+            "berth-access",
             "berth-dns",
             "berth-exec",
             "berth-images",
@@ -95,6 +98,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "berth-cluster",
         &[
+            "berth-access",
             "berth-discovery",
             "berth-etcd3",
             "berth-exec",
@@ -107,6 +111,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "berth",
         &[
+            "berth-access",
             "berth-cluster",
             "berth-compose",
             "berth-discovery",

@@ -24,7 +24,7 @@ use crate::endpoints::{Endpoint, EndpointError, parse_endpoints};
 use crate::error::SdkError;
 use crate::pool::DEFAULT_IDLE_TIMEOUT;
 use crate::tls::ClientTls;
-use crate::transport::{Answer, Call, Transport};
+use crate::transport::{Answer, Call, Connector, Transport};
 
 pub use backup::BackupStream;
 pub use call::{Failures, KeysCall};
@@ -195,6 +195,25 @@ impl EtcdClient {
         let members = self.members.iter().cloned();
         self.members = Arc::new(members.map(|member| member.with_tls(tls.clone())).collect());
         self.tls = tls;
+        self
+    }
+
+    /// Gets every connection from `connect`. The endpoints then only name the store, in headers and errors.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_connector<F>(mut self, connect: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = std::io::Result<tokio::net::UnixStream>> + Send + 'static,
+    {
+        let connector = Arc::new(Connector(std::panic::AssertUnwindSafe(Box::new(move || {
+            Box::pin(connect())
+        }))));
+        let members = self.members.iter().cloned();
+        self.members = Arc::new(
+            members
+                .map(|member| member.with_connector(Arc::clone(&connector)))
+                .collect(),
+        );
         self
     }
 

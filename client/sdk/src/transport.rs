@@ -1,6 +1,9 @@
 //! HTTP/1.1 requests over TCP or a Unix socket, with support for upgrading to a raw stream.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -120,6 +123,17 @@ fn bytes_body(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
 }
 
+type Connecting = Pin<Box<dyn Future<Output = io::Result<UnixStream>> + Send>>;
+
+/// Opens connections in place of dialing the endpoint. The wrapper keeps [`Transport`] unwind safe.
+pub(crate) struct Connector(pub(crate) AssertUnwindSafe<Box<dyn Fn() -> Connecting + Send + Sync>>);
+
+impl std::fmt::Debug for Connector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Connector")
+    }
+}
+
 /// An HTTP client for one endpoint.
 #[derive(Debug, Clone)]
 pub struct Transport {
@@ -129,6 +143,7 @@ pub struct Transport {
     keepalive: bool,
     /// The connection pool; if `None`, each request opens its own connection.
     pool: Option<ConnectionPool>,
+    connector: Option<Arc<Connector>>,
 }
 
 impl Transport {
@@ -140,6 +155,14 @@ impl Transport {
             tls: None,
             keepalive: true,
             pool: None,
+            connector: None,
+        }
+    }
+
+    pub(crate) fn with_connector(self, connector: Arc<Connector>) -> Self {
+        Self {
+            connector: Some(connector),
+            ..self
         }
     }
 
@@ -228,6 +251,10 @@ impl Transport {
 
     /// Opens a new connection.
     async fn open_connection(&self, limit: Option<Duration>) -> Result<SendRequest<Body>, SdkError> {
+        if let Some(connector) = &self.connector {
+            let stream = self.connect(limit, (*connector.0)()).await?;
+            return self.handshake(stream).await;
+        }
         match &self.endpoint {
             Endpoint::Tcp {
                 host,

@@ -1,6 +1,8 @@
 //! Wire types shared by Berth and its clients. Contains only encoding and decoding.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod access;
 pub mod clock;
 pub mod cluster;
 pub mod docker;

@@ -1,0 +1,24 @@
+//! What the store, the engine and the cluster share about callers: the path to the store, the container behind a
+//! socket, and the audit log.
+#![forbid(unsafe_code)]
+
+pub mod audit;
+mod container;
+
+use std::fmt::Debug;
+use std::io;
+use std::pin::Pin;
+
+use berth_wire::access::ClientInfo;
+use tokio::net::UnixStream;
+
+pub use container::{CallingContainer, KeysSocketServer};
+
+/// A connection to the store that is being opened.
+pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<UnixStream>> + Send + 'a>>;
+
+/// The path to the store within a host. It bypasses the client port, and so its TLS and authentication settings.
+pub trait StoreConnector: Debug + Send + Sync {
+    /// Opens a connection that speaks HTTP/1.1 or gRPC, on which the store treats all requests as the client's.
+    fn connect(&self, client: ClientInfo) -> Connecting<'_>;
+}
