@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use berth_scheduler::{LocalState, State};
+use berth_scheduler::{Feature, LocalState, State};
 use berth_wire::cluster::HostDocument;
 use fastrand::Rng;
 
@@ -120,7 +120,7 @@ impl World {
         let count = if options.is_large { 1_000 } else { rng.usize(3..=12) };
         // In a third of the runs, simulate an older Berth version that cannot hand a container over to
         // another host in a planned move.
-        let fact = (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned()));
+        let fact = (options.seed % 3 != 2).then(|| Feature::Handover.advertisement());
         let hosts = (0..count).map(|number| Host {
             document: HostDocument {
                 id: format!("h{number}"),

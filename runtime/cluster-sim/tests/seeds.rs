@@ -8,10 +8,8 @@ use std::time::Instant;
 use berth_cluster_sim::{
     InjectedBug, NetworkBug, Options, Outcome, ServiceBug, ServiceOptions, Workload, run, run_services,
 };
-use berth_scheduler::services::{
-    self, Desired, Phase, Revision, SERVICES_ATTRIBUTE, Service, ServiceStatus, Task, TaskReport, TaskState,
-};
-use berth_scheduler::{Scheduler, State, keys};
+use berth_scheduler::services::{self, Desired, Phase, Revision, Service, ServiceStatus, Task, TaskReport, TaskState};
+use berth_scheduler::{Feature, Scheduler, State, keys};
 use serde_json::{Value, json};
 
 /// Each injected bug must be detected within this many seeds.
@@ -422,7 +420,8 @@ fn add_running_service(state: &mut State, number: u64, replicas: u64) {
 fn services_with_5000_running_tasks_need_no_write() {
     let mut state = State::default();
     for id in (1..=100).map(|number| format!("h{number}")) {
-        let host = json!({ "id": id, "name": id, "takes_containers": true, "facts": { SERVICES_ATTRIBUTE: "1" } });
+        let host =
+            json!({ "id": id, "name": id, "takes_containers": true, "facts": { Feature::Services.attribute(): "1" } });
         put(&mut state, &keys::document_key("hosts", &id), &host);
         state.leases.insert(id, "lease".to_owned());
     }

@@ -9,10 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use berth_scheduler::network::NETWORK_ATTRIBUTE;
-use berth_scheduler::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
-use berth_scheduler::{Agent, HANDOVER_ATTRIBUTE};
-use berth_wire::cluster::{HostDocument, SECRETS_FACT};
+use berth_scheduler::{Agent, Feature};
+use berth_wire::cluster::HostDocument;
 
 use crate::error::ClusterError;
 use local_host::{ClusterDir, LocalHostConfig};
@@ -108,16 +106,7 @@ impl Identity {
                 .facts
                 .clone()
                 .into_iter()
-                .chain(
-                    [
-                        HANDOVER_ATTRIBUTE,
-                        NETWORK_ATTRIBUTE,
-                        SECRETS_FACT,
-                        SERVICES_ATTRIBUTE,
-                        SERVICES_V2_ATTRIBUTE,
-                    ]
-                    .map(|fact| (fact.to_owned(), "1".to_owned())),
-                )
+                .chain(Feature::ALL.map(Feature::advertisement))
                 .collect(),
             takes_containers: true,
             ..machine::build_host_record(own.id, &own.name, &self.description.version, own.address, own.port)

@@ -20,8 +20,8 @@ pub(crate) mod report;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::network::{NETWORK_ATTRIBUTE, TunnelDocument};
+use berth_scheduler::network::TunnelDocument;
+use berth_scheduler::{Feature, State};
 use berth_wire::network::{HostNetwork, Mode};
 use berth_wire::prometheus::Page;
 use tokio::sync::watch;
@@ -141,7 +141,7 @@ impl NetworkAgent {
             let peers = view
                 .hosts
                 .values()
-                .filter(|host| host.facts.contains_key(NETWORK_ATTRIBUTE));
+                .filter(|host| Feature::Network.is_supported_by(host));
             peers
                 .filter(|host| host.id != *own && view.is_host_ready(&host.id))
                 .all(|host| lists_as_reachable(view, own, &host.id) && lists_as_reachable(view, &host.id, own))

@@ -12,11 +12,6 @@ use crate::rule::Rule;
 /// containers move to or from such a host.
 pub const LEASE_DAEMON_STOPPED: &str = "away";
 
-/// The host attribute that advertises support for [`Handover`], in which a moved container is created on its
-/// new host before the old one stops. Until all hosts have it, a drain or rebalance removes the old container
-/// first.
-pub const HANDOVER_ATTRIBUTE: &str = "handover";
-
 /// The labels and the availability that operators have given a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredHostSettings {

@@ -30,7 +30,7 @@
 //! | `network-claims/ID` | the overlay's newest claim; a condition for its removal | the host that claims |
 //! | `balancers/SERVICE` | a service's ingress ports and tasks | the scheduler |
 //!
-//! [`crate::services::keys`] has the keys of services, tasks, secrets and configs.
+//! [`crate::services::keys`] has the keys of services, tasks, secrets and configs, and [`crate::Feature`] the guards.
 
 use std::net::Ipv4Addr;
 

@@ -17,6 +17,7 @@
 
 mod documents;
 mod explain;
+mod features;
 mod group;
 mod host_selection;
 pub mod keys;
@@ -38,12 +39,13 @@ mod writes;
 mod tests;
 
 pub use documents::{
-    CompletedMove, ContainerReport, ContainerStatus, Eviction, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults,
-    HostMonitoring, Image, LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, Placement, PlacementFailure, Plan,
-    Rejection, Request, Requirements, ReschedulePolicy, ResourceLocation, RunState, SchedulerIdentity,
-    StoredHostSettings, StoredStatus, UploadedArchive,
+    CompletedMove, ContainerReport, ContainerStatus, Eviction, Handover, Health, HostFaults, HostMonitoring, Image,
+    LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, Placement, PlacementFailure, Plan, Rejection, Request,
+    Requirements, ReschedulePolicy, ResourceLocation, RunState, SchedulerIdentity, StoredHostSettings, StoredStatus,
+    UploadedArchive,
 };
 pub use explain::{explain_placement, explain_placements, explain_rejection};
+pub use features::Feature;
 pub use group::{failover_dependencies_on, pinned_containers_on};
 pub use host_selection::meets_constraints;
 pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_INSTANCE_LABEL};

@@ -29,7 +29,7 @@ pub use address_tables::AddressTables;
 pub(crate) use claims::claim_virtual_address;
 pub use claims::{claim, is_settled, reconcile_claims};
 pub(crate) use cleanup::{correct_restored_claims, delete_orphans};
-pub use documents::{Attachments, Balancer, BalancerTask, Claim, NETWORK_ATTRIBUTE, NetworkState, TunnelDocument};
+pub use documents::{Attachments, Balancer, BalancerTask, Claim, NetworkState, TunnelDocument};
 pub use host_network::{desired, keep_used_overlays, max_mtu, stale_overlays};
 pub use overlays::{check_overlays_allowed, create_overlay, is_being_released, remove_overlay};
 pub use prober::Prober;

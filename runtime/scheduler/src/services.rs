@@ -40,13 +40,6 @@ pub use spec::{
 };
 pub use state::{ServiceState, TaskRef};
 
-/// The host attribute that advertises support for services, secrets and configs.
-pub const SERVICES_ATTRIBUTE: &str = "services";
-
-/// The host attribute that advertises support for jobs, Compose stacks, volume moves and the other features that
-/// [`keys::guard_v2`] protects.
-pub const SERVICES_V2_ATTRIBUTE: &str = "services-v2";
-
 /// The length of Swarm's IDs. Clients see this prefix of a task's container ID as the task's ID.
 pub const ID_LEN: usize = 25;
 

@@ -13,10 +13,11 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
-    ContainerReport, ContainerStatus, Eviction, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED,
-    MoveOrder, Placement, PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, RunState,
-    SchedulerIdentity, StoredHostSettings, StoredStatus, UploadedArchive,
+    ContainerReport, ContainerStatus, Eviction, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED, MoveOrder,
+    Placement, PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, RunState, SchedulerIdentity,
+    StoredHostSettings, StoredStatus, UploadedArchive,
 };
+use crate::features::Feature;
 use crate::network::NetworkState;
 use crate::services::ServiceState;
 use crate::volumes::{VolumeDrain, VolumeMove};
@@ -294,6 +295,8 @@ pub struct State {
     /// Hosts whose container records in the store were restored from a backup, and that may not have
     /// corrected those records yet.
     pub restored: OrdMap<String, ()>,
+    /// The guard keys of the features that the cluster has used.
+    pub guards: OrdMap<Feature, Stored<bool>>,
     /// The cluster network.
     pub network: NetworkState,
     /// Services, tasks, secrets and configs.
@@ -384,7 +387,10 @@ impl State {
                 }
             }
             _ if self.services.apply(kind, rest, value, index) => {}
-            _ => return,
+            _ => match Feature::guarded_by(name) {
+                Some(feature) => insert_or_remove(&mut self.guards, feature, parse_document(value, index)),
+                None => return,
+            },
         }
         self.version += 1;
     }
@@ -563,9 +569,7 @@ impl State {
     /// Whether every host supports [`Handover`], in which a moving container is created on its new host
     /// before the old one stops.
     pub(crate) fn supports_handover(&self) -> bool {
-        self.hosts
-            .values()
-            .all(|host| host.facts.contains_key(HANDOVER_ATTRIBUTE))
+        Feature::Handover.hosts_without(self).next().is_none()
     }
 
     /// All containers that a drain or rebalance moves together with `container`, including itself.

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use berth_scheduler::network::{
-    Balancer, BalancerTask, NETWORK_ATTRIBUTE, change_setting, claim, create_overlay, remove_overlay,
-};
-use berth_scheduler::{State, keys, writes_after_restore};
+use berth_scheduler::network::{Balancer, BalancerTask, change_setting, claim, create_overlay, remove_overlay};
+use berth_scheduler::{Feature, State, keys, writes_after_restore};
 use berth_wire::docker::NetworkCreate;
 use berth_wire::network::{ClaimRequest, IngressPort, Mode, NetworkSetting, Transport};
 use berth_wire::transaction::Write;
@@ -47,7 +45,7 @@ impl World {
             self.hosts[host]
                 .document
                 .facts
-                .insert(NETWORK_ATTRIBUTE.to_owned(), "1".to_owned());
+                .extend([Feature::Network.advertisement()]);
             for other in 0..host {
                 if self.percent_chance(blocked_percent) {
                     self.underlay.blocked.insert((other, host));

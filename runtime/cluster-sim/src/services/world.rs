@@ -5,8 +5,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use berth_scheduler::services::restore::SavedServices;
-use berth_scheduler::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
-use berth_scheduler::{Agent, HANDOVER_ATTRIBUTE, keys};
+use berth_scheduler::{Agent, Feature, keys};
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::transaction::Write;
 use fastrand::Rng;
@@ -118,8 +117,7 @@ impl World {
 
     fn add_host(&mut self, number: usize) {
         let id = format!("h{number}");
-        let attributes = [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE]
-            .map(|name| (name.to_owned(), "1".to_owned()));
+        let attributes = [Feature::Handover, Feature::Services, Feature::ServicesV2].map(Feature::advertisement);
         let document = HostDocument {
             id: id.clone(),
             name: id.clone(),

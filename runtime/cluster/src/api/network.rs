@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::Query;
-use berth_scheduler::network::NETWORK_ATTRIBUTE;
+use berth_scheduler::Feature;
 use berth_wire::network::{Cidr, Mode, NetworkReport, NetworkSetting};
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -142,7 +142,7 @@ async fn collect_report(
         let is_new = |id: &str| {
             view.hosts
                 .get(id)
-                .is_some_and(|host| host.facts.contains_key(NETWORK_ATTRIBUTE))
+                .is_some_and(|host| Feature::Network.is_supported_by(host))
         };
         responses = query_hosts(joined, &format!("probe={probe}"), limit, |id| {
             is_selected(id) && is_new(id)

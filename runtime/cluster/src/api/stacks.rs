@@ -5,7 +5,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, Query};
 use axum::routing::get;
-use berth_scheduler::services::{guard, stacks};
+use berth_scheduler::Feature;
+use berth_scheduler::services::stacks;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -44,12 +45,12 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     // A plain project at a host's own socket must not wait for the store.
     let view = if query.quorum.0 {
         joined.store.confirmed_services_view().await?
-    } else if query.is_cluster_socket.0 || joined.store.snapshot().services.guard.is_some() {
+    } else if query.is_cluster_socket.0 || Feature::Services.is_used(&joined.store.snapshot()) {
         joined.store.services_view().await?
     } else {
         joined.store.snapshot()
     };
-    let unsupported = guard::check_v2(&view, "a Compose stack").err();
+    let unsupported = Feature::ServicesV2.check(&view, "a Compose stack").err();
     json_response(&json!({
         "host_id": joined.identity.id,
         "is_cluster_socket": query.is_cluster_socket.0,

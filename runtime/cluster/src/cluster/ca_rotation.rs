@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::keys;
+use berth_scheduler::{Feature, keys};
 use berth_sdk::{DeleteOptions, SetOptions};
-use berth_wire::cluster::{HostDocument, SECRETS_FACT};
+use berth_wire::cluster::HostDocument;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -36,7 +36,7 @@ impl Cluster {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
         let hosts = read_hosts(&joined).await?;
-        if let Some(old) = hosts.iter().find(|host| !host.facts.contains_key(SECRETS_FACT)) {
+        if let Some(old) = hosts.iter().find(|host| !Feature::Secrets.is_supported_by(host)) {
             return Err(ClusterError::bad_request(format!(
                 "nothing was changed: first upgrade or remove {}, whose berth cannot replace the authority",
                 old.name

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
-use berth_scheduler::network::NETWORK_ATTRIBUTE;
 use berth_sdk::{DeleteOptions, GetOptions, SetOptions};
 use berth_wire::cluster::{DIRECTORY, HOSTS_KEY, JoinRequest, SOCKET};
 use berth_wire::network::NetworkSetting;
@@ -281,14 +280,13 @@ impl Cluster {
         .await?;
         let (secret, public_key) = generate_key_pair()?;
         let id = random_id()?;
-        let mut host = build_host_record(
+        let host = build_host_record(
             id,
             &self.settings.host_name,
             &self.settings.version,
             addresses.address,
             addresses.port,
         );
-        host.facts.insert(NETWORK_ATTRIBUTE.to_owned(), "1".to_owned());
         let mut own = LocalHostConfig {
             format: HOST_CONFIG_VERSION,
             listen: addresses.listen,

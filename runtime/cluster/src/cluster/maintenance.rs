@@ -15,7 +15,7 @@ use super::addresses::{detect_advertise_address, is_local_address};
 use super::renewal::{renew_host_certificate, sync_ca_certificate};
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
-use crate::identity::local_host::{SERVICES_CONFIG_VERSION, SERVICES_V2_CONFIG_VERSION};
+use crate::identity::local_host::host_config_version;
 use crate::membership::roles::StoreRole;
 use crate::state::commit::write_host;
 use crate::transport::http::{BufferedResponse, send};
@@ -151,11 +151,7 @@ impl Cluster {
 /// volume that is moving. A restore can remove a guard but not those, so the format never decreases.
 fn prevent_downgrade(joined: &JoinedHost) -> Result<(), ClusterError> {
     let view = joined.store.snapshot();
-    let format = match (&view.services.guard, &view.services.guard_v2) {
-        (_, Some(_)) => SERVICES_V2_CONFIG_VERSION,
-        (Some(_), None) => SERVICES_CONFIG_VERSION,
-        (None, None) => return Ok(()),
-    };
+    let format = host_config_version(view.guards.keys().copied());
     joined
         .identity
         .update_config(|own| own.format = own.format.max(format))?;

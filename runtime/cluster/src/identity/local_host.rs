@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use berth_scheduler::Feature;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ClusterError;
@@ -22,10 +23,12 @@ const REQUIRED_DISK_BYTES: usize = 256 << 10;
 
 /// The version of a new `host.json`.
 pub(crate) const HOST_CONFIG_VERSION: u32 = 1;
-/// Its version once the cluster has had a service, secret or config. A binary without them then refuses to start.
-pub(crate) const SERVICES_CONFIG_VERSION: u32 = 2;
-/// The same once the cluster has used jobs, Compose stacks, volume moves or another feature of that version.
-pub(crate) const SERVICES_V2_CONFIG_VERSION: u32 = 3;
+
+/// The version of `host.json` in a cluster that has used `features`. A binary without one of them refuses to start.
+pub(crate) fn host_config_version(features: impl IntoIterator<Item = Feature>) -> u32 {
+    let formats = features.into_iter().filter_map(Feature::host_config_format);
+    formats.max().unwrap_or(HOST_CONFIG_VERSION)
+}
 
 /// This host's cluster configuration, stored in `host.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,7 +150,7 @@ impl ClusterDir {
             read => read.map_err(|error| failed(&error))?,
         };
         let host: LocalHostConfig = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
-        if host.format > SERVICES_V2_CONFIG_VERSION {
+        if host.format > host_config_version(Feature::ALL) {
             return Err(ClusterError::bad_request(format!(
                 "{} was written by a newer berth: install that one",
                 path.display()
@@ -224,7 +227,7 @@ mod tests {
         assert_eq!(read_host_config(scratch.path()), Ok(None));
         let dir = ClusterDir::in_data_dir(scratch.path());
         let host = LocalHostConfig {
-            format: SERVICES_V2_CONFIG_VERSION,
+            format: host_config_version(Feature::ALL),
             id: "a1".to_owned(),
             ..LocalHostConfig::default()
         };
@@ -236,7 +239,7 @@ mod tests {
             .mode();
         assert_eq!(mode & 0o777, 0o600);
         let newer = LocalHostConfig {
-            format: SERVICES_V2_CONFIG_VERSION + 1,
+            format: host_config_version(Feature::ALL) + 1,
             ..host
         };
         dir.write_host_config(&newer).expect("written");

@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use berth_scheduler::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
-use berth_wire::cluster::{FORMAT, HostDocument, SECRETS_FACT};
+use berth_scheduler::Feature;
+use berth_wire::cluster::{FORMAT, HostDocument};
 
 /// Maximum length of a host name, limited because it is used in URLs and certificates.
 const MAX_NAME_BYTES: usize = 63;
@@ -36,11 +36,8 @@ pub(crate) fn build_host_record(id: String, name: &str, version: &str, address: 
         memory: meminfo_bytes("MemTotal:"),
         is_member: false,
         since: now(),
-        // Declare support for cluster secrets in the initial host record, because backups are encrypted only
-        // while all hosts declare it. A cluster with services admits only hosts that support them.
-        facts: [SECRETS_FACT, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE]
-            .map(|fact| (fact.to_owned(), "1".to_owned()))
-            .into(),
+        // Admission depends on these, so even the first record has them.
+        facts: Feature::ALL.map(Feature::advertisement).into(),
         ..HostDocument::default()
     }
 }

@@ -6,8 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::network::NETWORK_ATTRIBUTE;
-use berth_scheduler::services::{self, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
+use berth_scheduler::Feature;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::transaction::{Condition, Transaction, Write};
@@ -226,8 +225,9 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
                 Write::set(membership(), &document.id),
             ],
         };
-        transaction.conditions.extend(check_network_support(&state, joining)?);
-        transaction.conditions.extend(check_services_support(&state, joining)?);
+        transaction
+            .conditions
+            .extend(Feature::admission_conditions(&state, joining)?);
         transaction.writes.extend(stale.into_iter().flat_map(|stale| {
             [
                 Write::set(key("removed", &stale.id), "true"),
@@ -271,56 +271,6 @@ fn check_range(view: &View, remote_machines: &BTreeSet<Ipv4Addr>) -> Result<(), 
         }
     }
     Ok(())
-}
-
-/// Rejects a host with an old version once an overlay exists. The condition fails if one is created meanwhile.
-fn check_network_support(state: &QuorumView, joining: &HostDocument) -> Result<Option<Condition>, ClusterError> {
-    if joining.facts.contains_key(NETWORK_ATTRIBUTE) {
-        return Ok(None);
-    }
-    if let Some(overlay) = state.network.overlays.values().next() {
-        return Err(ClusterError::bad_request(format!(
-            "this host has berth {}, which cannot use the overlay network {}: install the cluster's version",
-            joining.version, overlay.name
-        )));
-    }
-    let index = state.network.setting.as_ref().map(|setting| setting.index);
-    Ok(Some(Condition {
-        key: berth_scheduler::keys::network(),
-        prev_exist: index.is_none().then_some(false),
-        prev_index: index,
-        prev_value: None,
-    }))
-}
-
-/// Rejects a host with an old version once the cluster has used a feature of services that it lacks. The conditions
-/// fail if the first use happens meanwhile.
-fn check_services_support(view: &View, joining: &HostDocument) -> Result<Vec<Condition>, ClusterError> {
-    let mut conditions = Vec::new();
-    for (attribute, key, guard) in [
-        (SERVICES_ATTRIBUTE, services::keys::guard(), &view.services.guard),
-        (
-            SERVICES_V2_ATTRIBUTE,
-            services::keys::guard_v2(),
-            &view.services.guard_v2,
-        ),
-    ] {
-        if joining.facts.contains_key(attribute) {
-            continue;
-        }
-        if guard.is_some() {
-            return Err(ClusterError::bad_request(format!(
-                "this host has berth {}, which cannot run the cluster's services: install the cluster's version",
-                joining.version
-            )));
-        }
-        conditions.push(Condition {
-            key,
-            prev_exist: Some(false),
-            ..Condition::default()
-        });
-    }
-    Ok(conditions)
 }
 
 fn check_cluster_accepts_join(
@@ -448,20 +398,6 @@ mod tests {
             build_host_record("x".to_owned(), "", "1", String::new(), 1).name,
             "host"
         );
-    }
-
-    #[test]
-    fn old_host_joins_only_before_the_first_service() {
-        let new = build_host_record("x".to_owned(), "x", "1", String::new(), 1);
-        for attribute in [SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE] {
-            let (mut view, mut old) = (View::default(), new.clone());
-            old.facts.remove(attribute);
-            let condition = check_services_support(&view, &old).unwrap().remove(0);
-            assert_eq!(condition.prev_exist, Some(false));
-            view.state.apply(&condition.key, Some("true"), 1);
-            assert!(check_services_support(&view, &old).is_err());
-            assert_eq!(check_services_support(&view, &new), Ok(Vec::new()));
-        }
     }
 
     #[test]

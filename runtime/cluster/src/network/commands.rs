@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use berth_scheduler::{State, network};
+use berth_scheduler::{Feature, State, network};
 use berth_sdk::KeysCall;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::docker::NetworkCreate;
@@ -103,7 +103,7 @@ impl NetworkAgent {
     /// Waits until removed services have left an overlay: `docker stack rm` removes its networks right after them.
     /// Fails without quorum, since then the cached state does not change.
     async fn wait_for_tasks_to_leave(&self, overlay: &str) -> Result<(), ClusterError> {
-        if self.store.snapshot().services.guard.is_some() {
+        if Feature::Services.is_used(&self.store.snapshot()) {
             // Another host may have just removed the service.
             self.store.confirmed_services_view().await?;
             let left = self.store.wait_for_cached_state(TASK_STOP_TIMEOUT, |view| {

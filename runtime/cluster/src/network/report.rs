@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use berth_discovery::remote_machines::behind_default_route;
-use berth_scheduler::State;
-use berth_scheduler::network::NETWORK_ATTRIBUTE;
+use berth_scheduler::{Feature, State};
 use berth_wire::cluster::HostDocument;
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport};
 use serde::{Deserialize, Serialize};
@@ -127,7 +126,7 @@ fn observe_host(state: &State, host: &HostDocument, responses: &LocalReports) ->
     let problem = &mut report.status.problem;
     if state.is_host_lost(&host.id) {
         *problem = Some(HOST_LOST.to_owned());
-    } else if !host.facts.contains_key(NETWORK_ATTRIBUTE) {
+    } else if !Feature::Network.is_supported_by(host) {
         *problem = Some(format!(
             "its version of berth, {}, is too old for the cluster network: upgrade it",
             host.version
@@ -241,7 +240,7 @@ pub(super) mod tests {
                 id: name.to_owned(),
                 name: name.to_owned(),
                 port: 2377,
-                facts: [(NETWORK_ATTRIBUTE.to_owned(), "1".to_owned())].into(),
+                facts: [Feature::Network.advertisement()].into(),
                 ..HostDocument::default()
             };
             let tunnel = json!({ "host": name, "reachable": reachable, "endpoint": format!("192.0.2.{number}:2377") });

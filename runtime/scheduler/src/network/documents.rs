@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::claim_index::ClaimIndex;
 use crate::state::{Stored, insert_or_remove, parse_document};
 
-/// The host attribute that advertises support for the cluster network.
-pub const NETWORK_ATTRIBUTE: &str = "network";
-
 /// The overlay addresses in an engine's records, by container ID.
 pub type Attachments = BTreeMap<String, Vec<LocalAttachment>>;
 

@@ -6,7 +6,8 @@ use berth_wire::transaction::Transaction;
 
 use super::overlay_request::{address_count, parse_request, requires_encryption};
 use super::setting::{build_guarded, overlapping_route};
-use super::{CONFLICT, FORBIDDEN, NETWORK_ATTRIBUTE, NOT_FOUND, offsets_from_hash, rejection};
+use super::{CONFLICT, FORBIDDEN, NOT_FOUND, offsets_from_hash, rejection};
+use crate::features::Feature;
 use crate::keys;
 use crate::services::{self, Service};
 use crate::state::State;
@@ -34,11 +35,7 @@ pub(super) fn require_overlay<'a>(state: &'a State, id: &str) -> Result<&'a Over
 /// If the network is off or works on no host, or a host's version is too old.
 pub fn check_overlays_allowed(state: &State) -> Result<(), NetworkRejection> {
     require_range(state)?;
-    if let Some(old) = state
-        .hosts
-        .values()
-        .find(|host| !host.facts.contains_key(NETWORK_ATTRIBUTE))
-    {
+    if let Some(old) = Feature::Network.hosts_without(state).next() {
         let message = format!(
             "host {} has a version of berth without overlay networks: upgrade it",
             old.name
@@ -200,7 +197,7 @@ pub fn remove_overlay(state: &State, id: &str) -> Result<Transaction, NetworkRej
     let (guard, mut writes) = (network.claim_guards.get(id), TransactionBuilder::default());
     writes
         .if_key_unchanged(keys::claim_guard(id), guard)
-        .if_key_unchanged(services::keys::guard(), state.services.guard.as_ref())
+        .if_key_unchanged(services::keys::guard(), state.guards.get(&Feature::Services))
         .delete(keys::overlay(id));
     if guard.is_some() {
         writes.delete(keys::claim_guard(id));

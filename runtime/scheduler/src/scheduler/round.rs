@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::transaction::Transaction;
 
 use super::timers::{HostLosses, Timer, Timers};
-use crate::documents::{HANDOVER_ATTRIBUTE, Plan};
+use crate::documents::Plan;
+use crate::features::Feature;
 use crate::group::colocation_groups;
 use crate::keys;
 use crate::ledger::ResourceLedger;
@@ -184,7 +185,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         for host in state.restored.keys() {
             let timer = Timer::HostReturned(host.clone());
             let is_done = state.hosts.get(host).is_none_or(|document| {
-                !document.facts.contains_key(HANDOVER_ATTRIBUTE)
+                !Feature::Handover.is_supported_by(document)
                     && state.is_host_ready(host)
                     && self.timers.has_elapsed(timer, RESTORE_GRACE_MS)
             });

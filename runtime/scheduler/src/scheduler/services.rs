@@ -22,6 +22,7 @@ use berth_wire::transaction::{Transaction, Write};
 
 use super::round::SchedulingRound;
 use super::timers::Timer;
+use crate::features::Feature;
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
 use crate::services::{Service, ServiceState, TaskRef, keys};
@@ -42,7 +43,7 @@ impl<'a> SchedulingRound<'a, '_> {
     pub(super) fn reconcile_services(&mut self, wall_clock: i64) -> Vec<Transaction> {
         let state = self.state;
         let mut transactions = Vec::new();
-        if state.services.guard.is_none() {
+        if !Feature::Services.is_used(state) {
             return transactions;
         }
         let is_current = state.restored.is_empty() || self.timers.has_elapsed(Timer::WriteBack, WRITE_BACK_TIMEOUT_MS);
@@ -162,7 +163,7 @@ impl<'a> SchedulingRound<'a, '_> {
     /// Starts a transaction that fails if a document may have gained a user that the view does not show yet.
     fn new_cleanup_transaction(&self) -> TransactionBuilder {
         let mut writes = self.new_transaction();
-        writes.if_key_unchanged(keys::guard(), self.state.services.guard.as_ref());
+        writes.if_key_unchanged(keys::guard(), self.state.guards.get(&Feature::Services));
         writes
     }
 }

@@ -17,6 +17,7 @@ use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
 use crate::documents::Image;
+use crate::features::Feature;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
 
@@ -305,7 +306,7 @@ fn write_service(state: &State, service: &Service, revision: &Revision) -> Resul
     check_alias(state, service)?;
     let mut writes = TransactionBuilder::default();
     if let Some(feature) = guard::v2_feature(&service.current.settings, revision) {
-        guard::require_v2(state, feature, &mut writes)?;
+        Feature::ServicesV2.require(state, feature, &mut writes.0)?;
     }
     for overlay in revision.spec.overlays.keys() {
         if !state.network.overlays.contains_key(overlay) {
@@ -381,7 +382,7 @@ mod tests {
     use crate::services::parse::parse_spec;
     use crate::services::parse::tests::{cluster, spec_with, spec_with_options};
     use crate::services::standby::missing_images;
-    use crate::services::{Port, SERVICES_ATTRIBUTE, ServiceStatus};
+    use crate::services::{Port, ServiceStatus};
     use crate::writes::to_json;
 
     /// A deploy of one tag that means `image`, with a fresh revision ID for each image.
@@ -437,7 +438,7 @@ mod tests {
     /// One host, on which a container publishes port 30001, and the service `web`.
     fn cluster_with(web: &Deploy) -> State {
         let mut state = State::default();
-        let host = json!({ "id": "a", "name": "a", "port": 2377, "facts": { SERVICES_ATTRIBUTE: "1" } });
+        let host = json!({ "id": "a", "name": "a", "port": 2377, "facts": { Feature::Services.attribute(): "1" } });
         let status = json!({ "inventory": { "reserved": { "ports": ["30001/tcp"] } } });
         state.apply(&document_key("hosts", "a"), Some(&host.to_string()), 1);
         state.apply(&document_key("status", "a"), Some(&status.to_string()), 2);
@@ -577,7 +578,7 @@ mod tests {
     #[test]
     fn an_old_host_blocks_each_newer_feature() {
         let state = cluster_with(&deploy("1", 1, &[]));
-        assert!(state.services.guard_v2.is_none());
+        assert!(!Feature::ServicesV2.is_used(&state));
         let cases = json!([
             ["Mode.GlobalJob", {}, "a job"],
             ["Labels", { "berth.volumes": "data" }, "berth.volumes"],

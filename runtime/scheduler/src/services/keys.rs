@@ -3,7 +3,6 @@
 //! | key | content | written by |
 //! |---|---|---|
 //! | `service-guard` | a condition for writes that depend on all services or secrets | each such write, last |
-//! | `service-guard-v2` | keeps out versions without jobs and volume moves | the first write that needs them |
 //! | `services/ID` | the current and previous spec | the host that received the request; the scheduler rolls back |
 //! | `service-revisions/ID` | what a task runs; immutable | the host that received the request |
 //! | `service-status/ID` | the progress of a deploy; a condition for writes of tasks | the scheduler |
@@ -17,12 +16,13 @@
 
 use berth_wire::cluster::DIRECTORY;
 
+use crate::features::Feature;
 use crate::keys::document_key;
 
 /// The key that changes with every service, secret and config. It exists from the first one on.
 #[must_use]
 pub fn guard() -> String {
-    format!("{DIRECTORY}/service-guard")
+    Feature::Services.guard_key().unwrap_or_default()
 }
 
 /// The key of a service.
@@ -83,10 +83,4 @@ pub fn report(id: &str) -> String {
 #[must_use]
 pub fn order(id: &str) -> String {
     format!("{DIRECTORY}/tasks/{id}/order")
-}
-
-/// The key that exists once the cluster has used a feature of [`super::SERVICES_V2_ATTRIBUTE`].
-#[must_use]
-pub fn guard_v2() -> String {
-    format!("{DIRECTORY}/service-guard-v2")
 }

@@ -7,9 +7,9 @@ use berth_wire::transaction::Transaction;
 
 use super::constraints::query::{TaskQuery, count_by_host};
 use super::constraints::{is_bound, sort_by_slot};
-use super::guard::{check_v2, require_v2};
 use super::{Phase, Service, ServiceError, TaskRef, error, keys};
 use crate::documents::MoveOrder;
+use crate::features::Feature;
 use crate::ledger::ResourceLedger;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
@@ -30,7 +30,10 @@ enum Goal {
 /// Proposes moves to be made in order, at most one for each slot. `binpack` is unbalanced by design, and gets none.
 #[must_use]
 pub fn propose_moves(state: &State) -> Vec<MoveRow> {
-    if state.strategy == Strategy::Binpack || state.services.tasks.is_empty() || check_v2(state, FEATURE).is_err() {
+    if state.strategy == Strategy::Binpack
+        || state.services.tasks.is_empty()
+        || Feature::ServicesV2.check(state, FEATURE).is_err()
+    {
         return Vec::new();
     }
     let mut ledger = ResourceLedger::from_state(state);
@@ -59,7 +62,7 @@ pub fn propose_moves(state: &State) -> Vec<MoveRow> {
 /// If a host's version is too old, the slot or host does not exist, or the slot cannot move now.
 pub fn order_move(state: &State, slot: &str, to: &str) -> Result<Transaction, ServiceError> {
     let mut writes = TransactionBuilder::default();
-    require_v2(state, FEATURE, &mut writes)?;
+    Feature::ServicesV2.require(state, FEATURE, &mut writes.0)?;
     let (id, name) = slot.split_once('.').unwrap_or_default();
     let tasks = state
         .services

@@ -14,6 +14,7 @@ use super::agent::{LocalTask, LocalTasks};
 use super::secrets::with_same_name;
 use super::{Change, Desired, Port, Revision, Secret, Service, Task, guard, keys};
 use crate::documents::RunState;
+use crate::features::Feature;
 use crate::reconcile::Agent;
 use crate::state::{State, Stored};
 use crate::writes::TransactionBuilder;
@@ -209,9 +210,9 @@ fn restore_service(
     if !is_lasting {
         return None;
     }
-    if services.guard_v2.is_none() && saved.is_some_and(uses_v2) {
+    if !Feature::ServicesV2.is_used(state) && saved.is_some_and(uses_v2) {
         // The tasks run already, even if the backup lists hosts with an older version.
-        writes.set(keys::guard_v2(), &true);
+        Feature::ServicesV2.mark_used(&mut writes);
     }
     let mut revisions: BTreeSet<&str> = lost.iter().flat_map(deployed_revisions).collect();
     revisions.extend(tasks.iter().map(|task| task.revision.as_str()));
@@ -497,7 +498,7 @@ mod tests {
             let service = Arc::make_mut(&mut saved.get_mut("s").unwrap().service);
             service.current.settings.job = is_job.then(crate::services::Job::default);
             settle(&mut store, &local, &saved);
-            assert_eq!(store.state.services.guard_v2.is_some(), is_job);
+            assert_eq!(Feature::ServicesV2.is_used(&store.state), is_job);
         }
     }
 }

@@ -12,8 +12,6 @@ use crate::state::{State, Stored, insert_or_remove, parse_document};
 /// The documents under [`super::keys`].
 #[derive(Debug, Clone, Default)]
 pub struct ServiceState {
-    /// `None` in a cluster that has never had a service, secret or config.
-    pub guard: Option<Stored<bool>>,
     /// Services by ID, including removed ones that still have tasks.
     pub all: OrdMap<String, Stored<Service>>,
     /// Revisions, by ID.
@@ -28,8 +26,6 @@ pub struct ServiceState {
     pub secrets: OrdMap<String, Stored<Secret>>,
     /// Their encrypted data in base64, by version.
     pub secret_data: OrdMap<String, Stored<String>>,
-    /// `None` in a cluster that has never used a feature of [`super::SERVICES_V2_ATTRIBUTE`].
-    pub guard_v2: Option<Stored<bool>>,
     /// The orders of `rebalance`, by the container ID of the task to replace.
     pub orders: OrdMap<String, Stored<MoveOrder>>,
 }
@@ -86,8 +82,6 @@ impl ServiceState {
         let (id, document) = name.split_once('/').unwrap_or((name, ""));
         let id = id.to_owned();
         match (kind, document) {
-            ("service-guard", "") => self.guard = parse_document(value, index),
-            ("service-guard-v2", "") => self.guard_v2 = parse_document(value, index),
             ("services", "") => insert_or_remove(&mut self.all, id, parse_document(value, index)),
             ("service-revisions", "") => insert_or_remove(&mut self.revisions, id, parse_document(value, index)),
             ("service-status", "") => insert_or_remove(&mut self.statuses, id, parse_document(value, index)),

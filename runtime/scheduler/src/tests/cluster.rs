@@ -7,12 +7,12 @@ use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, 
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 
-use crate::services::{SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE};
+use crate::features::Feature;
 use crate::writes::to_json;
 use crate::{
-    Agent, ContainerStatus, HANDOVER_ATTRIBUTE, Health, Instance, LocalResource, LocalState, PlacementFailure,
-    ReconcileStep, Request, ResourceLocation, Rule, RunState, Scheduler, State, explain_placements, keys,
-    submit_create_request, writes_after_restore,
+    Agent, ContainerStatus, Health, Instance, LocalResource, LocalState, PlacementFailure, ReconcileStep, Request,
+    ResourceLocation, Rule, RunState, Scheduler, State, explain_placements, keys, submit_create_request,
+    writes_after_restore,
 };
 
 pub(super) const GIB: u64 = 1 << 30;
@@ -151,8 +151,8 @@ impl Cluster {
             cpus: 2,
             memory: 4 * GIB,
             takes_containers: true,
-            facts: [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE]
-                .map(|name| (name.to_owned(), "1".to_owned()))
+            facts: [Feature::Handover, Feature::Services, Feature::ServicesV2]
+                .map(Feature::advertisement)
                 .into(),
             ..HostDocument::default()
         };

@@ -12,7 +12,8 @@ use berth_wire::transaction::Transaction;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use crate::network::{NETWORK_ATTRIBUTE, TunnelDocument, change_setting, create_overlay, publish_tunnel};
+use crate::features::Feature;
+use crate::network::{TunnelDocument, change_setting, create_overlay, publish_tunnel};
 
 fn tunnel_of(host: &str) -> TunnelDocument {
     TunnelDocument {
@@ -29,9 +30,7 @@ impl Cluster {
         let mut cluster = Self::with_hosts(&["a", "b", "c", "d"]);
         cluster.switch(Mode::Encrypted, "").unwrap();
         for host in ["a", "b", "c", "d"] {
-            cluster.set_host_document(host, |host| {
-                drop(host.facts.insert(NETWORK_ATTRIBUTE.to_owned(), "1".to_owned()))
-            });
+            cluster.set_host_document(host, |host| host.facts.extend([Feature::Network.advertisement()]));
         }
         cluster.link(groups);
         assert!(cluster.write(&cluster.new_overlay("red", json!({"Name": "red"})).unwrap()));

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::mover::is_anonymous_volume;
 use super::{MovePhase, VolumeDrain, VolumeMove, old_copy_name};
 use crate::documents::StoredHostSettings;
+use crate::features::Feature;
 use crate::keys;
-use crate::services::guard::require_v2;
 use crate::services::{ServiceError, error};
 use crate::state::State;
 use crate::writes::TransactionBuilder;
@@ -23,7 +23,7 @@ pub fn drain_with_volumes(state: &State, host: &str) -> Result<Transaction, Serv
     }
     check_drainable(state, host)?;
     let mut writes = TransactionBuilder::default();
-    require_v2(state, "moving volumes", &mut writes)?;
+    Feature::ServicesV2.require(state, "moving volumes", &mut writes.0)?;
     let (key, known) = (keys::document_key("settings", host), state.settings.get(host));
     let mut settings: StoredHostSettings = known.map(|known| (**known).clone()).unwrap_or_default();
     settings.host.availability = Availability::Drain;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use berth_scheduler::services::Service;
 use berth_scheduler::services::commands::images_of;
-use berth_scheduler::services::{Service, guard};
-use berth_scheduler::{Image, State};
+use berth_scheduler::{Feature, Image, State};
 use http::{HeaderMap, Request};
 use http_body_util::Full;
 
@@ -109,7 +109,12 @@ fn other_architectures<'a>(state: &'a State, main: &Image) -> BTreeSet<&'a str> 
         .filter_map(|host| architecture_of(state, host))
         .collect();
     let has_no_variants = main.name == main.id || main.architecture.is_empty();
-    if all.len() < 2 || has_no_variants || guard::check_v2(state, "an image for several architectures").is_err() {
+    if all.len() < 2
+        || has_no_variants
+        || Feature::ServicesV2
+            .check(state, "an image for several architectures")
+            .is_err()
+    {
         return BTreeSet::new();
     }
     all.remove(main.architecture.as_str());

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::cluster::{Availability, Reserved};
 
 use super::has_architecture;
+use crate::features::Feature;
 use crate::host_selection::{HostCheck, host_names};
 use crate::ledger::{HostUsage, ResourceLedger, TaskResources};
-use crate::services::{Revision, SERVICES_ATTRIBUTE, Service, Task, TaskRef};
+use crate::services::{Revision, Service, Task, TaskRef};
 
 /// The hosts that have passed all filters so far.
 struct Candidates<'q, 'a> {
@@ -39,7 +40,7 @@ impl<'q, 'a> Candidates<'q, 'a> {
     fn require_ready(&mut self) {
         self.require(&HostCheck::Ready.description(), |usage| usage.is_ready);
         self.require("a version of berth that runs services", |usage| {
-            usage.host.facts.contains_key(SERVICES_ATTRIBUTE)
+            Feature::Services.is_supported_by(usage.host)
         });
     }
 

@@ -6,7 +6,7 @@ use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{Condition, Transaction, Write};
 use serde::Serialize;
 
-use super::{check_supported, check_v2, finish, require_v2};
+use super::{check_supported, finish};
 use crate::services::{FileMount, Revision, Service};
 use crate::state::State;
 use crate::writes::{TransactionBuilder, to_json};
@@ -110,26 +110,4 @@ fn later_writes_conflict_only_with_each_other() {
     assert_eq!(check_supported(&store.state), Ok(()));
     assert!(store.write(&later));
     assert!(!store.write(&later));
-}
-
-#[test]
-fn second_guard_is_written_once_and_only_without_old_hosts() {
-    let begin = |store: &Store| {
-        let mut writes = TransactionBuilder::default();
-        require_v2(&store.state, "a job", &mut writes).map(|()| writes.build())
-    };
-    let mut store = Store::default();
-    store.put("service-guard", &true);
-    let overtaken = begin(&store).unwrap();
-    store.add_host("a");
-    assert!(!store.write(&overtaken));
-    let message = begin(&store).unwrap_err().message;
-    assert_eq!(message, "a job needs a newer berth on every host: upgrade or remove a");
-
-    store.delete("hosts/a");
-    let first = begin(&store).unwrap();
-    assert!(store.write(&first));
-    store.add_host("b");
-    assert_eq!(check_v2(&store.state, "a job"), Ok(()));
-    assert!(begin(&store).unwrap().writes.is_empty());
 }

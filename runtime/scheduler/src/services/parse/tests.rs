@@ -6,12 +6,10 @@ use serde_json::{Value, json};
 
 use super::json::{items, text};
 use super::{ParsedSpec, parse_spec};
+use crate::features::Feature;
 use crate::keys::document_key;
 use crate::services::docker::service_document;
-use crate::services::{
-    Deployment, Desired, Revision, SERVICES_ATTRIBUTE, SERVICES_V2_ATTRIBUTE, Secret, SecretKind, Service,
-    ServiceError, Task, keys,
-};
+use crate::services::{Deployment, Desired, Revision, Secret, SecretKind, Service, ServiceError, Task, keys};
 use crate::state::State;
 
 pub(crate) fn put(state: &mut State, key: &str, document: &Value) {
@@ -22,7 +20,7 @@ pub(crate) fn put(state: &mut State, key: &str, document: &Value) {
 pub(crate) fn cluster() -> State {
     let mut state = State::default();
     for (id, name) in [("id-a", "a"), ("id-b", "b")] {
-        let facts = json!({ "architecture": "amd64", SERVICES_ATTRIBUTE: "1", SERVICES_V2_ATTRIBUTE: "1" });
+        let facts = json!({ "architecture": "amd64", Feature::Services.attribute(): "1", Feature::ServicesV2.attribute(): "1" });
         let host = json!({ "id": id, "name": name, "takes_containers": true, "facts": facts });
         put(&mut state, &document_key("hosts", id), &host);
         put(&mut state, &document_key("leases", id), &json!(1));
