@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::cluster::{DiskSpace, HostSettings, HostStatus, Reserved};
+use berth_wire::cluster::{DiskSpace, HostDocument, HostSettings, HostStatus, Reserved};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -11,6 +11,18 @@ use crate::rule::Rule;
 /// The value that a host writes to its lease key when its daemon exits but its containers keep running. No
 /// containers move to or from such a host.
 pub const LEASE_DAEMON_STOPPED: &str = "away";
+
+/// The Raft port of a host whose record names none.
+pub const DEFAULT_PEER_PORT: u16 = 2380;
+/// The host attribute with the port of `--listen-peer`.
+pub const PEER_PORT_ATTRIBUTE: &str = "store.peer-port";
+
+/// The port on which a host's member listens, or would once the host is promoted.
+#[must_use]
+pub fn peer_port(host: &HostDocument) -> u16 {
+    let port = host.facts.get(PEER_PORT_ATTRIBUTE);
+    port.and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PEER_PORT)
+}
 
 /// The labels and the availability that operators have given a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

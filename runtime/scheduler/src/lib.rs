@@ -39,10 +39,10 @@ mod writes;
 mod tests;
 
 pub use documents::{
-    CompletedMove, ContainerReport, ContainerStatus, Eviction, Handover, Health, HostFaults, HostMonitoring, Image,
-    LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, Placement, PlacementFailure, Plan, Rejection, Request,
-    Requirements, ReschedulePolicy, ResourceLocation, RunState, SchedulerIdentity, StoredHostSettings, StoredStatus,
-    UploadedArchive,
+    CompletedMove, ContainerReport, ContainerStatus, DEFAULT_PEER_PORT, Eviction, Handover, Health, HostFaults,
+    HostMonitoring, Image, LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, PEER_PORT_ATTRIBUTE, Placement,
+    PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, ResourceLocation, RunState,
+    SchedulerIdentity, StoredHostSettings, StoredStatus, UploadedArchive, peer_port,
 };
 pub use explain::{explain_placement, explain_placements, explain_rejection};
 pub use features::Feature;

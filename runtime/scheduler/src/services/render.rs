@@ -12,6 +12,12 @@ use super::template::Context;
 use super::{Revision, Service, Task, TaskSpec, swarm_id};
 use crate::state::State;
 
+/// Whether a task stays in the host's user namespace even if the engine remaps users.
+#[must_use]
+pub fn has_host_users(spec: &TaskSpec) -> bool {
+    Options::parse(&spec.template["ContainerSpec"]).is_ok_and(|options| options.has_host_users())
+}
+
 /// The create request for a placed task. File number N of `revision.spec.files` is bound from `{files_dir}/{N}`.
 #[must_use]
 pub fn create_body(state: &State, service: &Service, revision: &Revision, task: &Task, files_dir: &str) -> Value {

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use berth_wire::network::Transport;
 
+use crate::documents::{DEFAULT_PEER_PORT, peer_port};
 use crate::ledger::reserved_resources;
 use crate::services::parse::{Options, ParsedSpec, port_key};
 use crate::services::{Port, Service, ServiceError, TaskSpec, error};
@@ -14,7 +15,7 @@ use crate::state::State;
 const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
 /// The store's client and peer ports. Any host may need the peer port later, to become a member.
-const STORE_PORTS: [u16; 3] = [2379, 2380, 4001];
+const STORE_PORTS: [u16; 3] = [2379, DEFAULT_PEER_PORT, 4001];
 
 type PortKey = (u16, Transport);
 
@@ -106,6 +107,7 @@ fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
         let status = state.status.get(&host.id).into_iter();
         let ports = status.flat_map(|status| &status.inventory.reserved.ports);
         owners.extend(ports.filter_map(|port| Some((parse_key(port)?, Owner::ContainerOnHost(&host.name)))));
+        owners.insert((peer_port(host), Transport::Tcp), Owner::Store);
         for protocol in [Transport::Tcp, Transport::Udp] {
             owners.insert((host.port, protocol), Owner::Host(&host.name));
         }

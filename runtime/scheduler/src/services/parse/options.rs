@@ -57,6 +57,10 @@ impl Options {
         })
     }
 
+    pub(crate) fn has_host_users(&self) -> bool {
+        self.0.get("UsernsMode").is_some_and(|mode| mode == "host")
+    }
+
     /// Adds the options to the engine's create request.
     pub(crate) fn apply(self, body: &mut Value) {
         for (target, _) in self.0.get("PortBindings").into_iter().flat_map(bindings) {
