@@ -134,7 +134,7 @@ pub fn resolve_with_context(
         network_of: shared.network_of,
         log: log::resolve_log_config(host)?,
         oom_score_adj: limits::validate_oom_score_adj(host.oom_score_adj)?,
-        extra_hosts: dns::parse_extra_hosts(host.extra_hosts.as_deref().unwrap_or_default(), network)?,
+        extra_hosts: dns::parse_extra_hosts(host.extra_hosts.as_deref().unwrap_or_default())?,
         dns: dns::resolve_dns_options(host)?,
         cgroup_namespace: parse_cgroupns_mode(&host.cgroupns_mode),
         cgroup_parent: limits::resolve_cgroup_parent(&host.cgroup_parent)?,

@@ -3,7 +3,7 @@
 use berth_wire::docker::HostConfig;
 
 use crate::error::PlanError;
-use crate::spec::{DnsOverrides, ExtraHost, Network};
+use crate::spec::{DnsOverrides, ExtraHost};
 
 /// Maximum entries in each DNS or extra hosts list.
 const MAX_ENTRIES: usize = 1024;
@@ -12,7 +12,7 @@ const MAX_ENTRIES: usize = 1024;
 const HOST_GATEWAY: &str = "host-gateway";
 
 /// Parses `name:address` entries. The address may contain colons.
-pub(super) fn parse_extra_hosts(requested: &[String], network: Network) -> Result<Vec<ExtraHost>, PlanError> {
+pub(super) fn parse_extra_hosts(requested: &[String]) -> Result<Vec<ExtraHost>, PlanError> {
     check_entry_limit(requested)?;
     let parse_entry = |text: &String| {
         let invalid = |reason| PlanError::Invalid {
@@ -27,11 +27,6 @@ pub(super) fn parse_extra_hosts(requested: &[String], network: Network) -> Resul
             return Err(invalid("the name is empty or contains whitespace"));
         }
         if address == HOST_GATEWAY {
-            if network != Network::Bridge {
-                return Err(PlanError::Unsupported(
-                    "host-gateway without the bridge network (ExtraHosts)",
-                ));
-            }
             return Ok(ExtraHost {
                 name: name.to_owned(),
                 address: None,
