@@ -21,6 +21,12 @@ pub struct CallingContainer {
     pub addresses: Vec<IpAddr>,
     /// Whether it is attached to the default network.
     pub is_on_default_network: bool,
+    /// Its stack or Compose project.
+    pub project: Option<String>,
+    /// Its image, as the client named it.
+    pub image: String,
+    /// Whether a previous engine started it.
+    pub is_adopted: bool,
 }
 
 /// Serves the keys API to containers.

@@ -287,6 +287,7 @@ pub(crate) fn build_engine_config(flags: &EngineFlags, data_dir: &Path) -> anyho
         names: None,
         gate: None,
         cluster_network: None,
+        keys: None,
     })
 }
 

@@ -11,6 +11,8 @@ pub mod etcd;
 pub mod failure;
 #[doc(hidden)]
 pub mod host_paths;
+#[doc(hidden)]
+pub mod keys_labels;
 pub mod network;
 pub mod oci;
 pub mod ports;

@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// Maximum service name length. It matches the file name limit, since service names often become file names.
+#[doc(hidden)]
+pub const MAX_NAME_BYTES: usize = 255;
+
 /// All registered containers, sorted by ID. Unchanged entries share their `Arc` with the previous list.
 pub type Registrations = Arc<Vec<Arc<Registration>>>;
 
@@ -80,4 +84,25 @@ pub struct RegisteredPort {
     pub address: Option<String>,
     /// The host `ip:port`, if the port is published.
     pub published: Option<String>,
+}
+
+/// Why a string is not a valid, non-hidden key path segment; `None` if it is.
+#[doc(hidden)]
+#[must_use]
+pub fn key_segment_error(name: &str) -> Option<&'static str> {
+    if name.is_empty() {
+        Some("it is empty")
+    } else if name.len() > MAX_NAME_BYTES {
+        Some("it is longer than 255 bytes")
+    } else if name.contains('/') {
+        Some("it has a slash")
+    } else if name == "." || name == ".." {
+        Some("it stands for another directory")
+    } else if name.starts_with('_') {
+        Some("keys that begin with _ are hidden")
+    } else if name.contains(char::is_control) {
+        Some("it has control characters")
+    } else {
+        None
+    }
 }

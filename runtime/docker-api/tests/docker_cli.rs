@@ -123,6 +123,7 @@ impl TestEnv {
             names: None,
             gate: None,
             cluster_network: None,
+            keys: None,
         }
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod claims;
 pub(crate) mod directories;
 pub(crate) mod dns;
 pub(crate) mod download;
+pub(crate) mod keys_sockets;
 pub(crate) mod locks;
 pub(crate) mod logs;
 pub(crate) mod mount_sources;

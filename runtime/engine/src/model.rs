@@ -18,6 +18,7 @@ pub(crate) mod health;
 pub(crate) mod host_resources;
 pub(crate) mod image_names;
 pub(crate) mod inputs;
+pub(crate) mod keys_identity;
 pub(crate) mod lifecycle;
 pub(crate) mod links;
 pub(crate) mod merge;

@@ -10,6 +10,7 @@ mod usage;
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::Write;
+use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -19,6 +20,7 @@ use rustix::fs::OFlags;
 
 use crate::dns_sockets::{self, DnsSockets};
 use crate::error::ExecError;
+use crate::keys_socket::open_keys_socket;
 use crate::netlink::{self, Protocol};
 use crate::nft::PortForward;
 use crate::ports::{self, Reservation};
@@ -42,6 +44,7 @@ pub(crate) struct HostResources {
     pub(crate) network: Option<PendingNetwork>,
     pub(crate) ports: Vec<Reservation>,
     pub(crate) dns_sockets: Option<DnsSockets>,
+    pub(crate) keys: Option<TcpListener>,
     pub(crate) services: Vec<ServiceSocket>,
 }
 
@@ -164,6 +167,10 @@ fn run_step(
         }
         HostStep::Names => {
             resources.dns_sockets = Some(dns_sockets::open_dns_sockets(network_namespace_fd(resources)?)?);
+            Ok(())
+        }
+        HostStep::Keys => {
+            resources.keys = Some(open_keys_socket(network_namespace_fd(resources)?)?);
             Ok(())
         }
         HostStep::Services { ports } => {

@@ -25,6 +25,7 @@ mod networks;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Seek, Write};
+use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -183,6 +184,8 @@ pub struct Launcher {
     guards: Mutex<nft::ForwardingFilterTables>,
     /// The DNS sockets of each newly started container, held until the engine takes them.
     dns_sockets: Mutex<BTreeMap<String, DnsSockets>>,
+    /// The keys socket of each newly started container, held until the engine takes it.
+    keys_sockets: Mutex<BTreeMap<String, TcpListener>>,
     /// Proxy sockets for each newly started container's links to remote services, held until the engine takes them.
     services: Mutex<BTreeMap<String, Vec<ServiceSocket>>>,
     /// Addresses recently released by exited containers.
@@ -258,6 +261,7 @@ impl Launcher {
             bridges,
             endpoints: EndpointRegistry::default(),
             dns_sockets: Mutex::new(BTreeMap::new()),
+            keys_sockets: Mutex::default(),
             services: Mutex::new(BTreeMap::new()),
             released_addresses: if is_first {
                 ReleasedAddresses::default()
@@ -334,6 +338,7 @@ impl Launcher {
             mut network,
             ports,
             dns_sockets: names,
+            keys,
             services,
         } = self.prepare_host(plan, network)?;
         self.flush_stale_flows(rollback::container_addresses(&plan.host));
@@ -351,6 +356,7 @@ impl Launcher {
             if let Some(names) = names {
                 lock(&self.dns_sockets).insert(plan.id.clone(), names);
             }
+            lock(&self.keys_sockets).extend(keys.map(|keys| (plan.id.clone(), keys)));
             if !services.is_empty() {
                 lock(&self.services).insert(plan.id.clone(), services);
             }

@@ -23,6 +23,7 @@ mod dns_sockets;
 mod endpoint_registry;
 mod gate;
 mod host;
+mod keys_socket;
 pub mod netlink;
 pub mod nft;
 pub mod ports;

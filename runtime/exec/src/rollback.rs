@@ -87,6 +87,7 @@ fn container_cgroup(step: &HostStep) -> Option<&Path> {
         | HostStep::Users { .. }
         | HostStep::LonelyNetwork
         | HostStep::Names
+        | HostStep::Keys
         | HostStep::Services { .. }
         | HostStep::Publish { .. } => None,
     }
@@ -105,6 +106,7 @@ fn endpoint_added_by_step(step: &HostStep) -> Option<&Endpoint> {
         | HostStep::Users { .. }
         | HostStep::LonelyNetwork
         | HostStep::Names
+        | HostStep::Keys
         | HostStep::Services { .. }
         | HostStep::Publish { .. } => None,
     }

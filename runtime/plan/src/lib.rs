@@ -29,7 +29,7 @@ pub use lsm::{
     may_be_relabelled, mount_label, parse_mcs_level,
 };
 pub use mounts::GENERATED_ETC_FILES;
-pub use network::{port_publishing_steps, render_etc_hosts, render_resolv_conf};
+pub use network::{missing_keys_entry, port_publishing_steps, render_etc_hosts, render_resolv_conf};
 pub use plan::{plan, plan_exec, resolve_uid_gid};
 pub use remap::{IdMap, IdRange, MIN_MAPPED_IDS, OVERFLOW_ID, SubidRangeError, find_subid_range};
 pub use resolve::{

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use berth_wire::access::KEYS_HOST;
+
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::remap::IdMap;
@@ -65,11 +67,14 @@ pub(crate) fn host_setup_steps(spec: &Spec, features: &HostFeatures, placement: 
     let has_private_network = matches!(spec.network, Network::Bridge | Network::None);
     let users = sharing::id_map(spec, features).filter(|_| has_private_network);
     steps.extend(users.map(|map| HostStep::Users { map }));
+    let keys = placement.keys.map(|_| HostStep::Keys);
     match (&placement.network, spec.network) {
         (Some(endpoint), _) => {
             steps.push(HostStep::Network {
                 endpoint: endpoint.clone(),
             });
+            // Before the steps that wait for the first interface, so that the two overlap.
+            steps.extend(keys);
             steps.extend(placement.more_networks.iter().map(|endpoint| HostStep::Join {
                 endpoint: endpoint.clone(),
             }));
@@ -79,7 +84,8 @@ pub(crate) fn host_setup_steps(spec: &Spec, features: &HostFeatures, placement: 
             let published = placement.ports.iter();
             steps.extend(published.filter_map(|port| publish_port_step(port, endpoint)));
         }
-        (None, Network::Bridge | Network::None) => steps.push(HostStep::LonelyNetwork),
+        (None, Network::Bridge) => steps.extend([HostStep::LonelyNetwork].into_iter().chain(keys)),
+        (None, Network::None) => steps.push(HostStep::LonelyNetwork),
         (None, Network::Host | Network::Joined) => {}
     }
     steps
@@ -135,9 +141,9 @@ pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &S
         file("hosts", {
             let endpoints = placement.network.iter().chain(&placement.more_networks);
             if spec.network == Network::Host && spec.extra_hosts.is_empty() && !placement.hosts.is_empty() {
-                placement.hosts.clone()
+                placement.hosts.clone() + &missing_keys_entry(&placement.hosts, placement.keys)
             } else {
-                render_etc_hosts(spec, endpoints, &placement.links, placement.host)
+                render_etc_hosts(spec, endpoints, &placement.links, placement.host, placement.keys)
             }
         }),
         file("hostname", format!("{}\n", spec.hostname)),
@@ -182,18 +188,21 @@ pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Sta
 }
 
 /// Generates a container's `/etc/hosts`. `host` is the host's address on the default bridge, which other
-/// networks can reach too.
+/// networks can reach too. `keys` is the address of the keys API.
 #[must_use]
 pub fn render_etc_hosts<'a>(
     spec: &Spec,
     endpoints: impl IntoIterator<Item = &'a Endpoint>,
     links: &[LinkedHost],
     host: Ipv4Addr,
+    keys: Option<Ipv4Addr>,
 ) -> String {
     let mut text = DEFAULT_HOSTS.to_owned();
     for extra in &spec.extra_hosts {
         push_hosts_line(&mut text, extra.address.unwrap_or(IpAddr::V4(host)), &extra.name);
     }
+    // Not at the end, where scripts expect the container's own address.
+    text.push_str(&missing_keys_entry(&text, keys));
     for link in links {
         push_hosts_line(&mut text, IpAddr::V4(link.address), &link.names);
     }
@@ -212,6 +221,19 @@ pub fn render_etc_hosts<'a>(
         }
     }
     text
+}
+
+/// What to append to a hosts file to give the keys API this address. An existing entry, as from `--add-host`, wins.
+#[must_use]
+pub fn missing_keys_entry(hosts: &str, address: Option<Ipv4Addr>) -> String {
+    let entries = hosts.lines().filter_map(|line| line.split('#').next());
+    let is_listed = entries.flat_map(str::split_whitespace).any(|name| name == KEYS_HOST);
+    let mut missing = String::new();
+    if let Some(address) = address.filter(|_| !is_listed) {
+        missing.extend((!hosts.ends_with('\n')).then_some('\n'));
+        push_hosts_line(&mut missing, address.into(), KEYS_HOST);
+    }
+    missing
 }
 
 fn push_hosts_line(text: &mut String, address: IpAddr, names: &str) {

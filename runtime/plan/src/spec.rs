@@ -386,6 +386,8 @@ pub struct StartResources {
     pub more_networks: Vec<Endpoint>,
     /// Whether the container uses the embedded DNS server.
     pub resolver: bool,
+    /// The address of the keys API in the container, if it has one. With bridge networking, a socket is opened there.
+    pub keys: Option<Ipv4Addr>,
     /// The `/etc/hosts` entries for containers linked with `--link`.
     pub links: Vec<LinkedHost>,
     /// The ports of the cluster services that the container links to.

@@ -146,6 +146,8 @@ pub enum HostStep {
     },
     /// Opens the embedded DNS server's sockets in the new network namespace and redirects `127.0.0.11:53` to them.
     Names,
+    /// Opens the keys socket in the new network namespace. This step needs no cleanup, so it is not serialized.
+    Keys,
     /// For each port of a cluster service that the container links to, opens a socket in the container's
     /// network namespace and redirects the port to it. This step needs no cleanup, so it is not serialized.
     Services {

@@ -174,6 +174,7 @@ impl GoldenCase {
             network: (spec.network == Network::Bridge).then(test_endpoint),
             more_networks: Vec::new(),
             resolver: false,
+            keys: None,
             links: Vec::new(),
             services: Vec::new(),
             link_env: Vec::new(),

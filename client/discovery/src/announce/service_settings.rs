@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_wire::registration::Registration;
+pub use berth_wire::registration::key_segment_error;
+use berth_wire::registration::{MAX_NAME_BYTES, Registration};
 
 /// The container label that sets its service name.
 const SERVICE_LABEL: &str = "berth.service";
@@ -30,9 +31,6 @@ const TRAEFIK_RULE_LABEL: &str = "traefik.frontend.rule";
 
 /// Reserved `SERVICE_*` settings, which do not become attributes.
 const RESERVED_SETTINGS: [&str; 4] = ["name", "tags", "ignore", "id"];
-
-/// Maximum service name length. It matches the file name limit, since service names often become file names.
-const MAX_NAME_BYTES: usize = 255;
 
 /// The service settings for one port of a container.
 #[derive(Debug, Clone, Copy)]
@@ -210,25 +208,6 @@ pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     container.name.eq_ignore_ascii_case(name)
         || task_service(container).is_some_and(|service| service.eq_ignore_ascii_case(name))
         || ports.any(is_called)
-}
-
-/// Why a string is not a valid, non-hidden key path segment; `None` if it is.
-pub fn key_segment_error(name: &str) -> Option<&'static str> {
-    if name.is_empty() {
-        Some("it is empty")
-    } else if name.len() > MAX_NAME_BYTES {
-        Some("it is longer than 255 bytes")
-    } else if name.contains('/') {
-        Some("it has a slash")
-    } else if name == "." || name == ".." {
-        Some("it stands for another directory")
-    } else if name.starts_with('_') {
-        Some("keys that begin with _ are hidden")
-    } else if name.contains(char::is_control) {
-        Some("it has control characters")
-    } else {
-        None
-    }
 }
 
 #[cfg(test)]

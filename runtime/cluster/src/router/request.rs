@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use berth_scheduler::{Request, ReschedulePolicy, Rule, SINGLE_INSTANCE_LABEL};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig};
+use berth_wire::keys_labels::KeysLabels;
 use serde_json::{Value, json};
 
 use crate::agent::documents::{fixed_host_ports, is_system_file, reserved_resources};
@@ -55,6 +56,8 @@ pub(super) fn parse_create_request(
             "label {SINGLE_INSTANCE_LABEL}={other:?}: write true or false"
         )));
     }
+    KeysLabels::parse(&parsed.config.labels, &parsed.host_config.network_mode)
+        .map_err(|invalid| ClusterError::bad_request(invalid.to_string()))?;
     let (service, slot) = compose_service_and_replica(&parsed.config.labels);
     let mut request = Request {
         name: name.to_owned(),

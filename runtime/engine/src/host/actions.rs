@@ -9,6 +9,7 @@ mod exec;
 mod freeze;
 mod images;
 mod interpreter;
+mod keys;
 mod kill_timeout;
 mod launch;
 mod layers;
@@ -38,6 +39,7 @@ use tokio::sync::{mpsc, watch};
 use crate::host::attached::AttachedStdio;
 use crate::host::directories::{ContainerPaths, Directories};
 use crate::host::dns::Resolvers;
+use crate::host::keys_sockets::KeysSockets;
 use crate::host::logs::{LogTarget, forward_log};
 use crate::host::relays::PortProxies;
 use crate::host::rootfs_locks::RootfsLocks;
@@ -96,6 +98,7 @@ pub(crate) struct SharedHostState {
     pub(crate) resolvers: Resolvers,
     pub(crate) relays: PortProxies,
     pub(crate) service_links: ServiceLinks,
+    pub(crate) keys: KeysSockets,
     pub(crate) ports: PortAllocator,
     pub(crate) runtime: Runtime,
     pub(crate) inputs: mpsc::WeakSender<Input>,

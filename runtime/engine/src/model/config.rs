@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use berth_access::KeysSocketServer;
 use berth_dns::ServiceNameResolver;
 use berth_plan::IdMap;
 use berth_registry::RegistryOptions;
@@ -49,6 +50,8 @@ pub struct EngineConfig {
     pub gate: Option<Arc<dyn ClusterStartControl>>,
     /// Manages overlays and their addresses. Without it, the cluster network is off.
     pub cluster_network: Option<Arc<dyn ClusterNetwork>>,
+    /// Serves the keys API in containers. Without it, they get neither the socket nor its name.
+    pub keys: Option<Arc<dyn KeysSocketServer>>,
 }
 
 impl EngineConfig {

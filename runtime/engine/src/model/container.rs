@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, ContainerLink, default_attachments};
 use crate::model::health::Health;
+use crate::model::keys_identity::KeysIdentity;
 
 /// Docker's exit code for a container whose exit was not observed.
 pub(crate) const UNKNOWN_EXIT_CODE: i64 = 255;
@@ -42,6 +43,9 @@ pub struct Container {
     /// Legacy links on the default bridge.
     #[serde(default)]
     pub links: Vec<ContainerLink>,
+    /// `None` if an older engine created the container, which then gets only lookups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keys: Option<KeysIdentity>,
 }
 
 /// State of a container's current or last run.

@@ -115,6 +115,7 @@ impl Container {
                 | HostStep::Users { .. }
                 | HostStep::LonelyNetwork
                 | HostStep::Services { .. }
+                | HostStep::Keys
                 | HostStep::Names => true,
             });
         }

@@ -256,6 +256,8 @@ pub enum InvalidRequest {
     VolumeOptionMissing { name: String, option: &'static str },
     #[error("Cannot update container {id}: {reason}")]
     Update { id: String, reason: PlanError },
+    #[error(transparent)]
+    KeysLabel(berth_wire::keys_labels::InvalidKeysLabel),
     /// An invalid label or `SERVICE_*` variable.
     #[error("invalid {name}: {value:?}: {reason}")]
     Setting {

@@ -2,6 +2,7 @@
 
 use berth_plan::{MASKED_PATHS, READ_ONLY_PATHS};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HealthConfig, HostConfig, ImageConfig, Words};
+use berth_wire::keys_labels::is_keys_label;
 
 /// Docker's default size of `/dev/shm`.
 const SHM_SIZE: i64 = 64 * 1024 * 1024;
@@ -32,7 +33,8 @@ pub(crate) fn merge_config(request: &CreateRequest, image: &ImageConfig, id: &st
             config.env.push(variable.clone());
         }
     }
-    for (key, value) in &image.labels {
+    // An image grants nothing, even through a client that recreates a container from its inspected labels.
+    for (key, value) in image.labels.iter().filter(|(key, _)| !is_keys_label(key)) {
         config.labels.entry(key.clone()).or_insert_with(|| value.clone());
     }
     config.exposed_ports.extend(image.exposed_ports.clone());

@@ -16,6 +16,7 @@ use crate::host::actions::{self, Actions, InitProgram, PortAllocator, SharedHost
 use crate::host::claims::EngineDirectoryLocks;
 use crate::host::directories::Directories;
 use crate::host::dns::{ContainerAddresses, Resolvers};
+use crate::host::keys_sockets::KeysSockets;
 use crate::host::reconcile;
 use crate::host::relays::PortProxies;
 use crate::host::rootfs_locks::RootfsLocks;
@@ -309,6 +310,7 @@ fn prepare_engine(
             resolvers: Resolvers::new(runtime.clone(), config.names.clone()),
             relays: PortProxies::new(runtime.clone()),
             service_links: ServiceLinks::new(runtime.clone(), config.services.clone()),
+            keys: KeysSockets::new(runtime.clone(), config.keys.clone()),
             ports: PortAllocator::default(),
             runtime,
             inputs,

@@ -231,6 +231,7 @@ fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: 
         actions.switch_nameservers(container, true);
     }
     actions.reopen_service_link_listeners(container);
+    actions.reopen_keys_socket(container);
 }
 
 fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Actions) {

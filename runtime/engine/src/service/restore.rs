@@ -71,6 +71,7 @@ mod tests {
             run: ContainerRun::default(),
             attachments: Vec::new(),
             links: Vec::new(),
+            keys: None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Adds and removes networks at run time, and connects running containers to them.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,6 +14,7 @@ use crate::endpoint_registry::NetnsOwner;
 use crate::error::ExecError;
 use crate::firewall;
 use crate::host;
+use crate::keys_socket::open_keys_socket;
 use crate::netlink;
 use crate::nft::{self, NetworkConfig};
 use crate::ports::RelaySocket;
@@ -241,6 +242,26 @@ impl Launcher {
     pub fn reopen_service_sockets(&self, pid: u32, ports: &[ServicePort]) -> Result<Vec<ServiceSocket>, ExecError> {
         let namespace = netlink::open_process_netns(pid)?;
         Ok(open_service_sockets(namespace.as_fd(), ports)?)
+    }
+
+    /// Opens a running container's keys socket after a daemon restart. `still_runs` is called once the namespace is
+    /// open, to guard against PID reuse.
+    ///
+    /// # Errors
+    /// When the container has exited or a system call fails.
+    pub fn reopen_keys_socket(
+        &self,
+        pid: u32,
+        still_runs: impl FnOnce() -> Result<(), ExecError>,
+    ) -> Result<TcpListener, ExecError> {
+        let namespace = netlink::open_process_netns(pid)?;
+        still_runs()?;
+        Ok(open_keys_socket(namespace.as_fd())?)
+    }
+
+    /// Takes the keys socket of a newly started container, if it has one. Later calls return `None`.
+    pub fn take_keys_socket(&self, id: &str) -> Option<TcpListener> {
+        lock(&self.keys_sockets).remove(id)
     }
 
     /// Takes the linked-service sockets of a newly started container. Later calls return nothing.

@@ -43,7 +43,11 @@ const DESTINATION_OFFSET: u32 = 16;
 const SOURCE_OFFSET6: u32 = 8;
 const DESTINATION_OFFSET6: u32 = 24;
 const IPV6_BYTES: u32 = 16;
+const SOURCE_PORT_OFFSET: u32 = 0;
 const DESTINATION_PORT_OFFSET: u32 = 2;
+const TCP_CHECKSUM_OFFSET: u32 = 16;
+const NFT_PAYLOAD_CSUM_INET: u32 = 1;
+const IPPROTO_TCP: u8 = 6;
 
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
@@ -105,6 +109,10 @@ pub(super) enum Expression {
     DnatByPort6(&'static str),
     /// IPv6 DNAT through the named map, which is keyed by address, protocol and port.
     DnatByAddress6(&'static str),
+    /// Matches the first TCP source port and writes the second, without conntrack.
+    ReplaceSourcePort(u16, u16),
+    /// The same for the destination port.
+    ReplaceDestinationPort(u16, u16),
     /// Rewrites the source to the output interface's address.
     Masquerade,
     /// Accepts the packet in this chain.
@@ -302,6 +310,8 @@ impl Expression {
                 let list = load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_05);
                 dnat_via_map(list, map, NFPROTO_IPV6)
             }
+            Self::ReplaceSourcePort(old, new) => replace_tcp_port(list, SOURCE_PORT_OFFSET, *old, *new),
+            Self::ReplaceDestinationPort(old, new) => replace_tcp_port(list, DESTINATION_PORT_OFFSET, *old, *new),
             Self::Masquerade => append_expression(list, "masq", |masquerade| masquerade),
             Self::Accept => append_verdict(list, 1),
             Self::Drop => append_verdict(list, 0),
@@ -402,6 +412,28 @@ fn dnat_via_map(list: Message, map: &str, family: u8) -> Message {
     append_expression(list, "nat", |nat| {
         let nat = append_u32(append_u32(nat, 1, NFT_NAT_DNAT), 2, u32::from(family));
         append_u32(append_u32(nat, 3, NFT_REG_1), 5, port)
+    })
+}
+
+fn replace_tcp_port(list: Message, offset: u32, old: u16, new: u16) -> Message {
+    let list = append_comparison(load_meta(list, META_L4PROTO, NFT_REG_1), NFT_CMP_EQ, &[IPPROTO_TCP]);
+    let list = load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, offset, 2, NFT_REG_1);
+    let list = append_comparison(list, NFT_CMP_EQ, &old.to_be_bytes());
+    let list = append_expression(list, "immediate", |immediate| {
+        append_u32(immediate, 1, NFT_REG_1).nested(2, |data| data.attribute(NFTA_DATA_VALUE, &new.to_be_bytes()))
+    });
+    let attributes = [
+        (2, NFT_PAYLOAD_TRANSPORT_HEADER),
+        (3, offset),
+        (4, 2),
+        (5, NFT_REG_1),
+        (6, NFT_PAYLOAD_CSUM_INET),
+        (7, TCP_CHECKSUM_OFFSET),
+    ];
+    append_expression(list, "payload", |payload| {
+        attributes
+            .into_iter()
+            .fold(payload, |payload, (kind, value)| append_u32(payload, kind, value))
     })
 }
 

@@ -51,6 +51,7 @@ impl Display for HostStep {
                 write!(formatter, "connect {} to {}", endpoint.address, endpoint.bridge)
             }
             Self::Names => formatter.write_str("open the sockets of the resolver"),
+            Self::Keys => formatter.write_str("open the keys socket"),
             Self::Services { .. } => formatter.write_str("open the sockets of linked services"),
             Self::Publish {
                 protocol,

@@ -19,10 +19,11 @@ pub(super) mod tests;
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::Reserved;
+use berth_wire::keys_labels::KeysLabels;
 use serde_json::Value;
 
 use self::field::{check_limit, invalid_value};
-use self::json::{number, remove, text};
+use self::json::{entries, number, remove, text};
 pub(super) use self::mode::mode_name;
 pub(super) use self::networks::port_key;
 pub(super) use self::options::Options;
@@ -88,8 +89,10 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
     networks.check_ingress(state, &endpoint)?;
     let options = Options::parse(&template["ContainerSpec"])?;
 
+    let network_mode = networks.mode(state, &endpoint);
+    KeysLabels::parse(entries(&sample["Labels"]), &network_mode).map_err(|invalid| error(400, invalid.to_string()))?;
     let task = TaskSpec {
-        network_mode: networks.mode(state, &endpoint),
+        network_mode,
         overlays: networks.overlays,
         is_dnsrr: endpoint.is_dnsrr,
         ingress_targets: endpoint

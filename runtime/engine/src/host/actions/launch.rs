@@ -96,6 +96,9 @@ impl Actions {
         if placement.resolver {
             self.serve_dns(&container.id);
         }
+        if let Some(listener) = shared.launcher.take_keys_socket(&container.id) {
+            shared.keys.serve(container, listener, false);
+        }
         let services = shared.launcher.take_service_sockets(&container.id);
         shared
             .service_links
@@ -277,6 +280,7 @@ impl Actions {
             network: endpoints.next(),
             more_networks: endpoints.collect(),
             resolver: named,
+            keys: shared.keys.address_for(container),
             links: state.map(|state| state.links.clone()).unwrap_or_default(),
             services: state.map(|state| state.services.clone()).unwrap_or_default(),
             link_env: state.map(|state| state.link_env.clone()).unwrap_or_default(),

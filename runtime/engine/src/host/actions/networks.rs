@@ -210,7 +210,8 @@ impl Actions {
         let Some(state) = &container.run.place else {
             return Ok(());
         };
-        let text = berth_plan::render_etc_hosts(&container.spec, state.endpoints(), &state.links, self.shared.host);
+        let (host, keys) = (self.shared.host, self.shared.keys.address_for(container));
+        let text = berth_plan::render_etc_hosts(&container.spec, state.endpoints(), &state.links, host, keys);
         let path = self.container_dir(&container.id).join("hosts");
         match berth_exec::write_file(&path, ETC_FILE_MODE, &text) {
             // Ignore a missing `hosts` file: the container is being removed.
@@ -376,7 +377,7 @@ fn resolver_endpoint(default_network: &Network, address: Ipv4Addr) -> Endpoint {
     }
 }
 
-fn running_pid(container: &Container) -> Result<u32, ExecError> {
+pub(super) fn running_pid(container: &Container) -> Result<u32, ExecError> {
     let pid = u32::try_from(container.run.pid).ok().filter(|pid| *pid > 0);
     pid.ok_or_else(|| ExecError::NotRunning {
         id: container.id.clone(),

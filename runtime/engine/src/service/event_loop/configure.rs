@@ -3,10 +3,11 @@
 use berth_plan::MountSource;
 use berth_plan::Spec;
 use berth_wire::docker::{CreateRequest, ImageConfig};
+use berth_wire::keys_labels::KeysLabels;
 
 use super::EventLoop;
 use super::sharing::name_anonymous_volumes;
-use crate::model::error::Failure;
+use crate::model::error::{Failure, InvalidRequest};
 use crate::model::lifecycle::Phase;
 
 impl EventLoop {
@@ -37,6 +38,8 @@ impl EventLoop {
             .resolve_create_request(request, &image, &id, &old.name, &given)?;
         self.resolve_namespace_mode_ids(&given, &mut resolved.host_config);
         let (attachments, links) = if sets_networks {
+            KeysLabels::parse(&old.config.labels, &request.host_config.network_mode)
+                .map_err(InvalidRequest::KeysLabel)?;
             self.resolve_networks_and_links(request)?
         } else {
             (old.attachments.clone(), old.links.clone())

@@ -7,8 +7,9 @@ use super::sharing::name_anonymous_volumes;
 use super::{ContainerEntry, EventLoop};
 use crate::model::checks::LabelChecks;
 use crate::model::container::{Container, ContainerRun};
-use crate::model::error::Failure;
+use crate::model::error::{Failure, InvalidRequest};
 use crate::model::inputs::{AfterClaim, ContainerSnapshot, CreateSpec, CreatedContainer, Reply};
+use crate::model::keys_identity::KeysIdentity;
 use crate::model::names::{LookupError, id_from_random_bytes, is_valid_container_name};
 use crate::model::networks::cluster::ClaimedAddresses;
 use crate::model::networks::normalize_pseudo_networks;
@@ -59,6 +60,8 @@ impl EventLoop {
         self.resolve_namespace_mode_ids(&given, &mut resolved.host_config);
         drain::drain_time(&resolved.config.labels)?;
         LabelChecks::from_labels(&resolved.config.labels, None)?;
+        let keys = KeysIdentity::from_request(&spec.request, &name, &mut resolved.warnings);
+        let keys = keys.map_err(InvalidRequest::KeysLabel)?;
         let (attachments, links) = self.resolve_networks_and_links(&spec.request)?;
         resolved.host_config.links = self.link_targets().inspect_links(&name, &links);
         name_anonymous_volumes(&mut resolved.spec)?;
@@ -74,6 +77,7 @@ impl EventLoop {
             run: ContainerRun::default(),
             attachments,
             links,
+            keys: Some(keys),
         };
         Ok((container, resolved.warnings))
     }

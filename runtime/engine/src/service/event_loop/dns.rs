@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
+use berth_wire::access::KEYS_HOST;
+
 use super::{ContainerTable, EventLoop};
 use crate::host::dns::{ContainerDnsEntry, ContainerEndpoints, DnsView, NameTable};
+use crate::host::keys_sockets::KeysSockets;
 use crate::model::container::{Address, Container, NetworkState, PortMapping, Status};
 use crate::model::lifecycle::Phase;
 use crate::model::names::Names;
@@ -39,6 +42,7 @@ struct DnsSources<'a> {
     containers: &'a ContainerTable,
     networks: &'a Networks,
     names: &'a Names,
+    keys: &'a KeysSockets,
 }
 
 /// Pending changes to the embedded DNS server's name table.
@@ -60,6 +64,7 @@ impl EventLoop {
             containers: &self.containers,
             networks: &self.networks,
             names: &self.names,
+            keys: &shared.keys,
         };
         let changes = self.dns_state.update(sources, dirty, is_enabled);
         if changes.networks || !changes.removed.is_empty() || !changes.added.is_empty() {
@@ -153,6 +158,9 @@ impl DnsSources<'_> {
             }
             named.push((network.id.clone(), names_on_network(container, &network.id)));
             self.add_links(&mut view, container, &network.id);
+        }
+        if let Some(address) = self.keys.address_for(container) {
+            view.aliases.insert(KEYS_HOST.to_owned(), [address.into()].into());
         }
         ContainerDnsEntry {
             endpoints: Arc::new(container_endpoints(container, network_state)),

@@ -31,8 +31,8 @@ impl RegistrationTracker {
 }
 
 impl EventLoop {
-    /// Publishes the containers' state to service discovery and the DNS resolvers, examining only containers
-    /// that may have changed.
+    /// Publishes the containers' state to service discovery, the DNS resolvers and the keys sockets, examining only
+    /// containers that may have changed.
     pub(crate) fn publish_registrations(&mut self) {
         self.update_dns_table();
         let mut dirty = self.containers.take_dirty_for_registrations();
@@ -54,6 +54,7 @@ impl EventLoop {
                 self.announced.joined.insert(id.clone());
             }
             let entry = &self.containers[&id];
+            self.actions.shared.keys.update(&entry.container);
             let retained = entry.retained_registration.clone();
             let current = retained.or_else(|| self.registration(&entry.container).map(Arc::new));
             if current != entry.listed

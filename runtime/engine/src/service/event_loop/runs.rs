@@ -148,6 +148,7 @@ impl EventLoop {
         if entry.lifecycle.phase() != Phase::Running {
             return;
         }
+        self.actions.shared.keys.stop(id);
         let duration = entry.uptime_nanos();
         entry.lifecycle.restart_state_mut().record_exit(exit.code, duration);
         entry

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::keys_labels::is_keys_label;
 use serde_json::Value;
 
 use super::container::is_alphanumeric_or;
 use super::field::{check_limit, invalid, invalid_value, unsupported};
-use super::json::text;
+use super::json::{entries, text};
 use super::mounts::is_volume_name;
 use crate::SINGLE_INSTANCE_LABEL;
 use crate::services::ServiceError;
@@ -35,7 +36,8 @@ pub(super) fn check_labels(service: &Value, container: &Value) -> Result<(), Ser
         }
     }
     let find = |labels: &Value, names: [&'static str; 2]| names.into_iter().find(|name| labels[*name].is_string());
-    if let Some(name) = find(service, [OPTIONS_LABEL, ALIAS_LABEL]) {
+    let keys_label = entries(service).map(|(name, _)| name).find(|name| is_keys_label(name));
+    if let Some(name) = keys_label.or(find(service, [OPTIONS_LABEL, ALIAS_LABEL])) {
         let reason = "it must be a container label (--container-label, or labels outside of deploy)";
         return Err(invalid(name, reason));
     }

@@ -1,0 +1,48 @@
+//! Gives the containers of a previous engine their keys socket and its name.
+
+use std::fs::OpenOptions;
+use std::io::{self, Read, Write};
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use berth_plan::Network;
+use berth_wire::failure::chain;
+
+use super::Actions;
+use super::networks::running_pid;
+use crate::model::container::Container;
+
+/// A container can write its hosts file. A larger one is left as it is.
+const MAX_HOSTS_BYTES: u64 = 1 << 20;
+
+impl Actions {
+    /// Opens and serves a running container's keys socket, also if it was started without one.
+    pub(crate) fn reopen_keys_socket(&self, container: &Container) {
+        let (shared, id) = (&self.shared, &container.id);
+        let Some(address) = shared.keys.address_for(container) else {
+            return;
+        };
+        if let Err(error) = add_hosts_entry(&self.container_dir(id).join("hosts"), address) {
+            tracing::warn!(container = id, %error, "cannot update the container's hosts file");
+        }
+        if container.spec.network != Network::Bridge {
+            return;
+        }
+        let reopen = |pid| shared.launcher.reopen_keys_socket(pid, || self.check_running(id));
+        match running_pid(container).and_then(reopen) {
+            Ok(listener) => shared.keys.serve(container, listener, true),
+            Err(error) => tracing::error!(container = id, error = chain(&error), "cannot reopen the keys socket"),
+        }
+    }
+}
+
+/// Appends to the file, so that the container's own changes stay.
+fn add_hosts_entry(path: &Path, address: Ipv4Addr) -> io::Result<()> {
+    let mut file = OpenOptions::new().read(true).append(true).open(path)?;
+    let (mut start, mut text) = ((&file).take(MAX_HOSTS_BYTES), String::new());
+    start.read_to_string(&mut text)?;
+    if start.limit() == 0 {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    file.write_all(berth_plan::missing_keys_entry(&text, Some(address)).as_bytes())
+}

@@ -1,0 +1,109 @@
+//! Hands each running container's keys socket to the server, and keeps that informed about the container.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use berth_access::{CallingContainer, KeysSocketServer};
+use berth_plan::Network;
+use berth_wire::access::{KEYS_ADDRESS, KeyScope};
+use berth_wire::keys_labels::KEYS_LABEL;
+use tokio::runtime::Handle as Runtime;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::model::build::BUILD_CONTAINER_LABEL;
+use crate::model::container::{Address, Container, NetworkState};
+
+/// The keys sockets of all running containers.
+#[derive(Debug)]
+pub(crate) struct KeysSockets {
+    runtime: Runtime,
+    server: Option<Arc<dyn KeysSocketServer>>,
+    running: Mutex<BTreeMap<String, ServedSocket>>,
+}
+
+#[derive(Debug)]
+struct ServedSocket {
+    caller: watch::Sender<Arc<CallingContainer>>,
+    task: AbortHandle,
+}
+
+impl KeysSockets {
+    pub(crate) fn new(runtime: Runtime, server: Option<Arc<dyn KeysSocketServer>>) -> Self {
+        Self {
+            runtime,
+            server,
+            running: Mutex::default(),
+        }
+    }
+
+    fn lock_running(&self) -> MutexGuard<'_, BTreeMap<String, ServedSocket>> {
+        // Poisoning is harmless: entries are only inserted or removed whole.
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What the name of the keys API resolves to in a container; `None` if it gets no such name of its own.
+    pub(crate) fn address_for(&self, container: &Container) -> Option<Ipv4Addr> {
+        let labels = &container.config.labels;
+        let is_off = labels.get(KEYS_LABEL).is_some_and(|value| value == "off");
+        if self.server.is_none() || is_off || labels.contains_key(BUILD_CONTAINER_LABEL) {
+            return None;
+        }
+        match container.spec.network {
+            Network::Bridge => Some(KEYS_ADDRESS),
+            Network::Host => Some(Ipv4Addr::LOCALHOST),
+            Network::None | Network::Joined => None,
+        }
+    }
+
+    /// Serves a container's socket until [`Self::stop`].
+    pub(crate) fn serve(&self, container: &Container, listener: TcpListener, is_adopted: bool) {
+        let Some(server) = &self.server else {
+            return;
+        };
+        let (caller, receiver) = watch::channel(Arc::new(describe(container, is_adopted)));
+        let _entered = self.runtime.enter();
+        let task = self.runtime.spawn(server.serve(receiver, listener)).abort_handle();
+        let served = ServedSocket { caller, task };
+        if let Some(previous) = self.lock_running().insert(container.id.clone(), served) {
+            previous.task.abort();
+        }
+    }
+
+    /// Notifies the server if the container's name or networks have changed.
+    pub(crate) fn update(&self, container: &Container) {
+        if let Some(served) = self.lock_running().get(&container.id) {
+            let current = describe(container, served.caller.borrow().is_adopted);
+            if **served.caller.borrow() != current {
+                served.caller.send_replace(Arc::new(current));
+            }
+        }
+    }
+
+    /// Closes a container's socket and its connections, which would keep its network namespace alive.
+    pub(crate) fn stop(&self, id: &str) {
+        if let Some(served) = self.lock_running().remove(id) {
+            served.task.abort();
+        }
+    }
+}
+
+fn describe(container: &Container, is_adopted: bool) -> CallingContainer {
+    let (name, identity) = (&container.name, container.keys.as_ref());
+    let endpoints = || container.run.place.iter().flat_map(NetworkState::addresses);
+    let no_keys = || KeyScope {
+        name: name.clone(),
+        ..KeyScope::default()
+    };
+    CallingContainer {
+        id: container.id.clone(),
+        scope: identity.map_or_else(no_keys, |identity| identity.scope(name)),
+        service_names: identity.map_or_else(Vec::new, |identity| identity.service_names(name)),
+        addresses: endpoints().flat_map(Address::ip_addresses).collect(),
+        is_on_default_network: endpoints().any(Address::is_default_bridge),
+        project: identity.and_then(|identity| identity.project.clone()),
+        image: container.image.clone(),
+        is_adopted,
+    }
+}
