@@ -40,6 +40,8 @@ fn start_store_with_service(scratch: &Scratch) -> Store {
         ("held/80-tcp", "10.9.9.9:80".to_owned()),
         ("old/80-tcp", "10.0.0.5:80".to_owned()),
         ("local/80-tcp", "127.0.0.1:80".to_owned()),
+        ("own/first", "10.0.0.6:81".to_owned()),
+        ("db/password", "secret".to_owned()),
         ("local/81-tcp", "here".to_owned()),
     ] {
         run_berth(&store, &["set", &format!("/services/{key}"), &value]).ok();
@@ -85,6 +87,8 @@ fn prints_one_line_per_instance() {
             0,
             "/services/local/80-tcp: found at 127.0.0.1:80, its address is loopback",
         ),
+        ("own", 1, "PORT-PROTOCOL[.ID], such as /services/own/81-tcp.first"),
+        ("db", 1, "no key under /services/db is named PORT-PROTOCOL"),
         ("local", 0, "/services/local/81-tcp: not found: its value is no address"),
         (
             "nobody",

@@ -90,6 +90,7 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
         .collect();
     instances.extend(diagnose_keys_without_metadata(evidence));
     instances.extend(diagnose_unregistered_container(evidence));
+    instances.extend(diagnose_misnamed_keys(evidence));
     if instances.is_empty() {
         let reason = match key_segment_error(&evidence.name) {
             Some(reason) => format!("no service can have this name: {reason}"),
@@ -101,7 +102,10 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
             None if matches!(evidence.container, ContainerLookup::Incomplete) => {
                 "no service has this name, and a host that may have such a container does not respond".to_owned()
             }
-
+            None if !evidence.keys.is_empty() => format!(
+                "no key under {}/{} is named PORT-PROTOCOL[.ID] and holds ADDRESS:PORT",
+                evidence.prefix, evidence.name
+            ),
             None => "no service and no container with a port has this name".to_owned(),
         };
         instances.push(InstanceDiagnosis {
@@ -173,8 +177,7 @@ fn diagnose_keys_without_metadata(evidence: &DiscoveryEvidence) -> Vec<InstanceD
         .flat_map(|instance| instance.ports.iter().map(|port| port.address.as_str()))
         .collect();
     let endpoints = evidence.keys.iter().filter(|(key, value)| {
-        let endpoint = key.strip_prefix(&directory).and_then(parse_endpoint_key);
-        endpoint.is_some() && !instance_addresses.contains(value.as_str())
+        key.strip_prefix(&directory).is_some_and(is_endpoint_name) && !instance_addresses.contains(value.as_str())
     });
     endpoints
         .map(|(key, value)| {
@@ -192,6 +195,32 @@ fn diagnose_keys_without_metadata(evidence: &DiscoveryEvidence) -> Vec<InstanceD
             }
         })
         .collect()
+}
+
+/// Explains the service's keys that hold an address under a name that lookups ignore. Other keys may be settings or
+/// passwords, and are left out.
+fn diagnose_misnamed_keys(evidence: &DiscoveryEvidence) -> impl Iterator<Item = InstanceDiagnosis> {
+    let service = format!("{}/{}", evidence.prefix, evidence.name);
+    evidence.keys.iter().filter_map(move |(key, value)| {
+        let rest = key.strip_prefix(&service)?;
+        let name = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
+        let port: u16 = value.rsplit_once(':')?.1.parse().ok()?;
+        let is_engines = evidence
+            .instances
+            .iter()
+            .any(|instance| instance.ports.iter().any(|port| port.address == *value));
+        let suffix = rest.replace('/', ".");
+        (!is_endpoint_name(name) && !is_engines).then(|| InstanceDiagnosis {
+            name: key.clone(),
+            reason: format!("lookups read only keys named PORT-PROTOCOL[.ID], such as {service}/{port}-tcp{suffix}"),
+            ..InstanceDiagnosis::default()
+        })
+    })
+}
+
+/// Whether lookups read the key with this path below a service's directory.
+fn is_endpoint_name(name: &str) -> bool {
+    !name.contains('/') && parse_endpoint_key(name).is_some()
 }
 
 /// Explains why a container that exists is not registered in the store.
