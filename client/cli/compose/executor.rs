@@ -8,6 +8,7 @@ use berth_images::{end_archive, pack_text_with_owner};
 use berth_sdk::{EngineClient, SdkError, WaitCondition};
 use tokio::task::JoinSet;
 
+use crate::docker::proxies;
 use crate::exit::{FAILED, Failure};
 use crate::progress::Progress;
 use crate::terminal::print_diagnostic;
@@ -163,7 +164,8 @@ impl PlanExecutor {
         match call {
             EngineCall::CreateNetwork(network) => drop(client.create_network_of(&network).await?),
             EngineCall::CreateVolume(volume) => drop(client.create_volume(&volume).await?),
-            EngineCall::CreateContainer { name, request } => {
+            EngineCall::CreateContainer { name, mut request } => {
+                proxies::add_to_environment(client, &mut request.config.env);
                 let created = client.create(Some(&name), &request).await?;
                 for warning in &created.warnings {
                     print_diagnostic(&format!("warning: {name}: {warning}"));

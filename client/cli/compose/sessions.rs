@@ -14,6 +14,7 @@ use super::state::ProjectState;
 use super::{ProjectContext, print_warnings, stack, up};
 use crate::args::{ComposeExecArgs, ComposeRunArgs, ContainerCreationArgs, ExecArgs, GlobalFlags, RunArgs};
 use crate::docker::containers::{attach, run as plain};
+use crate::docker::proxies;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{print_diagnostic, print_line};
 
@@ -83,6 +84,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
     }
     let engine_error = |error| Failure::new(exit::ENGINE_ERROR, error);
+    proxies::add_to_environment(client, &mut request.config.env);
     let created = client.create(Some(&name), &request).await.map_err(engine_error)?;
     for warning in &created.warnings {
         print_diagnostic(&format!("warning: {name}: {warning}"));

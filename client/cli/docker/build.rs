@@ -22,6 +22,7 @@ use tokio::net::unix::pipe::Receiver;
 use crate::args::{BuildArgs, GlobalFlags, Output};
 use crate::docker::containers::engine_client;
 use crate::docker::docker_config::all_credentials;
+use crate::docker::proxies;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{print_line, write_stderr};
 use contexts::NamedBuildContexts;
@@ -102,7 +103,10 @@ pub(crate) async fn build_image(
     };
     let (files, dockerfile) = found.map_err(|error| Failure::usage(format!("{error:#}")))?;
     let options = build_options(args, dockerfile, inputs.secrets);
-    let options = options.map_err(|error| Failure::usage(format!("{error:#}")))?;
+    let mut options = options.map_err(|error| Failure::usage(format!("{error:#}")))?;
+    for (name, value) in proxies::variables(client) {
+        options.arguments.entry(name).or_insert(Some(value));
+    }
     let contexts = NamedBuildContexts::read(&args.build_context);
     let contexts = contexts.map_err(|error| Failure::usage(format!("{error:#}")))?;
     if matches!(files, ContextSource::Archive(..)) && !contexts.is_empty() {

@@ -30,16 +30,25 @@ struct StoredCredentials {
 }
 
 impl DockerConfig {
-    /// Reads the config file; a missing file is treated as empty.
-    pub(crate) fn read() -> anyhow::Result<Self> {
+    fn path() -> Option<PathBuf> {
         let directory = std::env::var_os("DOCKER_CONFIG")
             .filter(|path| !path.is_empty())
             .map(PathBuf::from);
         let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
-        let directory = directory
-            .or_else(home)
-            .context("neither DOCKER_CONFIG nor HOME is set")?;
-        let path = directory.join("config.json");
+        Some(directory.or_else(home)?.join("config.json"))
+    }
+
+    /// Reads the section `proxies`, which is null if there is none.
+    pub(super) fn read_proxies() -> anyhow::Result<Value> {
+        if Self::path().is_none() {
+            return Ok(Value::Null);
+        }
+        Ok(Self::read()?.document.remove("proxies").unwrap_or_default())
+    }
+
+    /// Reads the config file; a missing file is treated as empty.
+    pub(crate) fn read() -> anyhow::Result<Self> {
+        let path = Self::path().context("neither DOCKER_CONFIG nor HOME is set")?;
         if !path.exists() {
             let document = Map::new();
             return Ok(Self { path, document });

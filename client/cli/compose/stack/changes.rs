@@ -10,7 +10,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
+use crate::docker::proxies;
 use crate::exit::{FAILED, Failure};
+use crate::terminal::print_diagnostic;
 
 /// Each plan asks all hosts for an image. Further services wait their turn.
 const MAX_CONCURRENT_PLANS: usize = 16;
@@ -62,9 +64,16 @@ pub(super) async fn plan_changes(
             change.map(|change| (service, change))
         }));
     }
-    let mut planned = Vec::new();
+    let mut planned: Vec<(ServicePlan, Change)> = Vec::new();
     for call in calls {
         planned.push(call.await?.map_err(|error| Failure::new(FAILED, error))?);
+    }
+    // In a spec, they would replace all tasks whenever somebody with other proxies deploys.
+    let creates = planned.iter().any(|(_, change)| change.action == DeployAction::Create);
+    if creates && !proxies::variables(client).is_empty() {
+        print_diagnostic(
+            "warning: the tasks of a stack do not get the proxies of Docker's config.json: set them in `environment`",
+        );
     }
     Ok(planned)
 }

@@ -11,6 +11,7 @@ use super::engine_client;
 use super::session::{AttachSession, SessionEnd, SessionTarget, lacks_terminal};
 use crate::args::{GlobalFlags, Output, RunArgs};
 use crate::config_file::read_text_file;
+use crate::docker::proxies;
 use crate::docker::registry::pull_for_create;
 use crate::docker::run_request::{AttachedStreams, ClientEnvironment, create_request};
 use crate::exit::{self, ENGINE_ERROR, Failure, Outcome};
@@ -65,6 +66,7 @@ async fn create_container(global: &GlobalFlags, args: &RunArgs) -> Result<(Engin
         code: ENGINE_ERROR,
         ..failure
     })?;
+    proxies::add_to_environment(&client, &mut request.config.env);
     // Create the cidfile first, so that no container is left behind if it already exists.
     let cidfile = args
         .cidfile
