@@ -11,6 +11,14 @@ use crate::membership::join::{DEFAULT_CLUSTER_PORT, source_address_for};
 
 /// Name prefixes of loopback and container interfaces, which other hosts cannot reach.
 const INTERNAL_INTERFACE_PREFIXES: [&str; 6] = ["lo", "berth", "docker", "br-", "veth", "virbr"];
+/// Exists if the kernel has IPv6.
+const IPV6_ADDRESSES_FILE: &str = "/proc/net/if_inet6";
+/// Addresses that are reserved for documentation, so only a default route leads to them.
+const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1)),
+];
+
 /// A host's listen address, and its advertised address and port.
 pub(super) struct HostAddresses {
     pub(super) listen: SocketAddr,
@@ -49,7 +57,7 @@ pub(super) async fn resolve(
     bridge: &str,
 ) -> Result<HostAddresses, ClusterError> {
     let interfaces = interfaces();
-    let bind_ip: IpAddr = if Path::new("/proc/net/if_inet6").exists() {
+    let bind_ip: IpAddr = if Path::new(IPV6_ADDRESSES_FILE).exists() {
         Ipv6Addr::UNSPECIFIED.into()
     } else {
         Ipv4Addr::UNSPECIFIED.into()
@@ -61,10 +69,8 @@ pub(super) async fn resolve(
         (host, port.parse::<u16>().unwrap_or(DEFAULT_CLUSTER_PORT))
     };
     let of_interface = |name: &str| {
-        interfaces
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, address)| *address)
+        let own = interfaces.iter().filter(|(known, _)| known == name);
+        best_address(own.map(|(_, address)| *address), &[], &temporary_addresses())
     };
     let (host, port) = split(listen, DEFAULT_CLUSTER_PORT);
     let address = match host.as_str() {
@@ -111,25 +117,64 @@ pub(super) fn is_local_address(address: &str) -> bool {
         .is_ok_and(|address| address.is_loopback() || interfaces().iter().any(|(_, own)| *own == address))
 }
 
-/// The source address of the route to `other`. Without `other`, that of the default route, or else the first
-/// external IPv4 address.
+/// The IPv6 privacy addresses. The kernel prefers them as a source, but replaces them daily.
+fn temporary_addresses() -> Vec<IpAddr> {
+    const IFA_F_TEMPORARY: u32 = 1;
+    let text = std::fs::read_to_string(IPV6_ADDRESSES_FILE).unwrap_or_default();
+    let found = text.lines().filter_map(|line| {
+        let mut fields = line.split_whitespace();
+        let address = Ipv6Addr::from(u128::from_str_radix(fields.next()?, 16).ok()?);
+        (u32::from_str_radix(fields.nth(3)?, 16).ok()? & IFA_F_TEMPORARY != 0).then_some(IpAddr::V6(address))
+    });
+    found.collect()
+}
+
+/// The source address of the route to `other`. A temporary one is replaced by the stable address in its /64.
+fn stable_source_for(other: SocketAddr) -> std::io::Result<IpAddr> {
+    let (source, temporary) = (source_address_for(other)?, temporary_addresses());
+    if !temporary.contains(&source) {
+        return Ok(source);
+    }
+    let subnet = |address: IpAddr| match address {
+        IpAddr::V4(_) => None,
+        IpAddr::V6(address) => Some(address.to_bits() >> 64),
+    };
+    let mut own = interfaces().into_iter().map(|(_, address)| address);
+    Ok(own
+        .find(|own| subnet(*own) == subnet(source) && !temporary.contains(own))
+        .unwrap_or(source))
+}
+
+/// Prefers IPv4, and within a family the source of the default route. A link-local IPv6 address is of no use to other
+/// hosts, which do not know its zone.
+fn best_address(addresses: impl Iterator<Item = IpAddr>, routed: &[IpAddr], temporary: &[IpAddr]) -> Option<IpAddr> {
+    let usable = addresses.filter(|address| !matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()));
+    usable.min_by_key(|address| {
+        let is_link_local = matches!(address, IpAddr::V4(address) if address.is_link_local());
+        (
+            is_link_local,
+            address.is_ipv6(),
+            temporary.contains(address),
+            !routed.contains(address),
+        )
+    })
+}
+
+/// The source address of the route to `other`. Without `other`, the best address of an external interface.
 pub(super) fn detect_advertise_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpAddr, ClusterError> {
     if let Some(other) = other {
         // Fail if there is no route to `other`, rather than advertise a guessed address to the other hosts.
-        return source_address_for(other)
+        return stable_source_for(other)
             .map_err(|error| ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip())));
     }
     let is_internal = |name: &str| {
         name.starts_with(bridge) || INTERNAL_INTERFACE_PREFIXES.iter().any(|inner| name.starts_with(inner))
     };
     let external = interfaces().into_iter().filter(|(name, _)| !is_internal(name));
-    let external: Vec<IpAddr> = external.map(|(_, address)| address).collect();
-    // Find the source address of the default route by looking up a route to an IP address reserved for
-    // documentation. No packet is sent.
-    let routed = source_address_for(SocketAddr::from(([203, 0, 113, 1], DEFAULT_CLUSTER_PORT))).ok();
-    let found = routed
-        .filter(|address| external.contains(address))
-        .or_else(|| external.into_iter().find(IpAddr::is_ipv4));
+    // No packet is sent.
+    let routed = DEFAULT_ROUTE_TARGETS.map(|target| stable_source_for(SocketAddr::new(target, DEFAULT_CLUSTER_PORT)));
+    let routed: Vec<IpAddr> = routed.into_iter().flatten().collect();
+    let found = best_address(external.map(|(_, address)| address), &routed, &temporary_addresses());
     found.ok_or_else(|| {
         ClusterError::bad_request(
             "this host has no address by which others could reach it: name one with --advertise-addr",
@@ -152,6 +197,24 @@ mod tests {
             ("host", "host:2377"),
         ] {
             assert_eq!(with_default_port(text, DEFAULT_CLUSTER_PORT), wanted);
+        }
+    }
+
+    #[test]
+    fn addresses_are_ranked() {
+        let worst_first = [
+            "fe80::1",
+            "169.254.0.1",
+            "fd00::2",
+            "fd00::3",
+            "fd00::4",
+            "10.0.0.5",
+            "10.0.0.6",
+        ];
+        let all = worst_first.map(|text| text.parse::<IpAddr>().unwrap());
+        for last in 0..all.len() {
+            let best = best_address(all[..=last].iter().copied(), &[all[4], all[6]], &[all[2]]);
+            assert_eq!(best, (last > 0).then_some(all[last]));
         }
     }
 

@@ -188,7 +188,7 @@ pub(super) fn system_status(view: &View, hosts: &[(&HostDocument, Result<&Value,
     for (host, info) in hosts {
         lines.push(json!([
             format!(" {}", host.name),
-            format!("{}:{}", host.address, host.port)
+            crate::state::view::host_port(&host.address, host.port)
         ]));
         let mut add = |name: &str, value: String| lines.push(json!([format!("  └ {name}"), value]));
         add("ID", host.id.clone());
