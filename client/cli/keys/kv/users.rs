@@ -8,7 +8,7 @@ use super::{CliStyle, StoreSession};
 use crate::args::{AccessArgs, AuthCommand, RoleChangeArgs, RoleCommand, UserCommand};
 use crate::exit::{Failure, Outcome};
 use crate::password;
-use crate::terminal::{print, print_line, write_stderr};
+use crate::terminal::{print, print_diagnostic, print_line, write_stderr};
 
 pub(crate) async fn run_user_command(session: &StoreSession, command: UserCommand) -> Outcome {
     let client = session.client();
@@ -257,10 +257,40 @@ pub(crate) async fn run_auth_command(session: &StoreSession, command: AuthComman
         AuthCommand::Enable => (true, "Authentication Enabled"),
         AuthCommand::Disable => (false, "Authentication Disabled"),
     };
+    // Afterwards, only root may read the role.
+    let warning = match session.style() {
+        CliStyle::Berth if enabled => describe_guest_access(session).await,
+        CliStyle::Berth | CliStyle::Etcdctl => None,
+    };
     let set = session.client().set_auth(enabled).await;
     set.map_err(|error| session.members_api_failure(error))?;
     print_line(message)?;
+    if let Some(access) = warning {
+        print_diagnostic(&format!(
+            "warning: anonymous clients {access}, through the role guest: berth --username root role remove guest ends that"
+        ));
+    }
     Ok(0)
+}
+
+/// What anonymous clients can do once authentication is enabled; `None` if nothing.
+async fn describe_guest_access(session: &StoreSession) -> Option<String> {
+    let KeyPermissions { read, write } = match session.client().role("guest").await {
+        Ok(role) => role.permissions.kv,
+        // Enabling authentication creates the role.
+        Err(MembersError::Refused { status: 404, .. }) => {
+            return Some("can still read and write all v2 keys".to_owned());
+        }
+        Err(_) => return Some("may still have access".to_owned()),
+    };
+    let allowed = [("read", read), ("write", write)]
+        .into_iter()
+        .filter_map(|(verb, keys)| {
+            let keys = keys.filter(|keys| !keys.is_empty())?;
+            Some(format!("{verb} {}", keys.join(", ")))
+        });
+    let allowed: Vec<String> = allowed.collect();
+    (!allowed.is_empty()).then(|| format!("can still {}", allowed.join(" and ")))
 }
 
 fn print_json(value: &impl Serialize) -> Outcome {
