@@ -10,6 +10,7 @@ use std::time::Duration;
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, SettingsChange, Strategy};
 use berth_wire::network::{Mode, NEW_CLUSTER_MODE, NetworkReport, NetworkSetting};
+use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::args::{
@@ -25,6 +26,9 @@ const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
 /// How long `up` and `join` wait for the state of the network. They then succeed without its warnings.
 const NETWORK_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long `hosts` waits for the warnings about differing flags. It then succeeds without them.
+const WARNINGS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// If one of these files is present, `berth up` was probably meant to be `berth compose up`.
 const COMPOSE_FILES: [&str; 4] = [
@@ -51,7 +55,8 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
     let hosts = engine.hosts().await.unwrap_or_default();
     let is_in_cluster = !hosts.is_empty();
     if let Some(own) = hosts.iter().find(|row| row.is_own).map(|row| &row.host)
-        && !["", &own.address, &format!("{}:{}", own.address, own.port)].contains(&&*args.advertise_addr)
+        && !["", &own.address, &format!("{}:{}", own.address, own.port)]
+            .contains(&&*args.advertise_addr.replace(['[', ']'], ""))
     {
         return Err(Failure::usage(format!(
             "this host is in a cluster already, with the address {}. To change it: berth leave, then berth up or berth join with \
@@ -174,7 +179,10 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
         keep_keys: args.keep_keys,
         drop_keys: args.drop_keys,
     };
-    engine.join(&request).await?;
+    let response = engine
+        .post_value("/swarm/join", &serde_json::to_value(request)?)
+        .await?;
+    strings(&response["Notes"]).for_each(eprint_line);
     let hosts = engine.hosts().await?;
     let own = hosts.iter().find(|host| host.is_own);
     let name = own.map_or("this host", |own| own.host.name.as_str());
@@ -188,6 +196,10 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
         cluster_network::warn(&report);
     }
     Ok(0)
+}
+
+fn strings(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 /// Warns that a two-host cluster is not fault-tolerant.
@@ -260,6 +272,9 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
         );
     }
     warn_if_two_hosts(&hosts);
+    if let Ok(Ok(info)) = timeout(WARNINGS_TIMEOUT, engine.get_value("/info")).await {
+        strings(&info["Swarm"]["Warnings"]).for_each(eprint_line);
+    }
     Ok(0)
 }
 

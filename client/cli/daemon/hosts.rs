@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cluster::{Api, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
+use berth_cluster::{Api, ClientPorts, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
 use berth_docker_api::{ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
 use berth_engine::{ClusterStartControl, Engine, FetchedImage, ImageSource, StartDecision};
 use berth_node::{HostInfoFuture, HostInfoHandler};
@@ -72,19 +72,7 @@ impl HostStore {
         let tls = tls::local_store_client_tls(&settings.map_err(anyhow::Error::msg)?)?;
         let client = EtcdClient::from_list(&process_store.urls().await)?.with_tls(tls);
         let client = config::with_credentials(client, args.engine.store_username.as_deref());
-        let settings = ClusterSettings {
-            data_dir: args.data_dir.clone(),
-            run_dir: std::path::absolute(&args.engine.run_dir).context("--run-dir")?,
-            engine: api.socket.clone(),
-            version: VERSION.to_owned(),
-            host_name: hostname(),
-            services: services_directory(&args.engine.prefix),
-            labels,
-            facts: berth_docker_api::host_constraint_attributes().await,
-            bridge: args.engine.bridge.clone(),
-            replace_member_after: Duration::from_secs(args.replace_member_after),
-            metrics_address: metrics.as_ref().map(TcpListener::local_addr).transpose()?,
-        };
+        let settings = cluster_settings(args, api, labels, metrics.as_ref()).await?;
         let store = Arc::clone(&process_store) as Arc<dyn StoreControl>;
         let cluster = Cluster::new(settings, store, client.clone(), odd_voters);
         drop(pages.0.set(Arc::downgrade(&cluster)));
@@ -148,6 +136,35 @@ impl HostStore {
         self.cluster.stop();
         self.process_store.stop().await;
     }
+}
+
+async fn cluster_settings(
+    args: &DevArgs,
+    api: &ApiConfig,
+    labels: BTreeMap<String, String>,
+    metrics: Option<&TcpListener>,
+) -> anyhow::Result<ClusterSettings> {
+    let store = config::build_node_config(&args.store, &args.data_dir.join("store"), config::FlagStyle::Berth)?;
+    let tls = &store.tls;
+    Ok(ClusterSettings {
+        data_dir: args.data_dir.clone(),
+        run_dir: std::path::absolute(&args.engine.run_dir).context("--run-dir")?,
+        engine: api.socket.clone(),
+        version: VERSION.to_owned(),
+        host_name: hostname(),
+        services: services_directory(&args.engine.prefix),
+        client_ports: ClientPorts::new(&store.client_listen, &tls.client_listen, tls.client.require_client_cert),
+        peer_port: store
+            .peer_listen
+            .iter()
+            .map(std::net::SocketAddr::port)
+            .find(|port| *port != 0),
+        labels,
+        facts: berth_docker_api::host_constraint_attributes().await,
+        bridge: args.engine.bridge.clone(),
+        replace_member_after: Duration::from_secs(args.replace_member_after),
+        metrics_address: metrics.map(TcpListener::local_addr).transpose()?,
+    })
 }
 
 fn reject_store_directory(args: &DevArgs, store_dir: &std::path::Path) -> anyhow::Result<()> {

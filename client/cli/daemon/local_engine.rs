@@ -19,6 +19,13 @@ impl LocalEngine for InProcessEngine {
         self.0.host_info().users.map(IdMap::root_host_ids)
     }
 
+    fn host_ids(&self, uid: u32, gid: u32) -> Option<(u32, u32)> {
+        let map = self.0.host_info().users;
+        map.map_or(Some((uid, gid)), |map| {
+            map.users.to_host(uid).zip(map.groups.to_host(gid))
+        })
+    }
+
     fn volumes_dir(&self) -> PathBuf {
         self.0.volumes().directory()
     }

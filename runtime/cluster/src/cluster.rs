@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use berth_discovery::announce::Fencing;
-use berth_scheduler::keys;
+use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
 use berth_wire::cluster::{HOSTS_KEY, HostRow};
 use http::HeaderName;
@@ -39,6 +39,7 @@ use crate::membership::monitor::Monitor;
 use crate::membership::peer_server::PeerServer;
 use crate::membership::roles::{ClusterRegistration, FailedPromotion, StoreControl};
 use crate::membership::rotation::{Rotation, encode_secret_header};
+use crate::membership::store_flags::{self, ClientPorts};
 use crate::network::NetworkAgent;
 use crate::network::local::LocalNetwork;
 use crate::router::Router;
@@ -52,6 +53,7 @@ mod addresses;
 mod ca_rotation;
 mod duplicate;
 mod init_join;
+mod join_checks;
 mod leave;
 mod local_keys;
 mod maintenance;
@@ -77,6 +79,10 @@ pub struct ClusterSettings {
     pub host_name: String,
     /// The directory in the store where containers are registered.
     pub services: String,
+    /// Whom the addresses of `--listen-client` serve.
+    pub client_ports: ClientPorts,
+    /// The port of `--listen-peer`, unless that is 0. A host keeps the port with which it has joined.
+    pub peer_port: Option<u16>,
     /// Host labels given at daemon startup.
     pub labels: BTreeMap<String, String>,
     /// Built-in host attributes that placement constraints can match.
@@ -87,6 +93,20 @@ pub struct ClusterSettings {
     pub replace_member_after: Duration,
     /// The address of the metrics listener, which is published for Prometheus.
     pub metrics_address: Option<SocketAddr>,
+}
+
+impl ClusterSettings {
+    fn new_peer_port(&self) -> u16 {
+        self.peer_port.unwrap_or(DEFAULT_PEER_PORT)
+    }
+
+    /// The attributes of this host's record, apart from its features.
+    fn attributes(&self, own: &LocalHostConfig) -> BTreeMap<String, String> {
+        let mut attributes = self.facts.clone();
+        attributes.extend(store_flags::attributes(&self.services, self.client_ports));
+        attributes.insert(PEER_PORT_ATTRIBUTE.to_owned(), own.peer_port.to_string());
+        attributes
+    }
 }
 
 /// When the web UI last probed the hosts without a majority, the result, and the last known state.
@@ -298,6 +318,12 @@ impl Cluster {
     /// Fails if a port is in use or a file is missing.
     pub async fn resume(&self, own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
+        if self.settings.new_peer_port() != own.peer_port {
+            tracing::warn!(
+                port = own.peer_port,
+                "this host keeps its peer port: another --listen-peer needs berth leave and berth join"
+            );
+        }
         let listener = if is_duplicate {
             None
         } else {
@@ -440,7 +466,7 @@ impl Cluster {
         let description = HostAttributes {
             version: self.settings.version.clone(),
             labels: self.settings.labels.clone(),
-            facts: self.settings.facts.clone(),
+            facts: self.settings.attributes(&own),
         };
         let identity = Arc::new(Identity::new(own, self.dir.clone(), description)?);
         let store = Arc::new(store);
@@ -461,7 +487,11 @@ impl Cluster {
             Arc::clone(&engines),
             self.engine_slot.clone(),
             self.deadlines.clone(),
-            TaskFiles::new(&self.settings.run_dir, Arc::clone(&secret_keys)),
+            TaskFiles::new(
+                &self.settings.run_dir,
+                Arc::clone(&secret_keys),
+                self.engine_slot.clone(),
+            ),
         )?);
         let heartbeat = Arc::new(Heartbeat::new(Arc::clone(&agent), Arc::clone(&upstreams)));
         Ok(JoinedHost {

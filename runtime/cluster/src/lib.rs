@@ -56,5 +56,6 @@ pub use error::ClusterError;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
 pub use local_engine::{EngineFuture, LocalEngine, VolumeSettings, VolumeUsers};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};
+pub use membership::store_flags::{ClientPorts, host_prefix};
 pub use secrets::detach_task_files;
 pub use transport::relay::HostFilter;

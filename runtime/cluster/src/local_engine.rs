@@ -38,6 +38,9 @@ pub trait LocalEngine: Debug + Send + Sync {
     /// The host's UID and GID for a container's root under `--userns-remap`.
     fn remapped_root(&self) -> Option<(u32, u32)>;
 
+    /// The host's UID and GID for those of a container; `None` if they exceed the range of `--userns-remap`.
+    fn host_ids(&self, uid: u32, gid: u32) -> Option<(u32, u32)>;
+
     /// The directory in which volumes are created.
     fn volumes_dir(&self) -> PathBuf;
 

@@ -7,5 +7,7 @@ pub(crate) mod host_status;
 pub(crate) mod join;
 pub(crate) mod monitor;
 pub(crate) mod peer_server;
+pub(crate) mod protection;
 pub(crate) mod roles;
 pub(crate) mod rotation;
+pub(crate) mod store_flags;

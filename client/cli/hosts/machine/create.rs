@@ -79,8 +79,9 @@ impl Machines {
     }
 
     async fn provision(&self, machine: &mut Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
-        let settings = render_config_file(machine, args)?;
         let hosts = self.engine.hosts().await?;
+        let prefix = hosts.iter().find_map(|row| berth_cluster::host_prefix(&row.host));
+        let settings = render_config_file(machine, args, prefix)?;
         match args.driver {
             DriverName::Generic => {}
             DriverName::Local => local::power_on(machine)?,
@@ -213,7 +214,11 @@ pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
 }
 
 /// Generates the TOML config file for the machine's berth daemon.
-fn render_config_file(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<String> {
+fn render_config_file(
+    machine: &Machine,
+    args: &MachineCreateArgs,
+    cluster_prefix: Option<&str>,
+) -> anyhow::Result<String> {
     let mut table = Table::new();
     let mut add = |name: &str, value: &str| {
         // Write `true` and `false` as TOML booleans, because the config file does not accept strings for boolean flags.
@@ -256,6 +261,9 @@ fn render_config_file(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Re
     for option in &args.engine_opt {
         let (name, value) = option.split_once('=').unwrap_or((option, "true"));
         add(name.trim_start_matches('-'), value);
+    }
+    if let Some(prefix) = cluster_prefix {
+        table.entry("prefix").or_insert(Value::from(prefix));
     }
     Ok(table.to_string())
 }

@@ -204,10 +204,13 @@ impl<'a> Shell<'a> {
     }
 
     fn checked_stdout(&self, output: &Output) -> anyhow::Result<String> {
+        let stderr = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
+            for warning in stderr.lines().filter(|line| line.starts_with("warning: ")) {
+                crate::terminal::eprint_line(&format!("{}: {warning}", self.machine.name));
+            }
             return Ok(strip_banner(&String::from_utf8_lossy(&output.stdout)).to_owned());
         }
-        let stderr = String::from_utf8_lossy(&output.stderr);
         let lines = stderr
             .lines()
             .map(str::trim)

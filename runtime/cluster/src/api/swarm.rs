@@ -7,6 +7,7 @@ use axum::extract::{Query, State};
 use berth_scheduler::StoredHostSettings;
 use berth_wire::cluster::Availability;
 use berth_wire::network::NetworkSetting;
+use http::{HeaderMap, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,6 +15,7 @@ use super::node_filters::{MANAGER, role};
 use super::{ApiResult, BoolQueryParam, ForceQuery, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
+use crate::membership::store_flags;
 use crate::state::view::host_port;
 
 impl Cluster {
@@ -31,7 +33,7 @@ impl Cluster {
             // A demoted host still serves the whole API.
             "LocalNodeState": "active", "ControlAvailable": true, "Error": "",
             "Nodes": view.hosts.len(), "Managers": managers.len(), "RemoteManagers": managers,
-            "Cluster": cluster_document(),
+            "Cluster": cluster_document(), "Warnings": store_flags::conflicts(&view),
         }))
     }
 }
@@ -61,7 +63,7 @@ pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Ap
 }
 
 pub(super) async fn join(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
-    let response = json_response(&cluster.join(&parse(&body)?).await?);
+    let response = notes_response(Vec::new(), &cluster.join(&parse(&body)?).await?);
     set_availability(&cluster, &parse(&body)?).await?;
     response
 }
@@ -79,8 +81,31 @@ async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), Clus
         .map_err(|error| ClusterError::unavailable(format!("the host is in the cluster, but may be active: {error}")))
 }
 
-pub(super) async fn leave(State(cluster): State<Arc<Cluster>>, Query(query): Query<ForceQuery>) -> ApiResult {
-    json_response(&json!({ "Notes": cluster.leave(query.force.0).await? }))
+pub(super) async fn leave(
+    State(cluster): State<Arc<Cluster>>,
+    Query(query): Query<ForceQuery>,
+    headers: HeaderMap,
+) -> ApiResult {
+    let report = cluster.leave(query.force.0).await?;
+    let response = notes_response(report.notes, &report.warnings);
+    // An error is the only part of this response that Docker's CLI prints.
+    let agent = headers.get(header::USER_AGENT);
+    if report.is_exposed && agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/")) {
+        let warnings = report.warnings.join("; ");
+        return Err(ClusterError::Conflict(format!(
+            "this node has left the swarm, but {warnings}"
+        )));
+    }
+    response
+}
+
+/// The response to a join or leave. Its warnings are also logged, since Docker's clients ignore the body.
+fn notes_response(mut notes: Vec<String>, warnings: &[String]) -> ApiResult {
+    for warning in warnings {
+        tracing::warn!("{warning}");
+        notes.push(format!("warning: {warning}"));
+    }
+    json_response(&json!({ "Notes": notes }))
 }
 
 pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {

@@ -13,9 +13,10 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::addresses::{is_local_address, resolve, resolve_first_address, with_default_port};
+use super::join_checks::for_request;
 use super::local_keys::LocalKeys;
 use super::maintenance::send_to_any_member;
-use super::{Cluster, bind_cluster_port};
+use super::{Cluster, ClusterSettings, bind_cluster_port};
 use crate::error::ClusterError;
 use crate::identity::ca::{generate_ca, generate_key_pair};
 use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, HOST_CONFIG_VERSION, HOST_PEM_FILE, LocalHostConfig};
@@ -33,8 +34,6 @@ use crate::state::commit::{write_error, write_host};
 use crate::transport::tls::{PeerService, PeerTransport, fingerprint};
 use berth_scheduler::keys::document_key as key;
 
-/// Raft peer port of store members.
-pub(super) const PEER_PORT: u16 = 2380;
 /// Lifetime of a join token.
 const JOIN_TOKEN_TTL_SECS: u64 = 86_400;
 /// How long to wait for the store to become ready.
@@ -109,7 +108,7 @@ impl Cluster {
             address: addresses.address,
             port: addresses.port,
             listen: addresses.listen,
-            peer_port: PEER_PORT,
+            peer_port: self.settings.new_peer_port(),
             is_member: true,
             key: random_id()? + &random_id()?,
             other_keys: Vec::new(),
@@ -256,11 +255,11 @@ impl Cluster {
         .encode())
     }
 
-    /// Joins a cluster. Everything is checked before anything changes.
+    /// Joins a cluster, and returns warnings for the operator. Everything is checked before anything changes.
     ///
     /// # Errors
     /// Fails if the host cannot join. The message says why and what to do next.
-    pub async fn join(&self, request: &JoinRequest) -> Result<(), ClusterError> {
+    pub async fn join(&self, request: &JoinRequest) -> Result<Vec<String>, ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
             return Err(already_joined_error());
@@ -269,7 +268,7 @@ impl Cluster {
         self.store_control.check_proxy_supports_flags()?;
         self.dir.check_space()?;
         let token = read_token(request)?;
-        LocalKeys::read_for_join(&self.store, &self.settings.services, request).await?;
+        let store = self.describe_own_store(request).await?;
         let other = resolve_first_address(&token.addresses).await;
         let addresses = resolve(
             &request.listen_addr,
@@ -279,34 +278,34 @@ impl Cluster {
         )
         .await?;
         let (secret, public_key) = generate_key_pair()?;
-        let id = random_id()?;
-        let host = build_host_record(
-            id,
-            &self.settings.host_name,
-            &self.settings.version,
-            addresses.address,
-            addresses.port,
-        );
+        let ClusterSettings { host_name, version, .. } = &self.settings;
+        let mut host = build_host_record(random_id()?, host_name, version, addresses.address, addresses.port);
         let mut own = LocalHostConfig {
             format: HOST_CONFIG_VERSION,
             listen: addresses.listen,
-            peer_port: PEER_PORT,
+            peer_port: self.settings.new_peer_port(),
             is_fixed: !request.advertise_addr.is_empty(),
             ..LocalHostConfig::default()
         };
         let listener = bind_cluster_port(&own).await?;
+        host.facts.extend(self.settings.attributes(&own));
         let applicant = AdmissionRequest {
             secret: token.secret.clone(),
             public_key,
             password: random_id()?,
-            peer_port: PEER_PORT,
+            peer_port: own.peer_port,
             time: now(),
             host,
             remote_machines: remote_machines().await,
+            store: for_request(&store),
         };
         let admission = request_admission(&token, &applicant, &listener, other).await?;
-        let written = self.dir.write(CA_CERT_FILE, &admission.authority);
-        let written = written.and_then(|()| self.dir.write(HOST_PEM_FILE, &(secret + &admission.certificate)));
+        let confirmed = async {
+            self.dir.write(CA_CERT_FILE, &admission.authority)?;
+            self.dir.write(HOST_PEM_FILE, &(secret + &admission.certificate))?;
+            self.confirm_admission(&store, &admission, &token.addresses).await
+        };
+        let confirmed = confirmed.await;
         own = LocalHostConfig {
             id: admission.host.id,
             name: admission.host.name,
@@ -317,12 +316,10 @@ impl Cluster {
             peers: admission.peers,
             ..own
         };
-        let entered = match written {
-            Ok(()) => self.complete_join(&own, listener, request).await,
-            Err(error) => Err(error),
-        };
-        match entered {
-            Ok(copied) => copied.map_err(|error| incomplete_key_copy_error(&error)),
+        let entered = async { Ok((confirmed?, self.complete_join(&own, listener, request).await?)) };
+        match entered.await {
+            Ok((warnings, Ok(()))) => Ok(warnings),
+            Ok((warnings, Err(error))) => Err(incomplete_key_copy_error(&error, &warnings)),
             Err(error) => Err(self.abort_join(&own, &token.addresses, error).await),
         }
     }
@@ -417,10 +414,11 @@ impl Cluster {
     }
 }
 
-fn incomplete_key_copy_error(error: &ClusterError) -> ClusterError {
+fn incomplete_key_copy_error(error: &ClusterError, warnings: &[String]) -> ClusterError {
+    let warnings: String = warnings.iter().map(|text| format!("; {text}")).collect();
     ClusterError::unavailable(format!(
         "this host has joined the cluster, but not all its keys were written there ({error}). For the others: berth leave, which \
-         brings its old store back, and join again"
+         brings its old store back, and join again{warnings}"
     ))
 }
 

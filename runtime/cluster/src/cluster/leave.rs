@@ -10,12 +10,14 @@ use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::init_join::not_joined_error;
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::membership::protection::Protection;
 use crate::membership::roles::StoreRole;
+use crate::membership::store_flags::ClientPorts;
 use crate::state::commit::{is_conflict, write_error};
 use crate::state::view::QuorumView;
 
@@ -28,6 +30,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The store's limit on the conditions and writes of one transaction.
 const MAX_TRANSACTION_WRITES: usize = 100;
+/// How long a leaving host waits for the cluster's authentication settings. It then assumes the strictest.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the operator should know after a leave.
+#[derive(Debug, Default)]
+pub(crate) struct LeaveReport {
+    /// What became of containers and data.
+    pub(crate) notes: Vec<String>,
+    /// Changes in who may use the keys.
+    pub(crate) warnings: Vec<String>,
+    /// Whether a warning is about clients that the cluster kept out.
+    pub(crate) is_exposed: bool,
+}
 
 impl Cluster {
     /// Removes another host from the cluster. It must join again to return.
@@ -81,13 +96,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Leaves the cluster and returns to a standalone store. Returns notes for the operator about containers and data.
+    /// Leaves the cluster and returns to a standalone store.
     ///
     /// # Errors
     /// Fails if the other hosts cannot be notified, unless `force` is set.
-    pub async fn leave(&self, force: bool) -> Result<Vec<String>, ClusterError> {
+    pub(crate) async fn leave(&self, force: bool) -> Result<LeaveReport, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
+        let protection = timeout(SETTINGS_TIMEOUT, Protection::read(&joined.store.client, false)).await;
+        let protection = protection.ok().and_then(Result::ok);
         let mut warning = None;
         let was_last = match self.deregister_local_host(&joined, force).await {
             Ok(was_last) => was_last,
@@ -120,7 +137,28 @@ impl Cluster {
             "its containers keep running"
         };
         let summary = format!("this host is on its own again; {containers}");
-        Ok(std::iter::once(summary).chain(notes).collect())
+        let notes = std::iter::once(summary).chain(notes).collect();
+        let report = self.compare_protection(protection.as_ref()).await;
+        Ok(LeaveReport { notes, ..report })
+    }
+
+    /// Compares the standalone store with the cluster's, which is `None` if it did not respond.
+    async fn compare_protection(&self, cluster: Option<&Protection>) -> LeaveReport {
+        let mut report = LeaveReport::default();
+        match retry(|| Protection::read(&self.store, true)).await {
+            Ok(own) => {
+                report.warnings.extend(own.lowered_by_leave(cluster));
+                let is_open = self.settings.client_ports == ClientPorts::Network;
+                report.is_exposed = !report.warnings.is_empty() && (cluster.is_some() || is_open);
+                report
+                    .warnings
+                    .extend(own.container_access_change(cluster.unwrap_or(&Protection::default())));
+            }
+            Err(error) => report
+                .warnings
+                .push(format!("this host's own store may be unprotected: {error}")),
+        }
+        report
     }
 
     /// Removes this host's tasks, which nothing would update or stop outside the cluster. If there were any, returns a
@@ -318,7 +356,7 @@ fn check_remaining_members(state: &QuorumView, own: &str) -> Result<(), ClusterE
 }
 
 /// Retries an idempotent operation until `STORE_TIMEOUT`.
-pub(super) async fn retry<T, F: Future<Output = Result<T, SdkError>>>(step: impl Fn() -> F) -> Result<T, SdkError> {
+pub(super) async fn retry<T, E, F: Future<Output = Result<T, E>>>(step: impl Fn() -> F) -> Result<T, E> {
     let deadline = Instant::now() + STORE_TIMEOUT;
     loop {
         match step().await {

@@ -8,6 +8,7 @@ use berth_etcd3::kv::{
     Compare, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use berth_sdk::{EtcdClient, GetOptions, SetOptions, V3Error};
+use berth_wire::access::is_within;
 use berth_wire::cluster::JoinRequest;
 use berth_wire::etcd::Node;
 use tokio::task::JoinSet;
@@ -91,6 +92,16 @@ impl LocalKeys {
             named.join(", "),
             if count > MAX_KEYS_IN_ERROR { ", …" } else { "" }
         )))
+    }
+
+    /// The names of the v2 and v3 keys.
+    pub(super) fn names(&self) -> impl Iterator<Item = &[u8]> {
+        let v3 = self.v3.iter().map(|pair| &pair.key[..]);
+        self.v2.keys().map(String::as_bytes).chain(v3)
+    }
+
+    pub(super) fn count_within(&self, directory: &str) -> usize {
+        self.names().filter(|key| is_within(key, directory.as_bytes())).count()
     }
 
     /// Writes the keys that do not yet exist in the cluster's store.

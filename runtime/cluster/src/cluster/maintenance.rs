@@ -17,6 +17,7 @@ use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::local_host::host_config_version;
 use crate::membership::roles::StoreRole;
+use crate::membership::store_flags;
 use crate::state::commit::write_host;
 use crate::transport::http::{BufferedResponse, send};
 use crate::transport::tls::{PeerService, PeerTransport};
@@ -45,6 +46,7 @@ enum AddressState {
 pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
     let mut view = joined.store.view.clone();
     let (mut address, mut is_ca_synced) = (AddressState::Unchanged, false);
+    let mut conflicts = Vec::new();
     loop {
         drop(timeout(POLL_INTERVAL, view.changed()).await);
         sleep(DEBOUNCE).await;
@@ -53,6 +55,10 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
             // Run `restart_as_cloned_host` in its own task, because it aborts this maintenance task.
             tokio::spawn(cluster.restart_as_cloned_host(joined.identity.local_config()));
             return;
+        }
+        let logged = std::mem::replace(&mut conflicts, store_flags::conflicts(&joined.store.snapshot()));
+        for conflict in conflicts.iter().filter(|conflict| !logged.contains(conflict)) {
+            tracing::warn!("{conflict}");
         }
         for done in [
             prevent_downgrade(&joined),

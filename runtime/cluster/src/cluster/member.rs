@@ -11,7 +11,6 @@ use berth_wire::etcd::Member;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::init_join::PEER_PORT;
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::ca::TLS_SERVER_NAME;
@@ -64,7 +63,7 @@ pub(super) async fn remove_incomplete_members(
     let urls: Vec<String> = gateways
         .iter()
         .filter(|host| !is_shared(host))
-        .map(|host| format!("https://{}", host_port(&host.address, PEER_PORT)))
+        .map(|host| format!("https://{}", host_port(&host.address, berth_scheduler::peer_port(host))))
         .collect();
     if urls.is_empty() {
         return Ok(());

@@ -19,6 +19,7 @@ use crate::error::ClusterError;
 use crate::identity::ca::CaKeyPair;
 use crate::identity::machine::now;
 use crate::identity::token::JoinToken;
+use crate::membership::protection::{JoiningStore, Protection};
 use crate::state::commit::is_conflict;
 use crate::state::commit::write_host;
 use crate::state::view::{QuorumView, View, host_port};
@@ -59,6 +60,8 @@ pub(crate) struct AdmissionRequest {
     /// Its name servers and TCP peers behind the default route.
     #[serde(default)]
     pub(crate) remote_machines: BTreeSet<Ipv4Addr>,
+    /// Its own store, to compare with the cluster's. Older versions omit it.
+    pub(crate) store: Option<JoiningStore>,
 }
 
 /// The response to a successful join request.
@@ -73,6 +76,8 @@ pub(crate) struct AdmissionResponse {
     /// Addresses of the hosts that run a store member.
     #[serde(rename = "entrances")]
     pub(crate) peers: Vec<String>,
+    /// The warnings from comparing the stores; `None` if the member did not compare them.
+    pub(crate) warnings: Option<Vec<String>>,
 }
 
 /// A request to renew a host certificate.
@@ -177,7 +182,7 @@ pub(crate) async fn admit(
     check_range(&host.view, &applicant.remote_machines)?;
     check_reachable(host.name, &applicant).await?;
     let certificate = host.ca.sign(&joining.id, &applicant.public_key)?;
-    let document = register(&host, joining).await?;
+    let (document, warnings) = register(&host, &applicant).await?;
     tracing::info!(host = document.name, address = document.address, "a host has joined");
     Ok(AdmissionResponse {
         certificate,
@@ -185,16 +190,25 @@ pub(crate) async fn admit(
         key: host.key.to_owned(),
         host: document,
         peers: host.view.members(""),
+        warnings,
     })
 }
 
 /// Registers a host under an unused name. The transaction fails if another host joined concurrently or the
-/// admitting host has left.
-async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<HostDocument, ClusterError> {
+/// admitting host has left. Returns the record, and the warnings for the operator.
+async fn register(
+    host: &AdmittingHost<'_>,
+    applicant: &AdmissionRequest,
+) -> Result<(HostDocument, Option<Vec<String>>), ClusterError> {
+    let joining = &applicant.host;
     let failed = |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
     loop {
         let state = QuorumView::read(host.store).await.map_err(failed)?;
         check_cluster_accepts_join(&state, host, joining)?;
+        let warnings = match &applicant.store {
+            Some(store) => Some(store.check(joining, &state, &Protection::read(host.store, true).await?)?),
+            None => None,
+        };
         // Look for a stale record that an interrupted join from the same machine left behind: same address,
         // but no lease or status.
         let stale = state.hosts.values().find(|old| {
@@ -239,7 +253,7 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
             written => written.map(drop),
         };
         match written {
-            Ok(()) => return Ok(document),
+            Ok(()) => return Ok((document, warnings)),
             // Lost a race with another join: retry until the connection times out.
             Err(error) if is_conflict(&error) => {}
             Err(error) => return Err(failed(error)),

@@ -10,12 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_scheduler::State;
-use berth_scheduler::services::FileMount;
+use berth_scheduler::services::render::has_host_users;
+use berth_scheduler::services::{FileMount, TaskSpec};
 use rustix::fs::{XattrFlags, fsetxattr};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::SecretKeys;
 use crate::error::ClusterError;
+use crate::local_engine::EngineSlot;
 
 /// The mount point, in the run directory.
 const MOUNT_POINT: &str = "secrets";
@@ -29,15 +31,17 @@ const SELINUX_LABEL: &[u8] = b"system_u:object_r:container_file_t:s0";
 pub(crate) struct TaskFiles {
     root: PathBuf,
     keys: Arc<SecretKeys>,
+    engine: EngineSlot,
     /// Keeps one task's removal from detaching the tmpfs while another's files are written.
     lock: Arc<Mutex<()>>,
 }
 
 impl TaskFiles {
-    pub(crate) fn new(run_dir: &Path, keys: Arc<SecretKeys>) -> Self {
+    pub(crate) fn new(run_dir: &Path, keys: Arc<SecretKeys>, engine: EngineSlot) -> Self {
         Self {
             root: run_dir.join(MOUNT_POINT),
             keys,
+            engine,
             lock: Arc::default(),
         }
     }
@@ -48,7 +52,8 @@ impl TaskFiles {
     }
 
     /// Writes those of a task's files that are missing.
-    pub(crate) async fn write(&self, state: &State, task: &str, files: &[FileMount]) -> Result<(), ClusterError> {
+    pub(crate) async fn write(&self, state: &State, task: &str, spec: &TaskSpec) -> Result<(), ClusterError> {
+        let files = &spec.files;
         if files.is_empty() {
             return Ok(());
         }
@@ -59,7 +64,10 @@ impl TaskFiles {
         let opened = self.keys.open(state, &wanted).await?;
         let mut contents = Vec::new();
         for (file, data) in files.iter().zip(opened) {
-            contents.push((file.clone(), data.ok_or_else(|| unreadable_error(state, file))?));
+            contents.push((
+                self.with_host_ids(file, spec).await?,
+                data.ok_or_else(|| unreadable_error(state, file))?,
+            ));
         }
         let written = self.change(task, move |root, directory| {
             ensure_mounted(root)?;
@@ -68,6 +76,26 @@ impl TaskFiles {
         written
             .await
             .map_err(|error| ClusterError::internal("writing secrets and configs to a tmpfs", &error))
+    }
+
+    /// The file with the owner that it needs on the host, since the IDs of a bind mount are not remapped.
+    async fn with_host_ids(&self, file: &FileMount, spec: &TaskSpec) -> Result<FileMount, ClusterError> {
+        if has_host_users(spec) {
+            return Ok(file.clone());
+        }
+        match self.engine.wait().await.host_ids(file.uid, file.gid) {
+            Some((uid, gid)) => Ok(FileMount {
+                uid,
+                gid,
+                ..file.clone()
+            }),
+            // A world-readable file needs no owner.
+            None if file.mode & 0o004 != 0 => Ok(file.clone()),
+            None => Err(ClusterError::Conflict(format!(
+                "{}: its owner {}:{} is outside the ID range of this host's user namespaces",
+                file.path, file.uid, file.gid
+            ))),
+        }
     }
 
     /// Removes a task's files, if it has any.

@@ -139,7 +139,7 @@ async fn write_saved_files(agent: &AgentState, task: &Task) -> Result<(), Cluste
     for (version, value) in saved.data.clone() {
         state.services.secret_data.insert(version, Stored { index: 0, value });
     }
-    agent.tasks.files.write(&state, &task.id, &revision.spec.files).await
+    agent.tasks.files.write(&state, &task.id, &revision.spec).await
 }
 
 #[cfg(test)]

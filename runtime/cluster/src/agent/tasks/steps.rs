@@ -91,7 +91,7 @@ async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     }
     images::tag_unless_taken(agent, image).await?;
     wait_for_overlays(agent, &view, revision).await?;
-    tasks.files.write(&view, id, &revision.spec.files).await?;
+    tasks.files.write(&view, id, &revision.spec).await?;
     let body = create_body(&view, service, revision, task, &tasks.files.directory(id));
     let options = CreateOptions {
         id,
@@ -128,7 +128,7 @@ async fn start(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
         return Ok(());
     };
     // A reboot since the create has emptied the tmpfs.
-    agent.tasks.files.write(&view, id, &revision.spec.files).await?;
+    agent.tasks.files.write(&view, id, &revision.spec).await?;
     agent.wait_for_aborted_moves().await;
     // After a partition, the view may still show a task that has long been replaced.
     if !agent.fencing.rules_out_failover(&agent.store.snapshot()) {

@@ -1,0 +1,107 @@
+//! The flags that decide how a host serves the cluster's keys. Hosts publish them as attributes, to compare them.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use berth_scheduler::State;
+use berth_wire::cluster::HostDocument;
+
+const PREFIX_ATTRIBUTE: &str = "store.prefix";
+const CLIENT_PORTS_ATTRIBUTE: &str = "store.client-ports";
+
+/// Whom a host's `--listen-client` addresses serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientPorts {
+    /// Clients with a certificate. A loopback address may also serve others.
+    Certified,
+    /// Any client on the host.
+    Loopback,
+    /// Any client on the network.
+    Network,
+}
+
+impl ClientPorts {
+    /// Classifies the listen addresses. `requires_certificates` applies to those with TLS.
+    #[must_use]
+    pub fn new(plain: &[SocketAddr], tls: &[SocketAddr], requires_certificates: bool) -> Self {
+        let mut open = plain.iter().chain(tls.iter().filter(|_| !requires_certificates));
+        if open.any(|address| !address.ip().to_canonical().is_loopback()) {
+            Self::Network
+        } else if requires_certificates && !tls.is_empty() {
+            Self::Certified
+        } else {
+            Self::Loopback
+        }
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Certified => "certified",
+            Self::Loopback => "loopback",
+            Self::Network => "network",
+        }
+    }
+
+    /// `None` for a host with an older version.
+    pub(super) fn of(host: &HostDocument) -> Option<Self> {
+        let text = host.facts.get(CLIENT_PORTS_ATTRIBUTE)?;
+        let all = [Self::Certified, Self::Loopback, Self::Network];
+        all.into_iter().find(|ports| ports.as_str() == text)
+    }
+
+    /// The name of the first host with such ports.
+    pub(super) fn find<'a>(self, hosts: &[&'a HostDocument]) -> Option<&'a str> {
+        let found = hosts.iter().find(|host| Self::of(host) == Some(self))?;
+        Some(&found.name)
+    }
+}
+
+/// The attributes for a host's record. `services` is the directory of `--prefix`, which is empty for the root.
+pub(crate) fn attributes(services: &str, ports: ClientPorts) -> [(String, String); 2] {
+    let prefix = if services.is_empty() { "/" } else { services };
+    [(PREFIX_ATTRIBUTE, prefix), (CLIENT_PORTS_ATTRIBUTE, ports.as_str())]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+}
+
+/// A host's `--prefix`; `None` for an older version.
+#[must_use]
+pub fn host_prefix(host: &HostDocument) -> Option<&str> {
+    host.facts.get(PREFIX_ATTRIBUTE).map(String::as_str)
+}
+
+/// Like [`host_prefix`], but also for those older versions that report it in their status.
+pub(super) fn known_prefix<'a>(state: &'a State, host: &'a HostDocument) -> Option<&'a str> {
+    let reported = state.status.get(&host.id).map(|status| &*status.monitoring.prefix);
+    host_prefix(host).or(reported.filter(|prefix| !prefix.is_empty()))
+}
+
+/// Describes the differences between hosts that a join would have rejected, and that a restart has brought about.
+pub(crate) fn conflicts(state: &State) -> Vec<String> {
+    let mut hosts: Vec<&HostDocument> = state.hosts.values().map(AsRef::as_ref).collect();
+    hosts.sort_by_key(|host| &host.name);
+    let mut prefixes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for host in &hosts {
+        if let Some(prefix) = known_prefix(state, host) {
+            prefixes.entry(prefix).or_default().push(&host.name);
+        }
+    }
+    let mut conflicts = Vec::new();
+    if prefixes.len() > 1 {
+        let groups = prefixes
+            .iter()
+            .map(|(prefix, names)| format!("{prefix} on {}", names.join(", ")));
+        conflicts.push(format!(
+            "the hosts differ in --prefix ({}), so they do not find each other's containers: restart them with the same one",
+            groups.collect::<Vec<_>>().join("; ")
+        ));
+    }
+    if let Some((strict, open)) = ClientPorts::Certified
+        .find(&hosts)
+        .zip(ClientPorts::Network.find(&hosts))
+    {
+        conflicts.push(format!(
+            "host {strict:?} requires client certificates, but {open:?} serves the same keys to the network without them"
+        ));
+    }
+    conflicts
+}
