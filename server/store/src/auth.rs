@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub use authorization::{Caller, CallerPermissions};
+pub use authorization::{Caller, CallerPermissions, Denied};
 pub use change::{AuthChange, AuthOutcome};
 pub(crate) use codec::{
     TAG_AUTH_ENABLED_RECORD, TAG_ROLE_RECORD, TAG_USER_RECORD, encode_auth_record, encode_role_record,

@@ -32,8 +32,8 @@ mod write;
 
 pub use apply::{ApplyOutcome, EXPIRIES_PER_TICK, MAX_TTL_SECONDS, Store};
 pub use auth::{
-    Access, Auth, AuthChange, AuthOutcome, Caller, CallerPermissions, GUEST, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES,
-    MAX_PATTERN_BYTES, NO_PASSWORD, Permissions, ROOT, Role, User, UserChange,
+    Access, Auth, AuthChange, AuthOutcome, Caller, CallerPermissions, Denied, GUEST, MAX_AUTH_BYTES,
+    MAX_AUTH_NAME_BYTES, MAX_PATTERN_BYTES, NO_PASSWORD, Permissions, ROOT, Role, User, UserChange,
 };
 pub use berth_mvcc::Keyspace;
 pub use codec::CodecError;

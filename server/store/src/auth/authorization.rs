@@ -4,8 +4,10 @@ use super::granted_ranges::GrantedRanges;
 use super::{Access, Auth, ROOT, User};
 use crate::digest::mix_bytes;
 use berth_etcd3::Error;
+use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
 use berth_mvcc::{Keyspace, Span};
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 /// The sender of a v3 request, as authenticated by the member that received it.
@@ -49,17 +51,30 @@ fn fingerprint_password(user: &User) -> u64 {
     mix_bytes(3, user.hash.as_bytes())
 }
 
-/// A caller's permissions: unrestricted (`None`), or those of its roles.
-#[derive(Debug)]
-pub struct CallerPermissions<'a>(Option<GrantedRanges<'a>>);
+/// A caller's permissions. The default is unrestricted.
+#[derive(Debug, Default)]
+pub struct CallerPermissions<'a> {
+    /// `None` is unrestricted.
+    granted: Option<GrantedRanges<'a>>,
+    denied: OnceCell<Denied>,
+}
+
+/// What a permission check has denied.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Denied {
+    /// Access to the key, or to a range that starts at it if the flag is set.
+    Keys(Access, Vec<u8>, bool),
+    /// A lease with keys that the caller may not write.
+    Lease(i64),
+}
 
 impl Auth {
     /// Looks up the current permissions of `caller`. If auth is enabled, anonymous callers are rejected,
     /// because v3 has no guest role.
     pub fn caller_permissions(&self, caller: &Caller) -> Result<CallerPermissions<'_>, Error> {
         let user = match caller {
-            _ if !self.enabled => return Ok(CallerPermissions(None)),
-            Caller::Cluster => return Ok(CallerPermissions(None)),
+            _ if !self.enabled => return Ok(CallerPermissions::default()),
+            Caller::Cluster => return Ok(CallerPermissions::default()),
             Caller::Anonymous => return Err(Error::UserEmpty),
             Caller::Certified(name) => self.user(name).ok_or(Error::PermissionDenied)?,
             Caller::LoggedIn {
@@ -71,40 +86,58 @@ impl Auth {
             }
         };
         if user.has_role(ROOT) {
-            return Ok(CallerPermissions(None));
+            return Ok(CallerPermissions::default());
         }
         let lists = user.distinct_roles().filter_map(|role| self.permissions.get(role));
-        Ok(CallerPermissions(Some(GrantedRanges::new(
-            lists.flat_map(|list| list.iter()),
-        ))))
+        Ok(CallerPermissions::limited_to(lists.flat_map(|list| list.iter())))
     }
 }
 
-impl CallerPermissions<'_> {
+impl<'a> CallerPermissions<'a> {
+    /// Permits only these ranges, whether or not authentication is enabled.
+    pub fn limited_to(permissions: impl Iterator<Item = &'a Permission>) -> Self {
+        CallerPermissions {
+            granted: Some(GrantedRanges::new(permissions)),
+            denied: OnceCell::new(),
+        }
+    }
+
+    /// The first keys or lease that a check has denied. etcd's error does not name them.
+    pub fn into_denied(self) -> Option<Denied> {
+        self.denied.into_inner()
+    }
+
+    fn deny(&self, denied: Denied) -> Error {
+        self.denied.get_or_init(|| denied);
+        Error::PermissionDenied
+    }
+
     /// Requires unrestricted (root) access.
     pub fn check_root(&self) -> Result<(), Error> {
-        self.0.as_ref().map_or(Ok(()), |_| Err(Error::PermissionDenied))
+        self.granted.as_ref().map_or(Ok(()), |_| Err(Error::PermissionDenied))
     }
 
     /// Checks access to a key range. Adjacent permissions can cover a range together.
     pub fn check(&self, span: Span<'_>, access: Access) -> Result<(), Error> {
-        let is_granted = self.0.as_ref().is_none_or(|granted| granted.covers(span, access));
-        is_granted.then_some(()).ok_or(Error::PermissionDenied)
+        let is_granted = self.granted.as_ref().is_none_or(|granted| granted.covers(span, access));
+        is_granted
+            .then_some(())
+            .ok_or_else(|| self.deny(Denied::Keys(access, span.key.to_vec(), !span.end.is_empty())))
     }
 
     /// Checks access to a lease: revoking it or attaching a key requires write access to all its keys.
     pub fn check_lease(&self, id: i64, keyspace: &Keyspace) -> Result<(), Error> {
         let is_granted = self
-            .0
+            .granted
             .as_ref()
             .is_none_or(|granted| keyspace.lease(id).is_none_or(|lease| granted.may_write_all_keys(lease)));
-        is_granted.then_some(()).ok_or(Error::PermissionDenied)
+        is_granted.then_some(()).ok_or_else(|| self.deny(Denied::Lease(id)))
     }
 
     /// Checks that the caller may perform every operation in the transaction, in both branches and at any
     /// nesting depth.
     pub fn check_txn(&self, txn: &TxnRequest, keyspace: &Keyspace) -> Result<(), Error> {
-        if self.0.is_none() {
+        if self.granted.is_none() {
             return Ok(());
         }
         // Collect the leases in a set and check each only once, because that checks permissions on all its
