@@ -24,6 +24,7 @@ pub(crate) struct RequestHeaders {
     metadata: HeaderMap,
     pub(crate) timeout: Option<Duration>,
     is_grpc: bool,
+    is_https: bool,
     is_malformed: bool,
     bytes: usize,
 }
@@ -44,9 +45,15 @@ impl RequestHeaders {
                 self.is_malformed |= self.timeout.is_none();
             }
             b"content-type" => self.is_grpc = value.starts_with(CONTENT_TYPE),
+            // Only this call needs the URL that the client used, so the others do not pay for a copy.
+            b":authority" if self.path.as_ref().is_some_and(|path| path.ends_with("/MemberList")) => {
+                self.add(b"host", value);
+                self.add(b"x-forwarded-proto", if self.is_https { b"https" } else { b"http" });
+            }
+            b":scheme" => self.is_https = value == b"https",
             // `:authority` is not validated: etcd's Go client 3.4 sends a whole URL in it, and 3.5.0 sends
             // `#initially=[…]`.
-            b":authority" | b":method" | b":scheme" => {}
+            b":authority" | b":method" => {}
             b"te" | b"user-agent" | b"content-length" | b"grpc-accept-encoding" => {}
             _ => match (HeaderName::from_lowercase(name), HeaderValue::from_bytes(value)) {
                 (Ok(name), Ok(value)) => self.is_malformed |= self.metadata.try_append(name, value).is_err(),

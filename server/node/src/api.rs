@@ -2,6 +2,8 @@
 
 pub(crate) mod auth;
 pub(crate) mod body;
+
+pub(crate) mod client_urls;
 pub(crate) mod error;
 pub(crate) mod hosts_key;
 pub(crate) mod member_urls;
@@ -46,6 +48,8 @@ pub(crate) struct AppState {
     pub(crate) extra_metrics: Option<fn(&mut Page)>,
     pub(crate) extensive_metrics: bool,
     pub(crate) enable_v2: bool,
+    /// Whether the operator has chosen the client URLs of member lists.
+    pub(crate) advertises_client_urls: bool,
     pub(crate) passwords: auth::Passwords,
     /// Limits concurrent backup downloads.
     pub(crate) backups: Arc<Semaphore>,
@@ -89,6 +93,7 @@ impl AppState {
             started: keys_render::datetime_from_ms(crate::clock::unix_time_ms()),
             extensive_metrics: config.extensive_metrics,
             enable_v2: config.enable_v2,
+            advertises_client_urls: !config.advertise_client_urls.is_empty(),
             passwords: auth::Passwords::new(),
             backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
             long_listings: Arc::new(Semaphore::new(MAX_LONG_LISTINGS)),

@@ -16,7 +16,7 @@ mod listener;
 mod stall;
 mod streaming;
 
-pub(crate) use listener::ServerHandle;
+pub(crate) use listener::{ACCEPT_BACKOFF, ServerHandle, connection_limit, prepare_socket};
 
 use crate::api::{AppState, error};
 use crate::listen::BoundListener;

@@ -32,6 +32,8 @@ pub(crate) enum AdmissionError {
     DiskFull,
     /// The stored keys and values have reached their memory limit.
     MemoryFull,
+    /// The store is half full, and the rest is not for containers.
+    HalfFull,
     /// Too many requests or request bytes are already queued.
     Overloaded,
     /// The event loop has stopped.

@@ -15,6 +15,7 @@ use crate::peers::{self, PeerServerHandle};
 use crate::requests::stage;
 use crate::tls_setup;
 use crate::v3;
+use berth_access::StoreConnector;
 use berth_replica::Input;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -152,6 +153,12 @@ impl Node {
     #[must_use]
     pub fn client_urls(&self) -> &[String] {
         &self.client_urls
+    }
+
+    /// The path to this member within its process. It refuses connections once the member stops.
+    #[must_use]
+    pub fn connector(&self) -> Arc<dyn StoreConnector> {
+        self.clients.connector()
     }
 
     /// The text of `/metrics`.

@@ -7,6 +7,7 @@ mod members;
 mod tunnel;
 mod upstream;
 
+use crate::api::client_urls::FORWARDED_PROTO;
 use crate::config::{InitialMember, SrvDiscovery};
 use crate::error::NodeError;
 use crate::listen::{BoundListener, listen};
@@ -220,7 +221,7 @@ async fn serve(
         return;
     }
     let Some(tls) = tls else {
-        return serve_stream(socket, client, gateway, draining).await;
+        return serve_stream(socket, (client, "http"), gateway, draining).await;
     };
     let accepted = tokio::select! {
         biased;
@@ -229,13 +230,14 @@ async fn serve(
     };
     // Ignore a failed TLS handshake: it has already been logged and reported to the client.
     if let Ok(stream) = accepted {
-        Box::pin(serve_stream(stream, client, gateway, draining)).await;
+        let serve = |stream, _| serve_stream(stream, (client, "https"), gateway, draining);
+        Box::pin(tls.serve_until_revoked(stream, serve)).await;
     }
 }
 
 async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
     socket: S,
-    client: SocketAddr,
+    (client, scheme): (SocketAddr, &'static str),
     gateway: &Arc<Gateway>,
     mut draining: watch::Receiver<bool>,
 ) {
@@ -250,7 +252,11 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
             _ = draining.wait_for(|draining| *draining) => {}
         };
     }
-    let service = service_fn(|request| {
+    let service = service_fn(|mut request: http::Request<_>| {
+        request
+            .headers_mut()
+            .entry(FORWARDED_PROTO)
+            .or_insert(http::HeaderValue::from_static(scheme));
         let gateway = Arc::clone(gateway);
         async move { Ok::<_, Infallible>(gateway.respond(request, client).await) }
     });

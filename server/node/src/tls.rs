@@ -1,7 +1,7 @@
 //! TLS for the client and peer ports: settings, certificates and client verification.
 //!
-//! Certificate files are reloaded when they change; existing connections are unaffected. Only TLS 1.2 and 1.3
-//! are supported.
+//! Certificate files are reloaded when they change. That ends only the connections of revoked certificates. Only
+//! TLS 1.2 and 1.3 are supported.
 
 mod accept;
 mod client;
@@ -13,7 +13,7 @@ mod protocol;
 mod tests;
 mod verify;
 
-pub(crate) use accept::{HandshakeError, Tls, client_common_name};
+pub(crate) use accept::{HandshakeError, Tls};
 pub(crate) use client::ClientTls;
 pub use client::{ClientTlsSettings, FileFlag};
 pub use error::TlsError;

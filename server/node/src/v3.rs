@@ -9,6 +9,7 @@
 //! Handlers are transport-independent: they read messages from an [`inbound::RpcRequestBody`], and the call context
 //! encodes their responses.
 
+mod audit;
 mod call;
 mod compactor;
 mod complexity;

@@ -1,5 +1,4 @@
-//! Authenticates requests by password, client certificate or the cluster hosts' shared key. Users are looked
-//! up in the latest applied state.
+//! The one place that interprets credentials, for all APIs. Users are looked up in the latest applied state.
 
 pub(crate) mod basic;
 mod passwords;
@@ -8,57 +7,119 @@ mod tests;
 
 use crate::api::AppState;
 use crate::api::error::{KeysError, request_error};
+use crate::api::hosts_key::HOST_KEY_HEADER;
 use crate::budget::{ConnectionClass, ConnectionMemory};
-use crate::requests::{PublishedState, SharedNodeState};
+use crate::client::Client;
+use crate::http::timeouts::ConnectionState;
+use crate::requests::SharedNodeState;
 use basic::BasicAuth;
 use berth_store::{Access, Auth, User, code};
-use http::{Extensions, HeaderMap};
+use berth_wire::access::Identity;
+use http::{Extensions, HeaderMap, HeaderValue, header};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) use passwords::{MAX_PASSWORD_BYTES, Passwords};
 
-/// Request extension with the verified client certificate's common name, used as the user name if there are
-/// no other credentials.
-#[derive(Clone, Debug)]
-pub(crate) struct CertificateName(pub(crate) Arc<str>);
-
-/// The credentials presented by a request.
+/// What a request and its connection present.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestCredentials<'a> {
-    headers: &'a HeaderMap,
-    cert_name: Option<&'a str>,
-    account: Option<&'a Arc<ConnectionMemory>>,
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) client: &'a Client,
+    pub(crate) account: &'a ConnectionMemory,
+}
+
+/// The credential that decides who makes a request.
+#[derive(Debug)]
+pub(crate) enum Credential<'a> {
+    Absent,
+    /// A connection of Berth itself, or the hosts' key.
+    Host,
+    /// A container or person. No header changes what they may do.
+    Connection,
+    /// A container has sent a password, token or key.
+    Misplaced,
+    /// The common name of a verified client certificate.
+    Certificate(&'a str),
+    /// An `Authorization` header for [`verify_password`].
+    Password,
+    /// A v3 token, not yet verified.
+    Token(&'a [u8]),
 }
 
 impl<'a> RequestCredentials<'a> {
+    /// The credentials of a request that the dispatcher has passed on.
     pub(crate) fn new(headers: &'a HeaderMap, extensions: &'a Extensions) -> RequestCredentials<'a> {
+        let state = extensions.get::<Arc<ConnectionState>>();
+        RequestCredentials::on(state.expect("the dispatcher adds it to every request"), headers)
+    }
+
+    pub(crate) fn on(state: &'a ConnectionState, headers: &'a HeaderMap) -> RequestCredentials<'a> {
         RequestCredentials {
             headers,
-            cert_name: extensions.get::<CertificateName>().map(|name| &*name.0),
-            account: extensions.get(),
+            client: &state.client,
+            account: &state.account,
         }
     }
 
-    fn raise_connection_class(&self, class: ConnectionClass) {
-        self.account.inspect(|account| account.raise_connection_class(class));
+    /// Selects the credential. Only v3 has tokens: v2 takes any `Authorization` header for a password.
+    pub(crate) fn select(&self, app: &AppState, has_tokens: bool) -> Credential<'a> {
+        let token = has_tokens.then(|| self.headers.get("token")).flatten();
+        let sent = token.or_else(|| self.headers.get(header::AUTHORIZATION));
+        let sent = sent.map(HeaderValue::as_bytes).filter(|sent| !sent.is_empty());
+        match (&self.client.info.identity, sent) {
+            (Identity::Host, _) => Credential::Host,
+            (Identity::Container(_), _) if sent.is_some() || self.headers.contains_key(HOST_KEY_HEADER) => {
+                Credential::Misplaced
+            }
+            (Identity::Container(_) | Identity::Person(_), _) => Credential::Connection,
+            _ if app
+                .hosts_key
+                .as_ref()
+                .is_some_and(|key| key.authenticates(self.headers)) =>
+            {
+                self.account.raise_connection_class(ConnectionClass::Host);
+                Credential::Host
+            }
+            (_, Some(sent)) if !has_tokens || basic::strip_scheme(sent).is_some() => Credential::Password,
+            (_, Some(sent)) => Credential::Token(sent.strip_prefix(b"Bearer ").unwrap_or(sent)),
+            (Identity::Certified(name), None) => Credential::Certificate(name),
+            (Identity::Anonymous, None) => Credential::Absent,
+        }
     }
 }
 
-/// The authenticated identity of a request.
+/// Why [`Credential::Misplaced`] is denied.
+pub(crate) const MISPLACED_CREDENTIAL: &str = "a container is known by its socket: send no user, password or token";
+
+/// Whose permissions apply to a v2 request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Principal {
-    /// A client without credentials.
+    /// A client without credentials, or any while authentication is disabled.
     Guest,
     /// An authenticated user.
     User(Arc<User>),
+    /// See [`Credential::Host`].
+    Host,
+    /// See [`Credential::Connection`].
+    Connection,
 }
 
 impl Principal {
+    /// Whether the store's roles allow the access.
     pub(crate) fn is_allowed(&self, auth: &Auth, path: &[u8], access: Access, recursive: bool) -> bool {
         match self {
-            Principal::Guest => auth.permits_guest(path, access),
-            Principal::User(user) => auth.permits(user, path, access, recursive),
+            Principal::Guest => !auth.is_enabled() || auth.permits_guest(path, access),
+            Principal::User(user) => !auth.is_enabled() || auth.permits(user, path, access, recursive),
+            Principal::Host => true,
+            Principal::Connection => false,
+        }
+    }
+
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        match self {
+            Principal::User(user) => Some(&user.name),
+            Principal::Guest | Principal::Host | Principal::Connection => None,
         }
     }
 }
@@ -95,16 +156,18 @@ pub(crate) struct WatchPermissionCheck {
 }
 
 impl WatchPermissionCheck {
-    pub(crate) fn new(auth: &Auth, principal: Principal, path: &[u8], recursive: bool) -> WatchPermissionCheck {
-        WatchPermissionCheck {
+    /// `None` if the permissions cannot change while the connection is open.
+    pub(crate) fn new(auth: &Auth, principal: &Principal, path: &[u8], recursive: bool) -> Option<Box<Self>> {
+        Some(Box::new(WatchPermissionCheck {
             login: match principal {
                 Principal::Guest => None,
                 Principal::User(user) => Some(Box::new((user.name.clone(), user.hash.clone()))),
+                Principal::Host | Principal::Connection => return None,
             },
             path: path.into(),
             recursive,
             auth_version: auth.fingerprint(),
-        }
+        }))
     }
 
     /// Whether the client may still receive events: its roles allow it, and its password has not changed.
@@ -128,79 +191,95 @@ impl WatchPermissionCheck {
     }
 }
 
-/// Whether the request comes from a container host, i.e. carries the hosts' shared secret key.
-pub(crate) fn authenticate_by_host_key(app: &AppState, credentials: RequestCredentials<'_>) -> bool {
-    let key = app.hosts_key.as_ref();
-    let is_host = key.is_some_and(|key| key.authenticates(credentials.headers));
-    if is_host {
-        credentials.raise_connection_class(ConnectionClass::Host);
-    }
-    is_host
-}
-
-/// Authenticates a user by Basic auth; `None` without credentials or if auth is disabled.
-pub(crate) async fn authenticate_by_password(
-    app: &AppState,
-    headers: &HeaderMap,
-) -> Result<Option<Arc<User>>, KeysError> {
-    let credentials = RequestCredentials {
-        headers,
-        cert_name: None,
-        account: None,
-    };
-    Ok(match authenticate_request(app, credentials).await?.1 {
-        Principal::Guest => None,
-        Principal::User(user) => Some(user),
-    })
-}
-
-/// Authenticates a request and returns the state to authorize against, reloaded after the slow password
-/// check. If auth is disabled, every client is a guest.
+/// Authenticates a v2 request.
 pub(crate) async fn authenticate_request(
     app: &AppState,
     credentials: RequestCredentials<'_>,
-) -> Result<(Arc<PublishedState>, Principal), KeysError> {
-    let published = app.handle.latest_state();
-    let auth = published.view.auth();
-    if !auth.is_enabled() {
-        return Ok((published, Principal::Guest));
-    }
-    match basic::parse_basic_auth(credentials.headers) {
-        BasicAuth::Absent => {
-            let principal = authenticate_by_certificate(auth, credentials.cert_name);
-            Ok((published, principal))
+) -> Result<Principal, KeysError> {
+    match credentials.select(app, false) {
+        Credential::Password => Ok(verify_password(app, credentials)
+            .await?
+            .map_or(Principal::Guest, Principal::User)),
+        Credential::Misplaced => {
+            credentials
+                .client
+                .audit_denial(None, "login", b"", MISPLACED_CREDENTIAL);
+            Err(denied(MISPLACED_CREDENTIAL))
         }
-        BasicAuth::Malformed => Err(unauthorized()),
-        BasicAuth::Pair { name, password } => {
-            let hash = find_user(auth, &name).map(|user| user.hash.clone());
-            drop(published);
-            let verified = app.passwords.check(&name, &password, hash.as_deref()).await?;
-            let published = app.handle.latest_state();
-            let user = find_user(published.view.auth(), &name).filter(|user| hash.as_ref() == Some(&user.hash));
-            match user.map(Arc::clone) {
-                Some(user) if verified => {
-                    credentials.raise_connection_class(ConnectionClass::User);
-                    Ok((published, Principal::User(user)))
-                }
-                Some(_) | None => {
-                    tracing::debug!(user = ?String::from_utf8_lossy(&name), "wrong user or password");
-                    Err(unauthorized())
-                }
+        other @ (Credential::Absent
+        | Credential::Host
+        | Credential::Connection
+        | Credential::Certificate(_)
+        | Credential::Token(_)) => other.into_principal(app.handle.shared.published.load().view.auth()),
+    }
+}
+
+impl Credential<'_> {
+    /// The principal of a credential that needs no verification.
+    pub(crate) fn into_principal(self, auth: &Auth) -> Result<Principal, KeysError> {
+        Ok(match self {
+            Credential::Absent => Principal::Guest,
+            Credential::Host => Principal::Host,
+            Credential::Connection => Principal::Connection,
+            // As in etcd 3.4, a certificate that matches no user is treated as no credentials.
+            Credential::Certificate(name) => {
+                let user = auth.user(name).filter(|_| auth.is_enabled());
+                user.map_or(Principal::Guest, |user| Principal::User(Arc::clone(user)))
             }
+            Credential::Misplaced | Credential::Password | Credential::Token(_) => return Err(unauthorized()),
+        })
+    }
+}
+
+/// Authenticates a user by Basic auth; `None` without credentials or if auth is disabled. Keeps no version of the
+/// store alive during the slow check.
+pub(crate) async fn verify_password(
+    app: &AppState,
+    credentials: RequestCredentials<'_>,
+) -> Result<Option<Arc<User>>, KeysError> {
+    let (name, password) = match basic::parse_basic_auth(credentials.headers) {
+        _ if !app.handle.latest_state().view.auth().is_enabled() => return Ok(None),
+        BasicAuth::Absent => return Ok(None),
+        BasicAuth::Malformed => {
+            credentials
+                .client
+                .audit_denial(None, "login", b"", "malformed Authorization header");
+            return Err(unauthorized());
+        }
+        BasicAuth::Pair { name, password } => (name, password),
+    };
+    let current = || find_user(app.handle.latest_state().view.auth(), &name).map(Arc::clone);
+    let hash = current().map(|user| user.hash.clone());
+    let verified = app.passwords.check(&name, &password, hash.as_deref()).await?;
+    match current() {
+        Some(user) if verified && hash.as_ref() == Some(&user.hash) => {
+            credentials.account.raise_connection_class(ConnectionClass::User);
+            Ok(Some(user))
+        }
+        user => {
+            audit_failed_login(credentials.client, user.as_deref());
+            Err(unauthorized())
         }
     }
+}
+
+/// Logs only the name of an existing user, since any other may be a misplaced password.
+pub(crate) fn audit_failed_login(client: &Client, user: Option<&User>) {
+    let name = user.map_or(&b""[..], |user| user.name.as_bytes());
+    client.audit_denial(None, "login", name, "wrong user or password");
 }
 
 fn find_user<'a>(auth: &'a Auth, name: &[u8]) -> Option<&'a Arc<User>> {
     auth.user(str::from_utf8(name).ok()?)
 }
 
-/// As in etcd 3.4, a certificate that matches no user is treated as no credentials.
-pub(crate) fn authenticate_by_certificate(auth: &Auth, cert_name: Option<&str>) -> Principal {
-    let user = cert_name.and_then(|name| auth.user(name));
-    user.map_or(Principal::Guest, |user| Principal::User(Arc::clone(user)))
-}
+/// etcd's cause for every denial.
+pub(crate) const INSUFFICIENT_CREDENTIALS: &str = "Insufficient credentials";
 
 pub(crate) fn unauthorized() -> KeysError {
-    request_error(code::UNAUTHORIZED, "Insufficient credentials").into()
+    denied(INSUFFICIENT_CREDENTIALS)
+}
+
+pub(crate) fn denied(cause: &str) -> KeysError {
+    request_error(code::UNAUTHORIZED, cause).into()
 }

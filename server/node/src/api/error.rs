@@ -75,6 +75,7 @@ impl KeysError {
                 unavailable,
                 internal("the keys have used up their memory: delete some, or raise --memory-budget"),
             ),
+            KeysError::Rejected(AdmissionError::HalfFull) => (unavailable, internal(HALF_FULL)),
             KeysError::ResponseTooLarge => (
                 unavailable,
                 internal("the response would not fit into the memory: read smaller directories"),
@@ -115,6 +116,9 @@ impl KeysError {
 pub(crate) fn request_error(code: u16, cause: impl std::fmt::Display) -> StoreError {
     StoreError::new(code, cause, 0)
 }
+
+/// The cause of [`AdmissionError::HalfFull`].
+pub(crate) const HALF_FULL: &str = "containers may fill only half of the store: delete keys and compact, or raise --memory-budget and --quota-backend-bytes";
 
 /// The HTTP status for a v2 error code; defaults to 400.
 fn status_for_error_code(number: u16) -> StatusCode {

@@ -1,9 +1,9 @@
 //! Protects `/_berth/cluster`, the container hosts' shared state. Access requires the host key, so that
 //! ordinary keys API clients cannot change which hosts belong to the cluster.
 
-use crate::api::error::{KeysError, request_error};
 use crate::config::AcceptedHostKeys;
-use berth_store::{Access, code};
+use berth_store::Access;
+use berth_wire::access::is_within;
 use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
@@ -38,21 +38,21 @@ impl HostKeyAuthenticator {
 }
 
 /// Rejects an access to `/_berth/cluster` by a client that is not a cluster host.
-pub(crate) fn deny_cluster_dir_access(path: &[u8], access: Access, recursive: bool) -> Result<(), KeysError> {
-    let is_below = |path: &[u8], directory: &[u8]| {
-        path.strip_prefix(directory)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
-    };
+pub(crate) fn deny_cluster_dir_access(path: &[u8], access: Access, recursive: bool) -> Result<(), &'static str> {
     let path = path.trim_ascii_end().strip_suffix(b"/").unwrap_or(path);
     // Also reject writes and recursive reads on ancestors of `/_berth/cluster`, except `/`: its listings omit
     // hidden keys, and it cannot be modified.
-    let covers_reserved = !path.is_empty() && is_below(CLUSTER_DIR, path) && (recursive || access == Access::Write);
-    if is_below(path, CLUSTER_DIR) || covers_reserved {
-        return Err(request_error(
-            code::UNAUTHORIZED,
-            "these keys belong to the hosts of the cluster: see berth hosts",
-        )
-        .into());
+    let covers_reserved = !path.is_empty() && is_within(CLUSTER_DIR, path) && (recursive || access == Access::Write);
+    if is_within(path, CLUSTER_DIR) || covers_reserved {
+        return Err("these keys belong to the hosts of the cluster: see berth hosts");
+    }
+    Ok(())
+}
+
+/// Rejects a change of the access settings by a client that is not a host.
+pub(crate) fn deny_access_settings_change(path: &[u8], access: Access) -> Result<(), &'static str> {
+    if access == Access::Write && is_within(path, b"/_berth/access") {
+        return Err("these keys belong to Berth: see berth access");
     }
     Ok(())
 }

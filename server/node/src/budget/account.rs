@@ -21,6 +21,8 @@ const CLOSED_FLAG_BIT: usize = 1 << (usize::BITS - 1);
 pub(crate) enum ConnectionClass {
     Unauthenticated,
     User,
+    /// A container. Like a user, but it may fill only half of the store.
+    Container,
     /// A cluster host. Never waits for memory and is never closed to reclaim it.
     Host,
 }
@@ -149,6 +151,7 @@ impl ConnectionMemory {
     pub(crate) fn connection_class(&self) -> ConnectionClass {
         match self.class.load(Ordering::Relaxed) {
             class if class == ConnectionClass::Host as u8 => ConnectionClass::Host,
+            class if class == ConnectionClass::Container as u8 => ConnectionClass::Container,
             class
                 if class == ConnectionClass::Unauthenticated as u8
                     && self.budget.requires_login.load(Ordering::Relaxed) =>
@@ -198,7 +201,7 @@ impl ConnectionMemory {
     pub(super) fn quota(&self) -> &ConnectionQuota {
         match self.connection_class() {
             ConnectionClass::Unauthenticated => &self.budget.unauthenticated,
-            ConnectionClass::User | ConnectionClass::Host => {
+            ConnectionClass::User | ConnectionClass::Container | ConnectionClass::Host => {
                 self.allowance.get_or_init(|| ConnectionQuota::new(&self.budget.shares))
             }
         }

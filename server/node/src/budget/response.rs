@@ -91,7 +91,7 @@ impl ConnectionMemory {
         let (budget, allowance) = (&self.budget, &self.quota().responses);
         let own = match self.connection_class() {
             ConnectionClass::Unauthenticated => budget.acquire_closing_slow_readers(allowance, bytes, false).await,
-            ConnectionClass::User | ConnectionClass::Host => allowance.take(bytes).await,
+            ConnectionClass::User | ConnectionClass::Container | ConnectionClass::Host => allowance.take(bytes).await,
         };
         let shared = budget
             .acquire_closing_slow_readers(&budget.responses, bytes, true)

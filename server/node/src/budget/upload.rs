@@ -82,7 +82,7 @@ impl RequestBodyMemory {
         let account = &self.charge.account;
         let at_once = match account.connection_class() {
             ConnectionClass::Host => return Ok(()),
-            ConnectionClass::User => account
+            ConnectionClass::User | ConnectionClass::Container => account
                 .quota()
                 .arrived
                 .try_take(bytes)

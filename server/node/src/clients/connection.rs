@@ -1,7 +1,7 @@
 //! Serves one client connection: simple v2 key requests on a hand-written fast path, everything else through
 //! hyper. Also enforces timeouts and dispatches requests.
 
-use crate::api::auth::{CertificateName, RequestCredentials};
+use crate::api::auth::{Credential, RequestCredentials};
 use crate::api::body::Body;
 use crate::api::error::{KeysError, RouteError};
 use crate::api::{ApiResponse, AppState, error};
@@ -83,11 +83,23 @@ impl PortService {
             }
         };
         let is_host = || {
-            app.hosts_key
-                .as_ref()
-                .is_some_and(|key| key.authenticates(request.headers()))
+            matches!(
+                RequestCredentials::on(state, request.headers()).select(app, false),
+                Credential::Host
+            )
         };
-        if !state.is_secure() && !app.host_whitelist.allows_request(request.headers()) && !is_host() {
+        // A browser presents a person's certificate for any site's requests.
+        if state.client.is_person() && gateway::is_cross_origin(request.headers()) {
+            let (path, cause) = (
+                request.uri().path().as_bytes(),
+                "a grant is not valid for requests of another site\n",
+            );
+            state
+                .client
+                .audit_denial(None, &format!("http.{}", request.method()), path, cause.trim_end());
+            return error::plain_text_response(StatusCode::FORBIDDEN, cause);
+        }
+        if state.client.needs_host_check() && !app.host_whitelist.allows_request(request.headers()) && !is_host() {
             return error::plain_text_response(
                 StatusCode::MISDIRECTED_REQUEST,
                 crate::http::host_whitelist::HOST_NOT_ALLOWED_MESSAGE,
@@ -108,9 +120,7 @@ impl PortService {
         state: &Arc<ConnectionState>,
     ) -> ApiResponse {
         request.extensions_mut().insert(Arc::clone(&state.account));
-        if let Some(name) = state.client_common_name() {
-            request.extensions_mut().insert(CertificateName(Arc::clone(name)));
-        }
+        request.extensions_mut().insert(Arc::clone(state));
         if let Some(response) = error::reject_bad_host_header(&request) {
             return response;
         }
@@ -143,20 +153,37 @@ impl PortService {
             ParsedPath::Clean(path) => match path.strip_prefix(b"/v2/keys") {
                 Some(key) if key.is_empty() || key.starts_with(b"/") => keys::respond(app, state, key, request).await,
                 _ if *path == *transaction::ENDPOINT_PATH => transaction::respond(app, state, request).await,
-                _ => {
-                    if auth::is_root_only(request.method(), &path) {
-                        let credentials = RequestCredentials::new(request.headers(), request.extensions());
-                        if let Err(failure) = auth::require_root(app, credentials).await {
-                            return RouteError::Failed(failure).into_response().map(Body::Routed);
-                        }
-                    }
-                    let charge = Arc::new(Mutex::new(state.account.track_memory(0)));
-                    let request = request.map(|body| track_body_memory(body, Arc::clone(&charge)));
-                    let Ok(response) = routes.call(request).await.map_err(|error: Infallible| error);
-                    response.map(Body::Routed)
-                }
+                _ => PortService::route(app, routes, request, state, &path).await,
             },
         }
+    }
+
+    async fn route(
+        app: &AppState,
+        routes: &TowerToHyperService<Router>,
+        request: Request<Incoming>,
+        state: &ConnectionState,
+        path: &[u8],
+    ) -> ApiResponse {
+        let (credentials, method) = (RequestCredentials::on(state, request.headers()), request.method());
+        if let Err(failure) = auth::authorize_route(app, credentials, method, path).await {
+            return RouteError::Failed(failure).into_response().map(Body::Routed);
+        }
+        let describe = || {
+            (
+                format!("http.{method}"),
+                vec![String::from_utf8_lossy(path).into_owned()],
+            )
+        };
+        let may_change = !method.is_safe() && state.client.restricted().is_none();
+        let audited = may_change.then(|| state.client.audit_change(describe));
+        let charge = Arc::new(Mutex::new(state.account.track_memory(0)));
+        let request = request.map(|body| track_body_memory(body, Arc::clone(&charge)));
+        let Ok(response) = routes.call(request).await.map_err(|error: Infallible| error);
+        if let Some(audited) = audited.filter(|_| !response.status().is_server_error()) {
+            audited.finish(response.status().is_success(), None);
+        }
+        response.map(Body::Routed)
     }
 }
 
@@ -250,7 +277,9 @@ async fn serve_fast_path<S: Socket>(
             NextStep::Hyper
         }
         // Use hyper if the `Host` whitelist applies, because the fast path does not check it.
-        PortService::Clients { app, .. } if !S::SECURE && app.host_whitelist.is_enabled() => NextStep::Hyper,
+        PortService::Clients { app, .. } if io.state.client.needs_host_check() && app.host_whitelist.is_enabled() => {
+            NextStep::Hyper
+        }
         PortService::Metrics { .. } => NextStep::Hyper,
         PortService::Clients {
             app, common_headers, ..

@@ -180,10 +180,8 @@ impl<S: Socket> Connection<'_, S> {
                 let body = &ahead[head.length..length];
                 let admitted = app.handle.check_serves_clients().map_err(KeysError::from);
                 let request = admitted.and_then(|()| parse_request(&head, key, body));
-                let authorized = request.and_then(|request| {
-                    let name = self.io.state.client_common_name();
-                    auth::authorize_without_password(app, name.map(|name| &**name), key, request)
-                });
+                let authorized =
+                    request.and_then(|request| auth::authorize_without_password(app, &self.io.state, key, request));
                 // Count only the memory beyond a small request's, which the fixed per-connection overhead
                 // already covers.
                 (

@@ -46,7 +46,7 @@ pub(crate) async fn serve<S: Socket>(io: TrackedSocket<S>, app: &Arc<AppState>, 
     let calls = GrpcService {
         app: Arc::clone(app),
         account: Arc::clone(&io.state.account),
-        cert_name: io.state.client_common_name().cloned(),
+        client: Arc::clone(&io.state.client),
     };
     let mut buffers = io.buffer;
     let mut connection = Connection::new(PrefixedStream::new(io.read_ahead.freeze(), io.socket), calls);

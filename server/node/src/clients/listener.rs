@@ -1,21 +1,25 @@
 //! The accept loop for client connections, and graceful shutdown.
 
 use crate::address_limit::AddressLimit;
-use crate::budget::{ConnectionClass, ConnectionMemory};
+use crate::budget::ConnectionMemory;
+use crate::client::{Client, ConnectedContainers};
 use crate::clients::connection::{self, PortService};
 use crate::clock::Clock;
-use crate::http::socket::Socket;
+use crate::http::socket::{PlainSocket, Socket};
 use crate::http::timeouts::ConnectionState;
-use crate::listen::BoundListener;
+use crate::listen::{BoundListener, address_to_url};
 use crate::metrics::Metrics;
 use crate::requests::SharedNodeState;
-use crate::tls::{self, Tls};
+use crate::tls::Tls;
+use berth_access::{Connecting, StoreConnector};
+use berth_wire::access::{ClientInfo, Identity};
 use std::future::poll_fn;
 use std::io;
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 /// File descriptors reserved for the WAL, snapshots and the rest of the process, capped at half of `RLIMIT_NOFILE`.
@@ -32,7 +36,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long sent data may remain unacknowledged.
 const TCP_USER_TIMEOUT_MS: u32 = 120_000;
 /// Backoff after `accept` fails for lack of file descriptors or memory.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Minimum interval between connection limit warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -69,9 +73,38 @@ pub(crate) struct ServerHandle {
     phase: watch::Sender<Phase>,
     /// Channel that closes when the last server task exits, so that shutdown can wait for them all.
     alive: mpsc::Receiver<()>,
+    port: Weak<SharedListenerState>,
+}
+
+/// Opens connections to a server from within its process.
+#[derive(Debug)]
+struct InProcessConnector(Weak<SharedListenerState>);
+
+impl StoreConnector for InProcessConnector {
+    fn connect(&self, client: ClientInfo) -> Connecting<'_> {
+        Box::pin(async move {
+            let port = self.0.upgrade().filter(|port| *port.phase.borrow() == Phase::Open);
+            let port = port.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (ours, theirs) = UnixStream::pair()?;
+            tokio::spawn(async move {
+                // Clients that use up the connections must not keep Berth itself out.
+                let _permit = if client.identity == Identity::Host {
+                    None
+                } else {
+                    port.connection_slots.acquire().await.ok()
+                };
+                serve_connection(Accepted::Plain(PlainSocket::InProcess(ours)), client, &port).await;
+            });
+            Ok(theirs)
+        })
+    }
 }
 
 impl ServerHandle {
+    pub(crate) fn connector(&self) -> Arc<dyn StoreConnector> {
+        Arc::new(InProcessConnector(Weak::clone(&self.port)))
+    }
+
     /// Stops accepting; existing connections close after their current request.
     pub(crate) fn drain(&self) {
         self.advance_phase(Phase::Draining);
@@ -103,13 +136,14 @@ struct SharedListenerState {
     clock: Clock,
     connection_slots: Arc<Semaphore>,
     address_limit: Arc<AddressLimit>,
+    containers: ConnectedContainers,
     phase: watch::Receiver<Phase>,
     alive: mpsc::Sender<()>,
 }
 
 /// Caps the connection limit to keep file descriptors in reserve: failing to open the next WAL segment would
 /// be fatal for the member.
-fn connection_limit(max_connections: usize) -> usize {
+pub(crate) fn connection_limit(max_connections: usize) -> usize {
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let files = files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX));
     max_connections.min(files - RESERVED_FDS.min(files / 2))
@@ -133,6 +167,7 @@ pub(crate) fn serve(
         address_limit: Arc::new(AddressLimit::new(
             shared.limits.connections_per_address.min(affordable / 5 * 4),
         )),
+        containers: ConnectedContainers::default(),
         port_service: Arc::new(port_service),
         shared,
         clock,
@@ -143,7 +178,11 @@ pub(crate) fn serve(
         let tls = tls.filter(|_| secure).map(Arc::clone);
         tokio::spawn(accept_until_shutdown(Arc::clone(&port), listener, tls));
     }
-    ServerHandle { phase, alive }
+    ServerHandle {
+        phase,
+        alive,
+        port: Arc::downgrade(&port),
+    }
 }
 
 /// Accepts connections until shutdown starts. `port` is dropped after `listener`, so the address is free
@@ -191,7 +230,13 @@ async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
                 };
                 let (port, tls) = (Arc::clone(port), tls.map(Arc::clone));
                 tokio::spawn(async move {
-                    serve_connection(socket, tls.as_ref(), &port).await;
+                    if let Some(client) = prepare_socket(&socket, address, tls.is_some()) {
+                        let socket = match tls {
+                            Some(tls) => Accepted::Tls(socket, tls),
+                            None => Accepted::Plain(PlainSocket::Tcp(socket)),
+                        };
+                        serve_connection(socket, client, &port).await;
+                    }
                     drop((permit, address_permit));
                 });
             }
@@ -206,17 +251,33 @@ async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
     }
 }
 
-async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &SharedListenerState) {
-    let _alive = port.alive.clone();
+/// Configures an accepted socket and describes its client; `None` if that has disconnected.
+pub(crate) fn prepare_socket(socket: &TcpStream, peer: SocketAddr, secure: bool) -> Option<ClientInfo> {
     // Disable Nagle's algorithm: each response is written at once, so it would only add latency.
-    if let Err(error) = socket.set_nodelay(true).and_then(|()| enable_keepalive(&socket)) {
-        tracing::debug!(%error, "client disconnected");
-        return;
-    }
+    let prepared = socket.set_nodelay(true).and_then(|()| enable_keepalive(socket));
+    let local = prepared.and_then(|()| socket.local_addr());
+    let local = local
+        .inspect_err(|error| tracing::debug!(%error, "client disconnected"))
+        .ok()?;
+    Some(ClientInfo {
+        identity: Identity::Anonymous,
+        url: address_to_url(SocketAddr::new(local.ip().to_canonical(), local.port()), secure),
+        address: Some(peer.ip().to_canonical()),
+    })
+}
+
+enum Accepted {
+    Plain(PlainSocket),
+    /// Before its handshake.
+    Tls(TcpStream, Arc<Tls>),
+}
+
+async fn serve_connection(socket: Accepted, client: ClientInfo, port: &SharedListenerState) {
+    let _alive = port.alive.clone();
     let connections = &port.shared.metrics.connections;
     connections.fetch_add(1, Ordering::Relaxed);
     let account = port.shared.budget.open_account();
-    let _charge = account.track_memory(if tls.is_some() {
+    let _charge = account.track_memory(if matches!(socket, Accepted::Tls(..)) {
         TLS_CONNECTION_OVERHEAD_BYTES
     } else {
         CONNECTION_OVERHEAD_BYTES
@@ -227,26 +288,32 @@ async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Shar
             tracing::debug!("a connection was closed to free its memory");
             Metrics::add(&port.shared.metrics.evicted_connections, 1);
         }
-        () = serve_socket(socket, tls, port, &account) => {}
+        () = serve_socket(socket, client, port, &account) => {}
     }
     connections.fetch_sub(1, Ordering::Relaxed);
 }
 
 async fn serve_socket(
-    socket: TcpStream,
-    tls: Option<&Arc<Tls>>,
+    socket: Accepted,
+    client: ClientInfo,
     port: &SharedListenerState,
     account: &Arc<ConnectionMemory>,
 ) {
-    match tls {
-        None => serve_stream(socket, None, port, account).await,
+    match socket {
+        Accepted::Plain(socket) => serve_stream(socket, client, port, account).await,
         // Boxed so that the TLS state does not enlarge the future of plaintext connections.
-        Some(tls) => Box::pin(serve_tls(socket, tls, port, account)).await,
+        Accepted::Tls(socket, tls) => Box::pin(serve_tls(socket, &tls, client, port, account)).await,
     }
 }
 
 /// Performs the TLS handshake, which has its own timeout, then serves requests.
-async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &SharedListenerState, account: &Arc<ConnectionMemory>) {
+async fn serve_tls(
+    socket: TcpStream,
+    tls: &Arc<Tls>,
+    client: ClientInfo,
+    port: &SharedListenerState,
+    account: &Arc<ConnectionMemory>,
+) {
     let mut phase = port.phase.clone();
     let accepted = tokio::select! {
         biased;
@@ -255,21 +322,22 @@ async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &SharedListenerState
     };
     // Ignore a failed TLS handshake: it has already been logged and reported to the client.
     if let Ok(stream) = accepted {
-        let client_name = tls::client_common_name(&stream);
-        if client_name.is_some() {
-            account.raise_connection_class(ConnectionClass::User);
-        }
-        serve_stream(stream, client_name, port, account).await;
+        let serve = |stream, identity| serve_stream(stream, ClientInfo { identity, ..client }, port, account);
+        tls.serve_until_revoked(stream, serve).await;
     }
 }
 
 async fn serve_stream<S: Socket>(
     socket: S,
-    client_name: Option<Arc<str>>,
+    client: ClientInfo,
     port: &SharedListenerState,
     account: &Arc<ConnectionMemory>,
 ) {
-    let state = Arc::new(ConnectionState::new(port.clock, Arc::clone(account)).with_client(client_name, S::SECURE));
+    let state = Arc::new(ConnectionState::new(
+        port.clock,
+        Arc::clone(account),
+        Client::new(client, &port.containers),
+    ));
     connection::serve(socket, state, &port.port_service, &port.shared, port.phase.clone()).await;
 }
 

@@ -94,6 +94,13 @@ impl Handle {
         if is_full && view.may_grow_state(kind) {
             return Err(AdmissionError::MemoryFull);
         }
+        let is_half_full = || {
+            view.memory_bytes() + bytes as u64 > budget.shares.keys / 2
+                || matches!(kind, Kind::V3(_)) && view.v3().bytes() > self.shared.v3.quota() / 2
+        };
+        if class == ConnectionClass::Container && is_half_full() && view.may_grow_state(kind) {
+            return Err(AdmissionError::HalfFull);
+        }
         Ok(permit)
     }
 

@@ -1,12 +1,12 @@
-//! Client socket abstraction over TCP and TLS. Dispatch is static, so plaintext connections pay nothing for
-//! TLS support.
+//! Client socket abstraction over TCP, socket pairs and TLS. Dispatch is static, so plaintext connections pay
+//! nothing for TLS support.
 
 use bytes::BytesMut;
 use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
 /// Plaintext bytes encrypted per non-blocking write. Limits the ciphertext buffered when the socket is full.
@@ -16,9 +16,6 @@ const RECEIVE_BUFFER_BYTES: usize = 512;
 
 /// A connection that supports non-blocking writes.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
-    /// Whether the connection uses TLS.
-    const SECURE: bool;
-
     /// Writes without blocking; `WouldBlock` if no bytes are accepted. Bytes may stay buffered until
     /// [`Socket::try_flush`].
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize>;
@@ -36,26 +33,72 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     fn try_close_notify(&mut self);
 }
 
-impl Socket for TcpStream {
-    const SECURE: bool = false;
+/// A connection without TLS. It is one type, so that the server's code is not compiled a third time.
+#[derive(Debug)]
+pub(crate) enum PlainSocket {
+    Tcp(TcpStream),
+    InProcess(UnixStream),
+}
 
+macro_rules! either {
+    ($plain:expr, $socket:ident => $call:expr) => {
+        match $plain {
+            PlainSocket::Tcp($socket) => $call,
+            PlainSocket::InProcess($socket) => $call,
+        }
+    };
+}
+
+impl AsyncRead for PlainSocket {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), socket => Pin::new(socket).poll_read(context, into))
+    }
+}
+
+impl AsyncWrite for PlainSocket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        either!(self.get_mut(), socket => Pin::new(socket).poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        either!(self.get_mut(), socket => Pin::new(socket).poll_write_vectored(context, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), socket => Pin::new(socket).poll_shutdown(context))
+    }
+}
+
+impl Socket for PlainSocket {
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        TcpStream::try_write(self, bytes)
+        either!(self, socket => socket.try_write(bytes))
     }
 
     fn try_flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 
-    fn writable(&self) -> impl Future<Output = io::Result<()>> + Send {
-        TcpStream::writable(self)
+    async fn writable(&self) -> io::Result<()> {
+        either!(self, socket => socket.writable().await)
     }
 
     async fn receive(&mut self, into: &mut BytesMut) -> io::Result<usize> {
         loop {
-            self.readable().await?;
+            either!(&*self, socket => socket.readable().await)?;
             let mut bytes = [0; RECEIVE_BUFFER_BYTES];
-            match self.try_read(&mut bytes) {
+            match either!(&*self, socket => socket.try_read(&mut bytes)) {
                 Ok(count) => {
                     into.extend_from_slice(&bytes[..count]);
                     return Ok(count);
@@ -83,8 +126,6 @@ impl io::Write for NonBlockingWriter<'_> {
 }
 
 impl Socket for TlsStream<TcpStream> {
-    const SECURE: bool = true;
-
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // Flush first, so that rustls has buffer space for the new data.
         self.try_flush()?;

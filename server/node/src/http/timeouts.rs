@@ -3,6 +3,7 @@
 
 use crate::backlog::{SlowReaderBacklog, StalledResponse};
 use crate::budget::{ConnectionMemory, MemoryGuard};
+use crate::client::Client;
 use crate::clock::Clock;
 use crate::http::socket::Socket;
 use berth_wire::request_lines::{RequestLines, with_words};
@@ -40,7 +41,7 @@ const RESPONSE_PENDING: u8 = 1;
 /// The response was passed to hyper but is not flushed yet.
 const RESPONSE_QUEUED: u8 = 2;
 
-/// Per-connection state for timeouts, memory accounting and TLS identity. Only the connection's task uses it;
+/// Per-connection state for timeouts, memory accounting and the client. Only the connection's task uses it;
 /// the atomics just make it `Sync`.
 #[derive(Debug)]
 pub(crate) struct ConnectionState {
@@ -56,14 +57,12 @@ pub(crate) struct ConnectionState {
     response_bytes: AtomicUsize,
     /// Whether EOF from the client must be deferred until the response is sent.
     response_state: AtomicU8,
-    /// The common name of the verified client certificate.
-    client_name: Option<Arc<str>>,
-    /// The connection is encrypted.
-    secure: bool,
+    pub(crate) client: Arc<Client>,
 }
 
 impl ConnectionState {
-    pub(crate) fn new(clock: Clock, account: Arc<ConnectionMemory>) -> ConnectionState {
+    pub(crate) fn new(clock: Clock, account: Arc<ConnectionMemory>, client: Client) -> ConnectionState {
+        account.raise_connection_class(client.connection_class());
         ConnectionState {
             account,
             clock,
@@ -73,28 +72,8 @@ impl ConnectionState {
             sent_since_stall: AtomicUsize::new(0),
             response_bytes: AtomicUsize::new(0),
             response_state: AtomicU8::new(NO_RESPONSE),
-            client_name: None,
-            secure: false,
+            client: Arc::new(client),
         }
-    }
-
-    /// Sets the client certificate's common name, if any, and whether the connection uses TLS.
-    pub(crate) fn with_client(self, client_name: Option<Arc<str>>, secure: bool) -> ConnectionState {
-        ConnectionState {
-            client_name,
-            secure,
-            ..self
-        }
-    }
-
-    /// Whether the connection is encrypted.
-    pub(crate) fn is_secure(&self) -> bool {
-        self.secure
-    }
-
-    /// The client certificate's common name. `None` unless the listener requires and has verified a certificate.
-    pub(crate) fn client_common_name(&self) -> Option<&Arc<str>> {
-        self.client_name.as_ref()
     }
 
     /// Records that the response is queued and the connection awaits the next request.
@@ -386,7 +365,7 @@ mod tests {
     #[test]
     fn slow_trickle_does_not_clear_stall() {
         let budget = std::sync::Arc::new(MemoryBudget::new(MemoryShares::new(1 << 30, 0)));
-        let state = ConnectionState::new(Clock::new(), budget.open_account());
+        let state = ConnectionState::new(Clock::new(), budget.open_account(), Client::default());
         state.record_sent(Some(10));
         assert!(!state.is_stalled());
         state.record_sent(None);

@@ -3,17 +3,19 @@
 use crate::tls::verify::NameNotAllowed;
 use crate::tls::{Port, Setting, TlsError, TlsSettings, material, names, verify};
 use berth_tls::{Reloadable, TlsAcceptError, accept_tls, common_name, reject_plain_http};
+use berth_wire::access::Identity;
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, ClientConfig, OtherError, ServerConfig};
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 /// Time allowed from TCP connect to a completed handshake.
@@ -24,6 +26,10 @@ const MAX_HANDSHAKES: usize = 1_024;
 /// Handshake failures logged as warnings per interval; the rest are logged at debug level.
 const MAX_WARNINGS_PER_INTERVAL: u32 = 10;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often an open connection checks for a new revocation list. Without one, it checks only the time of day.
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a TLS connection could not be established.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +88,7 @@ impl HandshakeError {
 struct RustlsConfigs {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 /// Rate limiter state for logging handshake failures.
@@ -177,6 +184,46 @@ impl Tls {
             .map_err(HandshakeError::from_accept_error)
     }
 
+    /// Runs `serve` with the client's identity, until its certificate is revoked or expires.
+    pub(crate) async fn serve_until_revoked<F: Future<Output = ()>>(
+        self: &Arc<Self>,
+        stream: tokio_rustls::server::TlsStream<TcpStream>,
+        serve: impl FnOnce(tokio_rustls::server::TlsStream<TcpStream>, Identity) -> F,
+    ) {
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let name = chain.first().and_then(common_name);
+        let identity = name
+            .as_deref()
+            .map_or(Identity::Anonymous, |name| Identity::Certified(name.to_owned()));
+        let name = name.as_deref();
+        tokio::select! {
+            biased;
+            () = serve(stream, identity) => {}
+            () = self.wait_for_revocation(&chain) => tracing::info!(name, "closed the connection of a revoked certificate"),
+            () = wait_for_expiry(chain.first()) => tracing::info!(name, "closed the connection of an expired certificate"),
+        }
+    }
+
+    /// Resolves once the revocation lists name a certificate of this chain.
+    pub(crate) async fn wait_for_revocation(self: &Arc<Self>, chain: &[CertificateDer<'_>]) {
+        let Some((leaf, intermediates)) = chain.split_first().filter(|_| self.settings.crl.is_some()) else {
+            return std::future::pending().await;
+        };
+        let mut checked: Option<Arc<RustlsConfigs>> = None;
+        loop {
+            sleep(REVOCATION_CHECK_INTERVAL).await;
+            let configs = self.current_configs().await;
+            if !checked.is_some_and(|checked| Arc::ptr_eq(&checked, &configs))
+                && let Some(verifier) = &configs.verifier
+                && let Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) =
+                    verifier.verify_client_cert(leaf, intermediates, UnixTime::now())
+            {
+                return;
+            }
+            checked = Some(configs);
+        }
+    }
+
     /// Accepts a peer connection and checks its source address against its certificate.
     pub(crate) async fn accept_member(
         self: &Arc<Self>,
@@ -238,9 +285,13 @@ impl Tls {
     }
 }
 
-/// The common name of the verified client certificate.
-pub(crate) fn client_common_name(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<str>> {
-    common_name(client_certificate(stream)?)
+async fn wait_for_expiry(certificate: Option<&CertificateDer<'_>>) {
+    let Some(valid) = certificate.and_then(berth_tls::validity_period) else {
+        return std::future::pending().await;
+    };
+    while let Some(left) = valid.end.checked_sub(UnixTime::now().as_secs()) {
+        sleep(EXPIRY_CHECK_INTERVAL.min(Duration::from_secs(left.max(1)))).await;
+    }
 }
 
 /// The client's leaf certificate, if any. It is always verified, since the server never requests one without
@@ -261,7 +312,8 @@ fn build_rustls_configs(port: Port, settings: &TlsSettings) -> Result<RustlsConf
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions)
         .map_err(TlsError::Setup)?;
-    let builder = match verify::client_verifier(settings, &material) {
+    let verifier = verify::client_verifier(settings, &material);
+    let builder = match verifier.clone() {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
@@ -276,6 +328,7 @@ fn build_rustls_configs(port: Port, settings: &TlsSettings) -> Result<RustlsConf
         server.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
         return Ok(RustlsConfigs {
             server: Arc::new(server),
+            verifier,
             client: None,
         });
     }
@@ -295,6 +348,7 @@ fn build_rustls_configs(port: Port, settings: &TlsSettings) -> Result<RustlsConf
     };
     Ok(RustlsConfigs {
         server: Arc::new(server),
+        verifier,
         client,
     })
 }

@@ -10,14 +10,17 @@ mod documents;
 mod tests;
 
 use crate::api::auth::{
-    Principal, RequestCredentials, WatchPermissionCheck, authenticate_by_certificate, authenticate_by_host_key,
-    authenticate_request, unauthorized,
+    INSUFFICIENT_CREDENTIALS, Principal, RequestCredentials, WatchPermissionCheck, authenticate_request, denied,
+    unauthorized,
 };
 use crate::api::error::KeysError;
 use crate::api::{AppState, hosts_key};
+use crate::client::{Client, Restricted};
+use crate::http::timeouts::ConnectionState;
 use crate::v2::keys_parse::KeysRequest;
-use berth_store::{Access, Auth, Kind, ROOT};
-use http::Method;
+use berth_store::{Access, Key, Kind, ROOT, View};
+use berth_wire::access::is_within;
+use http::{HeaderMap, Method};
 
 /// A keys request that has passed authorization.
 #[derive(Debug)]
@@ -27,6 +30,36 @@ pub(crate) struct AuthorizedRequest {
     pub(crate) guard: Option<Box<WatchPermissionCheck>>,
 }
 
+/// One key that a request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeyAccess<'a> {
+    pub(crate) path: &'a [u8],
+    pub(crate) access: Access,
+    pub(crate) recursive: bool,
+    /// Whether the request treats the key as a directory. etcd's roles ignore this.
+    pub(crate) is_directory: bool,
+}
+
+impl<'a> KeyAccess<'a> {
+    pub(crate) fn read(path: &'a [u8], recursive: bool) -> Self {
+        KeyAccess {
+            path,
+            access: Access::Read,
+            recursive,
+            is_directory: false,
+        }
+    }
+
+    pub(crate) fn write(path: &'a [u8], kind: &Kind) -> Self {
+        KeyAccess {
+            path,
+            access: Access::Write,
+            recursive: matches!(kind, Kind::Delete { recursive: true, .. }),
+            is_directory: matches!(kind, Kind::CreateInOrder(_)) || kind.single_put().is_some_and(|put| put.dir),
+        }
+    }
+}
+
 /// Authorizes a keys request for `path` as requested. May wait for password verification.
 pub(crate) async fn authorize(
     app: &AppState,
@@ -34,133 +67,214 @@ pub(crate) async fn authorize(
     path: &[u8],
     request: KeysRequest,
 ) -> Result<AuthorizedRequest, KeysError> {
-    if authenticate_by_host_key(app, credentials) {
-        return Ok(AuthorizedRequest { request, guard: None });
+    let principal = authenticate_request(app, credentials).await?;
+    let view = &app.handle.shared.published.load().view;
+    Authorizer {
+        app,
+        view,
+        client: credentials.client,
+        principal,
     }
-    check_reserved_keys(app, path, &request)?;
-    let (published, principal) = authenticate_request(app, credentials).await?;
-    check_permission(published.view.auth(), principal, path, request)
+    .check_request(path, request)
+}
+
+/// Synchronously authorizes a request that has no credentials in its headers.
+pub(crate) fn authorize_without_password(
+    app: &AppState,
+    state: &ConnectionState,
+    path: &[u8],
+    request: KeysRequest,
+) -> Result<AuthorizedRequest, KeysError> {
+    let (view, headers) = (&app.handle.shared.published.load().view, HeaderMap::new());
+    let principal = RequestCredentials::on(state, &headers)
+        .select(app, false)
+        .into_principal(view.auth())?;
+    Authorizer {
+        app,
+        view,
+        client: &state.client,
+        principal,
+    }
+    .check_request(path, request)
 }
 
 /// Authenticates before a large body is read, so that the upload counts against the user's memory quota
 /// rather than the one shared by unauthenticated clients.
 pub(crate) async fn authenticate_before_upload(app: &AppState, credentials: RequestCredentials<'_>) {
-    if !authenticate_by_host_key(app, credentials) {
-        // Ignore the result: invalid credentials are rejected later, after the body is read.
-        drop(authenticate_request(app, credentials).await);
-    }
+    // Ignore the result: invalid credentials are rejected later, after the body is read.
+    drop(authenticate_request(app, credentials).await);
 }
 
-fn check_reserved_keys(app: &AppState, path: &[u8], request: &KeysRequest) -> Result<(), KeysError> {
-    let (access, recursive) = required_access(request);
-    app.hosts_key
-        .as_ref()
-        .map_or(Ok(()), |_| hosts_key::deny_cluster_dir_access(path, access, recursive))
-}
-
-/// Synchronously authorizes a request that has no password.
-pub(crate) fn authorize_without_password(
-    app: &AppState,
-    cert_name: Option<&str>,
-    path: &[u8],
-    request: KeysRequest,
-) -> Result<AuthorizedRequest, KeysError> {
-    check_reserved_keys(app, path, &request)?;
-    let published = app.handle.shared.published.load();
-    let auth = published.view.auth();
-    let principal = if auth.is_enabled() {
-        authenticate_by_certificate(auth, cert_name)
-    } else {
-        Principal::Guest
-    };
-    check_permission(auth, principal, path, request)
-}
-
-/// Authorizes access to several keys, each given as (path, access, recursive).
+/// Authorizes access to several keys. `action` is for the audit log.
 pub(crate) async fn authorize_all(
     app: &AppState,
     credentials: RequestCredentials<'_>,
-    accesses: &[(&[u8], Access, bool)],
+    action: &str,
+    keys: &[KeyAccess<'_>],
 ) -> Result<(), KeysError> {
-    if authenticate_by_host_key(app, credentials) {
-        return Ok(());
-    }
-    if app.hosts_key.is_some() {
-        for (path, access, recursive) in accesses {
-            hosts_key::deny_cluster_dir_access(path, *access, *recursive)?;
-        }
-    }
-    let (published, principal) = authenticate_request(app, credentials).await?;
-    let auth = published.view.auth();
-    let is_allowed =
-        |(path, access, recursive): &(&[u8], Access, bool)| principal.is_allowed(auth, path, *access, *recursive);
-    if auth.is_enabled() && !accesses.iter().all(is_allowed) {
+    let principal = authenticate_request(app, credentials).await?;
+    let view = &app.handle.shared.published.load().view;
+    let authorizer = Authorizer {
+        app,
+        view,
+        client: credentials.client,
+        principal,
+    };
+    keys.iter().try_for_each(|key| authorizer.check(action, *key))
+}
+
+/// Requires the root role if auth is enabled.
+pub(crate) async fn require_root(
+    app: &AppState,
+    credentials: RequestCredentials<'_>,
+    path: &[u8],
+) -> Result<(), KeysError> {
+    let principal = authenticate_request(app, credentials).await?;
+    let is_root = match &principal {
+        Principal::Host => true,
+        Principal::Connection => credentials.client.restricted().is_none(),
+        _ if !app.handle.latest_state().view.auth().is_enabled() => true,
+        Principal::User(user) => user.has_role(ROOT),
+        Principal::Guest => false,
+    };
+    if !is_root {
+        credentials
+            .client
+            .audit_denial(principal.user_name(), "v2.admin", path, "it needs the role root");
         return Err(unauthorized());
     }
     Ok(())
 }
 
-/// Authorizes a lock request against the key of its queue.
-pub(crate) async fn authorize_lock(
+/// Authorizes a request that is not for keys or v3.
+pub(crate) async fn authorize_route(
     app: &AppState,
     credentials: RequestCredentials<'_>,
-    queue: &[u8],
     method: &Method,
+    path: &[u8],
 ) -> Result<(), KeysError> {
-    let access = if *method == Method::GET {
-        Access::Read
-    } else {
-        Access::Write
-    };
-    authorize_all(app, credentials, &[(queue, access, false)]).await
+    let client = credentials.client;
+    match client.restricted() {
+        Some(restricted) if !is_open_to(restricted, method, path) => {
+            let cause = client.explain_denied(&format!("{method} {}", String::from_utf8_lossy(path)));
+            client.audit_denial(None, &format!("http.{method}"), path, &cause);
+            Err(denied(&cause))
+        }
+        None if is_root_only(method, path) => require_root(app, credentials, path).await,
+        Some(_) | None => Ok(()),
+    }
 }
 
-/// Requires the root role if auth is enabled.
-pub(crate) async fn require_root(app: &AppState, credentials: RequestCredentials<'_>) -> Result<(), KeysError> {
-    if authenticate_by_host_key(app, credentials) {
-        return Ok(());
-    }
-    let (published, principal) = authenticate_request(app, credentials).await?;
-    match principal {
-        _ if !published.view.auth().is_enabled() => Ok(()),
-        Principal::User(user) if user.has_role(ROOT) => Ok(()),
-        Principal::User(_) | Principal::Guest => Err(unauthorized()),
-    }
+/// The allowlist of routes. Locks and elections then check their keys.
+fn is_open_to(restricted: Restricted, method: &Method, path: &[u8]) -> bool {
+    const FOR_BOTH: [&str; 7] = [
+        "/version",
+        "/health",
+        "/livez",
+        "/readyz",
+        "/v2/members",
+        "/v2/machines",
+        "/v2/stats/self",
+    ];
+    const FOR_READ_ONLY: [&str; 6] = [
+        "/ui",
+        "/metrics",
+        "/v2/stats",
+        "/v2/auth/enable",
+        "/berth/members",
+        "/berth/hosts",
+    ];
+    let is_in = |routes: &[&str]| routes.iter().any(|route| is_within(path, route.as_bytes()));
+    let is_listed = is_in(&FOR_BOTH) || restricted == Restricted::ReadOnly && is_in(&FOR_READ_ONLY);
+    is_listed && matches!(*method, Method::GET | Method::HEAD) || is_in(&["/mod/v2/lock", "/mod/v2/leader"])
 }
 
 /// Whether the path requires root: membership changes and `/berth/` endpoints such as backups. The user and
 /// role endpoints check for themselves.
-pub(crate) fn is_root_only(method: &Method, path: &[u8]) -> bool {
-    let members = path
-        .strip_prefix(b"/v2/members")
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"));
+fn is_root_only(method: &Method, path: &[u8]) -> bool {
     let changes = matches!(*method, Method::POST | Method::PUT | Method::DELETE);
-    members && changes || path.starts_with(b"/berth/")
+    is_within(path, b"/v2/members") && changes || path.starts_with(b"/berth/")
 }
 
-/// The access that a request needs, and whether it is recursive.
-fn required_access(request: &KeysRequest) -> (Access, bool) {
-    match request {
-        KeysRequest::Get { recursive, .. } | KeysRequest::Watch { recursive, .. } => (Access::Read, *recursive),
-        KeysRequest::Write {
-            kind: Kind::Delete { recursive, .. },
-            ..
-        } => (Access::Write, *recursive),
-        KeysRequest::Write { .. } => (Access::Write, false),
+/// A write's name in the audit log.
+pub(crate) fn write_action(kind: &Kind) -> &'static str {
+    if matches!(kind, Kind::Delete { .. } | Kind::CompareAndDelete { .. }) {
+        "v2.delete"
+    } else {
+        "v2.set"
     }
 }
 
-fn check_permission(
-    auth: &Auth,
+/// Checks the keys of an authenticated request against one state.
+struct Authorizer<'a> {
+    app: &'a AppState,
+    view: &'a View,
+    client: &'a Client,
     principal: Principal,
-    path: &[u8],
-    request: KeysRequest,
-) -> Result<AuthorizedRequest, KeysError> {
-    let (access, recursive) = required_access(&request);
-    if auth.is_enabled() && !principal.is_allowed(auth, path, access, recursive) {
-        return Err(unauthorized());
+}
+
+impl Authorizer<'_> {
+    fn check_request(&self, path: &[u8], request: KeysRequest) -> Result<AuthorizedRequest, KeysError> {
+        let mut guard = None;
+        match &request {
+            KeysRequest::Get { recursive, .. } => self.check("v2.get", KeyAccess::read(path, *recursive))?,
+            KeysRequest::Write { kind, .. } => self.check(write_action(kind), KeyAccess::write(path, kind))?,
+            KeysRequest::Watch { recursive, .. } => {
+                self.check("v2.watch", KeyAccess::read(path, *recursive))?;
+                guard = WatchPermissionCheck::new(self.view.auth(), &self.principal, path, *recursive);
+            }
+        }
+        Ok(AuthorizedRequest { request, guard })
     }
-    let guard = matches!(request, KeysRequest::Watch { .. })
-        .then(|| Box::new(WatchPermissionCheck::new(auth, principal, path, recursive)));
-    Ok(AuthorizedRequest { request, guard })
+
+    fn check(&self, action: &str, key: KeyAccess<'_>) -> Result<(), KeysError> {
+        self.decide(key).map_err(|cause| {
+            self.client
+                .audit_denial(self.principal.user_name(), action, key.path, &cause);
+            denied(&cause)
+        })
+    }
+
+    fn decide(&self, key: KeyAccess<'_>) -> Result<(), String> {
+        let KeyAccess {
+            path,
+            access,
+            recursive,
+            ..
+        } = key;
+        if self.principal != Principal::Host {
+            hosts_key::deny_access_settings_change(path, access)?;
+            if self.app.hosts_key.is_some() {
+                hosts_key::deny_cluster_dir_access(path, access, recursive)?;
+            }
+        }
+        if self.principal == Principal::Connection {
+            self.decide_by_connection(key)
+        } else if self.principal.is_allowed(self.view.auth(), path, access, recursive) {
+            Ok(())
+        } else {
+            Err(INSUFFICIENT_CREDENTIALS.to_owned())
+        }
+    }
+
+    fn decide_by_connection(&self, wanted: KeyAccess<'_>) -> Result<(), String> {
+        let key = Key::parse(wanted.path).map_err(|error| error.to_string())?;
+        let may = |is_tree| self.client.may_access(key.as_bytes(), wanted.access, is_tree);
+        if may(true) {
+            return Ok(());
+        }
+        // Reading a directory shows its children, so the permission for one key covers only a file. Without that
+        // permission the error must not reveal what the key is.
+        let is_directory = || {
+            self.view
+                .get_limited(&key, false, 1)
+                .is_ok_and(|node| node.is_none_or(|node| node.dir))
+        };
+        let is_tree = wanted.recursive || wanted.is_directory || may(false) && is_directory();
+        if may(is_tree) {
+            return Ok(());
+        }
+        let is_tree = is_tree || wanted.path.ends_with(b"/");
+        Err(self.client.explain_denied_key(key.as_bytes(), wanted.access, is_tree))
+    }
 }

@@ -5,6 +5,7 @@ use crate::api::body::{self, Body};
 use crate::api::error::{self, KeysError, request_error};
 use crate::api::{ApiResponse, AppState, X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
 use crate::budget::{ConnectionClass, ConnectionMemory, Permit, RequestBodyMemory, Reservation};
+use crate::client::AuditedChange;
 use crate::handle::{AdmissionError, Handle};
 use crate::http::form;
 use crate::http::timeouts::ConnectionState;
@@ -14,6 +15,7 @@ use crate::requests::{PublishedState, WatchRequest};
 use crate::v2::auth::{self, AuthorizedRequest};
 use crate::v2::keys_parse::{self, KeysRequest};
 use crate::v2::watch;
+use berth_replica::{Reply, ReplyError};
 use berth_store::{Key, Kind, NodeView, StoreError, code};
 use bytes::Bytes;
 use http::request::Parts;
@@ -113,7 +115,7 @@ pub(crate) async fn execute(
     let AuthorizedRequest { request, guard } = authorized;
     match request {
         KeysRequest::Get { key, recursive, quorum } => execute_get(app, &state.account, &key, recursive, quorum).await,
-        KeysRequest::Write { kind, brief } => write(app, &state.account, kind, brief).await,
+        KeysRequest::Write { kind, brief } => write(app, state, kind, brief).await,
         KeysRequest::Watch {
             key,
             recursive,
@@ -261,16 +263,29 @@ async fn render_large_listing(
     read.await.map_err(|_| AdmissionError::Stopped.into())
 }
 
-async fn write(
-    app: &AppState,
-    account: &Arc<ConnectionMemory>,
-    kind: Kind,
-    brief: bool,
-) -> Result<KeysResponse, KeysError> {
+/// Logs the result of a write, unless that is unknown.
+pub(crate) fn finish_audit(audited: AuditedChange<'_>, reply: &Reply) {
+    match &reply.outcome {
+        Ok(applied) => audited.finish(true, applied.events.last().map(|event| event.index)),
+        Err(ReplyError::Store(_)) => audited.finish(false, None),
+        Err(_) => {}
+    }
+}
+
+async fn write(app: &AppState, state: &ConnectionState, kind: Kind, brief: bool) -> Result<KeysResponse, KeysError> {
+    let account = &state.account;
+    let describe = || {
+        (
+            auth::write_action(&kind).to_owned(),
+            kind.key().into_iter().map(Key::to_string).collect(),
+        )
+    };
+    let audited = state.client.audit_change(describe);
     let reply = app
         .handle
         .propose_as(account.connection_class(), kind, Permit::default())
         .await?;
+    finish_audit(audited, &reply);
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
     // A successful v2 write always produces exactly one event, so a missing one is an internal error.

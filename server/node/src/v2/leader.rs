@@ -22,8 +22,12 @@ pub(crate) async fn serve_leader_election(
     request: Request,
 ) -> Result<Response, LockError> {
     require_method(request.method(), "GET,PUT,DELETE")?;
-    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), LEADER_PATH_PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
+    let queue = Queue::new(
+        &app.handle,
+        credentials.account.connection_class(),
+        &lock_name_from_uri(request.uri(), LEADER_PATH_PREFIX)?,
+    )?;
     authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
     let params = Parameters::read(request).await?;

@@ -9,7 +9,7 @@ use crate::http::{form, path};
 use crate::v2::auth;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use berth_store::{StoreError, Value, code};
+use berth_store::{Access, StoreError, Value, code};
 use http::{HeaderValue, Method, Uri, header};
 use queue::{EntrySelector, LockRequest, Queue, QueueEntry};
 use std::sync::Arc;
@@ -37,8 +37,12 @@ const INDEX_AND_VALUE_CONFLICT: u16 = 208;
 /// POST acquires the lock, PUT renews it, DELETE releases it, and GET returns the holder.
 pub(crate) async fn serve_lock(State(app): State<Arc<AppState>>, request: Request) -> Result<Response, LockError> {
     require_method(request.method(), "GET,POST,PUT,DELETE")?;
-    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), LOCK_PATH_PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
+    let queue = Queue::new(
+        &app.handle,
+        credentials.account.connection_class(),
+        &lock_name_from_uri(request.uri(), LOCK_PATH_PREFIX)?,
+    )?;
     authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
     let params = Parameters::read(request).await?;
@@ -77,7 +81,19 @@ pub(crate) async fn authorize(
     credentials: RequestCredentials<'_>,
     method: &Method,
 ) -> Result<(), LockError> {
-    let authorized = auth::authorize_lock(app, credentials, queue.path(), method).await;
+    // A container's lock is named like one of its keys.
+    let is_restricted = credentials.client.restricted().is_some();
+    let key = auth::KeyAccess {
+        path: if is_restricted { queue.name() } else { queue.path() },
+        access: if *method == Method::GET {
+            Access::Read
+        } else {
+            Access::Write
+        },
+        recursive: false,
+        is_directory: true,
+    };
+    let authorized = auth::authorize_all(app, credentials, "v2.lock", &[key]).await;
     authorized.map_err(LockError::NotPermitted)
 }
 

@@ -5,6 +5,8 @@ mod syntax;
 
 pub(crate) use request::require_json;
 
+use crate::api::auth::RequestCredentials;
+use crate::api::client_urls::members_for;
 use crate::api::error::{RouteError, require_method};
 use crate::api::{AppState, X_ETCD_CLUSTER_ID};
 use crate::handle::Handle;
@@ -23,8 +25,8 @@ const LEADER_PATH_SEGMENT: &str = "leader";
 
 impl AppState {
     /// All members, sorted by ID.
-    fn list_members(&self) -> Vec<Member> {
-        let members = self.handle.cluster.members_for_clients().into_iter();
+    fn list_members(&self, request: &Request) -> Vec<Member> {
+        let members = members_for(self, RequestCredentials::new(request.headers(), request.extensions())).into_iter();
         members
             .map(|member| Member {
                 id: format!("{:x}", member.id),
@@ -60,9 +62,11 @@ impl AppState {
     }
 
     /// The leader, if there is one.
-    fn current_leader(&self) -> Option<Member> {
+    fn current_leader(&self, request: &Request) -> Option<Member> {
         let leader = format!("{:x}", self.handle.latest_state().status.leader);
-        self.list_members().into_iter().find(|member| member.id == leader)
+        self.list_members(request)
+            .into_iter()
+            .find(|member| member.id == leader)
     }
 
     async fn add_member(&self, request: Request) -> Result<Response, RouteError> {
@@ -146,7 +150,7 @@ pub(crate) async fn serve_members(State(app): State<Arc<AppState>>, request: Req
         Method::GET => Ok(app.json_response(
             StatusCode::OK,
             &MembersBody {
-                members: app.list_members(),
+                members: app.list_members(&request),
             },
         )),
         Method::POST => app.add_member(request).await,
@@ -165,7 +169,7 @@ pub(crate) async fn serve_member(
     request: Request,
 ) -> Response {
     let response = match (request.method(), rest.as_str()) {
-        (&Method::GET, LEADER_PATH_SEGMENT) => match app.current_leader() {
+        (&Method::GET, LEADER_PATH_SEGMENT) => match app.current_leader(&request) {
             Some(leader) => Ok(app.json_response(StatusCode::OK, &leader)),
             None => Err(RouteError::DuringElection),
         },
@@ -180,12 +184,12 @@ pub(crate) async fn serve_member(
 }
 
 /// `/berth/members`: the member list plus leader and learner status, which etcd's v2 list lacks.
-pub(crate) async fn member_roles(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
-    require_method(&method, "GET,HEAD")?;
-    let leader = app.current_leader().map(|leader| leader.id);
+pub(crate) async fn member_roles(State(app): State<Arc<AppState>>, request: Request) -> Result<Response, RouteError> {
+    require_method(request.method(), "GET,HEAD")?;
+    let leader = app.current_leader(&request).map(|leader| leader.id);
     let membership = app.handle.cluster.membership();
     let learners: Vec<String> = membership.learners.iter().map(|id| format!("{id:x}")).collect();
-    let members = app.list_members().into_iter().map(|member| Standing {
+    let members = app.list_members(&request).into_iter().map(|member| Standing {
         is_leader: leader.as_ref() == Some(&member.id),
         is_learner: learners.contains(&member.id),
         member,
@@ -197,11 +201,12 @@ pub(crate) async fn member_roles(State(app): State<Arc<AppState>>, method: Metho
 }
 
 /// The client URLs as text, sorted.
-pub(crate) async fn serve_machines(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
-    require_method(&method, "GET,HEAD")?;
-    let members = app.handle.cluster.members_for_clients().into_iter();
+pub(crate) async fn serve_machines(State(app): State<Arc<AppState>>, request: Request) -> Result<Response, RouteError> {
+    require_method(request.method(), "GET,HEAD")?;
+    let members = app.list_members(&request).into_iter();
     let mut urls: Vec<String> = members.flat_map(|member| member.client_urls).collect();
     urls.sort();
+    urls.dedup();
     let text = HeaderValue::from_static("text/plain; charset=utf-8");
     Ok(([(header::CONTENT_TYPE, text)], urls.join(", ")).into_response())
 }

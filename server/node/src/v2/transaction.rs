@@ -7,10 +7,11 @@ use crate::api::{ApiResponse, AppState};
 use crate::budget::Permit;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
-use crate::v2::keys::{KeysResponse, read_body};
+use crate::v2::auth::KeyAccess;
+use crate::v2::keys::{KeysResponse, finish_audit, read_body};
 use crate::v2::{auth, keys_parse, members};
 use axum::response::IntoResponse as _;
-use berth_store::{Access, Condition, Key, Kind, MAX_TTL_SECONDS, Precondition, Put, StoreError, Transaction, code};
+use berth_store::{Condition, Key, Kind, MAX_TTL_SECONDS, Precondition, Put, StoreError, Transaction, code};
 use berth_wire::transaction::{self as wire, DeleteWrite, SetWrite, Write};
 use http::{Request, StatusCode, header};
 use hyper::body::Incoming;
@@ -47,7 +48,11 @@ async fn try_respond(
     let transaction = parse(&document)?;
     drop(document);
     let credentials = RequestCredentials::new(&head.headers, &head.extensions);
-    auth::authorize_all(app, credentials, &required_permissions(&transaction)).await?;
+    auth::authorize_all(app, credentials, "v2.transaction", &required_permissions(&transaction)).await?;
+    let audited = state.client.audit_change(|| {
+        let keys = transaction.writes.iter().filter_map(Kind::key);
+        ("v2.transaction".to_owned(), keys.map(Key::to_string).collect())
+    });
     let kind = Kind::Transaction(transaction);
     if let Some(name) = app.handle.incompatible_member(&kind) {
         let cause = format!("member {name} does not know transactions, or has not connected yet");
@@ -58,6 +63,7 @@ async fn try_respond(
         .propose_as(state.account.connection_class(), kind, Permit::default())
         .await?;
     drop(upload);
+    finish_audit(audited, &reply);
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
     let index = applied.events.last().map_or(reply.index, |event| event.index);
@@ -85,8 +91,8 @@ async fn try_respond(
     })
 }
 
-/// The permissions that a transaction needs, as (path, access, recursive) per key.
-fn required_permissions(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
+/// The permissions that a transaction needs.
+fn required_permissions(transaction: &Transaction) -> Vec<KeyAccess<'_>> {
     let conditions = transaction.conditions.iter().map(|condition| &condition.key);
     let leases = transaction
         .writes
@@ -94,11 +100,12 @@ fn required_permissions(transaction: &Transaction) -> Vec<(&[u8], Access, bool)>
         .filter_map(|kind| kind.single_put()?.lease.as_ref());
     let read = conditions
         .chain(leases)
-        .map(|key| (key.as_bytes(), Access::Read, false));
-    let written = transaction.writes.iter().filter_map(|kind| {
-        let recursive = matches!(kind, Kind::Delete { recursive: true, .. });
-        Some((kind.key()?.as_bytes(), Access::Write, recursive))
-    });
+        .map(|key| KeyAccess::read(key.as_bytes(), false));
+    let written = transaction
+        .writes
+        .iter()
+        .filter_map(|kind| Some(KeyAccess::write(kind.key()?.as_bytes(), kind)));
+
     written.chain(read).collect()
 }
 

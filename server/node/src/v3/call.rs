@@ -1,21 +1,24 @@
 //! The per-RPC context: caller identity, and the read and write paths shared by all handlers.
 
+use super::audit::{self, Rejection};
 use super::failure::RpcFailure;
 use super::inbound::ApiMessage;
 use super::outbound::{Encoding, Reply};
 use super::token;
-use crate::api::{AppState, auth};
+use crate::api::AppState;
+use crate::api::auth::{self, Credential, RequestCredentials};
 use crate::budget::{
     ConnectionClass, ConnectionMemory, MemoryGuard, Permit, RequestBodyMemory, Reservation, StoreVersionPin,
 };
+use crate::client::Client;
 use crate::requests::{PublishedState, SharedNodeState};
 use crate::v3_shared::ServingState;
 use berth_etcd3::{Done, Error, ResponseHeader};
 use berth_mvcc::{Keyspace, TxnOutcome};
-use berth_store::{Caller, CallerPermissions, Kind, V3_FEATURE_LEVEL, V3Command, V3Write};
+use berth_store::{Auth, Caller, CallerPermissions, Kind, V3_FEATURE_LEVEL, V3Command, V3Write};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
-use http::{HeaderMap, header};
+use http::HeaderMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -45,8 +48,9 @@ pub(super) struct CallState {
     pub(super) app: Arc<AppState>,
     pub(super) encoding: Encoding,
     pub(super) headers: HeaderMap,
-    /// The common name of the client's certificate.
-    cert_name: Option<Arc<str>>,
+    pub(super) client: Arc<Client>,
+    /// The method's name, for the audit log.
+    pub(super) method: &'static str,
     charge: MemoryGuard,
     upload: Mutex<Option<RequestBodyMemory>>,
 }
@@ -90,7 +94,7 @@ impl Call {
         account: &Arc<ConnectionMemory>,
         encoding: Encoding,
         headers: HeaderMap,
-        cert_name: Option<Arc<str>>,
+        client: &Arc<Client>,
     ) -> Call {
         let fields = headers
             .iter()
@@ -100,10 +104,23 @@ impl Call {
             app: Arc::clone(app),
             encoding,
             headers,
-            cert_name,
+            client: Arc::clone(client),
+            method: "",
             charge,
             upload: Mutex::default(),
         }))
+    }
+
+    pub(super) fn set_method(&mut self, name: &'static str) {
+        self.0.method = name;
+    }
+
+    pub(super) fn credentials(&self) -> RequestCredentials<'_> {
+        RequestCredentials {
+            headers: &self.headers,
+            client: &self.client,
+            account: self.connection_memory(),
+        }
     }
 
     pub(super) fn connection_memory(&self) -> &Arc<ConnectionMemory> {
@@ -241,61 +258,47 @@ impl Call {
         Ok(self.app.handle.quorum_read().await??)
     }
 
-    /// Authenticates the caller without keeping a version of the store alive during a slow password check.
-    async fn authenticate_caller(&self) -> Result<Caller, RpcFailure> {
-        if self
-            .app
-            .hosts_key
-            .as_ref()
-            .is_some_and(|key| key.authenticates(&self.headers))
-        {
-            return Ok(Caller::Cluster);
-        }
-        let credential = self
-            .headers
-            .get("token")
-            .or_else(|| self.headers.get(header::AUTHORIZATION));
-        match credential
-            .map(|credential| credential.as_bytes())
-            .filter(|credential| !credential.is_empty())
-        {
-            Some(credential)
-                if credential
-                    .get(..6)
-                    .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic ")) =>
-            {
-                let user = Box::pin(auth::authenticate_by_password(&self.app, &self.headers)).await?;
-                Ok(user.map_or(Caller::Anonymous, |user| Caller::logged_in(&user)))
+    /// Authenticates the caller. For a container or person, the member that receives a call is the only one that
+    /// checks it, and the log has the unrestricted caller (ADR 32).
+    async fn authenticate_caller(&self) -> Result<Caller, Rejection> {
+        Ok(match self.credentials().select(&self.app, true) {
+            Credential::Absent => Caller::Anonymous,
+            Credential::Host | Credential::Connection => Caller::Cluster,
+            Credential::Misplaced => return Err(Rejection::Misplaced),
+            Credential::Certificate(name) => Caller::Certified(name.to_owned()),
+            Credential::Password => {
+                let user = Box::pin(auth::verify_password(&self.app, self.credentials())).await;
+                let user = user.map_err(|error| Rejection::Login(error.into()))?;
+                user.map_or(Caller::Anonymous, |user| Caller::logged_in(&user))
             }
-            Some(credential) => {
+            Credential::Token(token) => {
                 let published = self.app.handle.latest_state();
-                let users = published.view.auth();
-                let token = credential.strip_prefix(b"Bearer ").unwrap_or(credential);
-                let user =
-                    token::Signer::from_view(self, &published.view).and_then(|signer| signer.verify(token, users));
-                Ok(Caller::logged_in(user.ok_or(Error::InvalidAuthToken)?))
+                let signer = token::Signer::from_view(self, &published.view);
+                let user = signer.and_then(|signer| signer.verify(token, published.view.auth()));
+                let user = user.ok_or_else(|| Rejection::denied(Error::InvalidAuthToken, &Caller::Anonymous, None))?;
+                self.connection_memory().raise_connection_class(ConnectionClass::User);
+                Caller::logged_in(user)
             }
-            None => Ok(self
-                .cert_name
-                .as_deref()
-                .map_or(Caller::Anonymous, |name| Caller::Certified(name.to_owned()))),
-        }
+        })
+    }
+
+    /// The permissions of this call, whose caller [`Call::authorize`] has returned.
+    pub(super) fn permissions<'a>(&'a self, users: &'a Auth, caller: &Caller) -> Result<CallerPermissions<'a>, Error> {
+        self.client
+            .v3_permissions()
+            .map_or_else(|| users.caller_permissions(caller), Ok)
     }
 
     async fn authorize_locally(
         &self,
         check: &impl PermissionCheck,
-    ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
+    ) -> Result<(Caller, Arc<PublishedState>), Rejection> {
         let caller = self.authenticate_caller().await?;
         let published = self.app.handle.latest_state();
-        match caller {
-            Caller::Anonymous => {}
-            Caller::Cluster => self.connection_memory().raise_connection_class(ConnectionClass::Host),
-            Caller::Certified(_) | Caller::LoggedIn { .. } => {
-                self.connection_memory().raise_connection_class(ConnectionClass::User)
-            }
-        }
-        check(&published.view.auth().caller_permissions(&caller)?, published.view.v3())?;
+        let permissions = self.permissions(published.view.auth(), &caller);
+        let permissions = permissions.map_err(|error| Rejection::denied(error, &caller, None))?;
+        check(&permissions, published.view.v3())
+            .map_err(|error| Rejection::denied(error, &caller, permissions.into_denied()))?;
         Ok((caller, published))
     }
 
@@ -307,17 +310,22 @@ impl Call {
     ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
         match self.authorize_locally(&check).await {
             Err(error) => Box::pin(self.authorize_after_catch_up(&check, error)).await,
-            permitted => permitted,
+            Ok(permitted) => Ok(permitted),
         }
     }
 
     async fn authorize_after_catch_up(
         &self,
         check: &impl PermissionCheck,
-        error: RpcFailure,
+        rejection: Rejection,
     ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
-        self.wait_for_quorum_read().await.map_err(|_| error)?;
-        self.authorize_locally(check).await
+        let may_change = self.client.restricted().is_none() && self.wait_for_quorum_read().await.is_ok();
+        let result = if may_change {
+            self.authorize_locally(check).await
+        } else {
+            Err(rejection)
+        };
+        result.map_err(|rejection| rejection.log(&self.client, self.method))
     }
 
     /// Authorizes a read, and returns the caller and the state to read from.
@@ -330,11 +338,12 @@ impl Call {
             return self.authorize(check).await;
         }
         self.wait_for_quorum_read().await?;
-        self.authorize_locally(&check).await
+        let result = self.authorize_locally(&check).await;
+        result.map_err(|rejection| rejection.log(&self.client, self.method))
     }
 
-    /// Proposes a write. Permissions are checked again at apply time; [`Call::authorize`] only keeps
-    /// unauthorized writes out of the log.
+    /// Proposes a write. It must have passed [`Call::authorize`]. A user's permissions are checked again at apply
+    /// time.
     pub(super) async fn write(&self, caller: Caller, write: V3Write) -> Result<WriteResult, RpcFailure> {
         self.write_with_permit(caller, write, Permit::default()).await
     }
@@ -347,6 +356,10 @@ impl Call {
         permit: Permit,
     ) -> Result<WriteResult, RpcFailure> {
         self.check_has_leader()?;
+        let _slot = self.client.wait_to_write().await;
+        let audited = self
+            .client
+            .audit_change(|| (audit::action(self.method), audit::objects(&write)));
         let kind = Kind::V3(V3Command { caller, write });
         let reply = self
             .app
@@ -354,6 +367,7 @@ impl Call {
             .propose_as(self.connection_memory().connection_class(), kind, permit)
             .await?;
         let applied = reply.outcome?.v3.ok_or(Error::Timeout)?;
+        audited.finish(applied.outcome.is_ok(), u64::try_from(applied.revision).ok());
         Ok(WriteResult {
             outcome: applied.outcome?,
             header: self.header_at(applied.revision),

@@ -1,6 +1,6 @@
 //! v3 errors as returned to clients.
 
-use crate::api::error::KeysError;
+use crate::api::error::{HALF_FULL, KeysError};
 use crate::handle::AdmissionError;
 use berth_etcd3::Error;
 use berth_grpc::{Code, RpcStatus, Status};
@@ -74,6 +74,7 @@ impl From<AdmissionError> for RpcFailure {
                 "this member was restored from a backup, and its original cluster is still running",
             ),
             AdmissionError::DiskFull | AdmissionError::MemoryFull => Error::NoSpace.into(),
+            AdmissionError::HalfFull => RpcFailure::new(Code::ResourceExhausted, HALF_FULL),
             AdmissionError::Overloaded => Error::TooManyRequests.into(),
             AdmissionError::Stopped => Error::Stopped.into(),
         }

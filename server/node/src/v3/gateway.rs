@@ -54,13 +54,7 @@ pub(crate) async fn respond(
         }
     };
     let deadline = parse_deadline(&head.headers);
-    let call = Call::new(
-        app,
-        &state.account,
-        Encoding::Json,
-        head.headers,
-        state.client_common_name().cloned(),
-    );
+    let call = Call::new(app, &state.account, Encoding::Json, head.headers, &state.client);
     let reply = tokio::select! {
         biased;
         failure = wait_for_deadline(deadline) => Err(failure),
@@ -110,12 +104,16 @@ pub(super) fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStrea
 
 /// Whether the request's `Origin` is neither this member's own nor allowed by CORS.
 fn is_disallowed_origin(app: &AppState, headers: &HeaderMap) -> bool {
+    is_cross_origin(headers) && app.cors.allow_origin_header(headers).is_none()
+}
+
+/// Whether a browser sent the request for a page of another site.
+pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return false;
     };
     let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    let is_own = site.is_some_and(|(_, site)| headers.get(header::HOST).is_some_and(|host| host == site));
-    !is_own && app.cors.allow_origin_header(headers).is_none()
+    !site.is_some_and(|(_, site)| headers.get(header::HOST).is_some_and(|host| host == site))
 }
 
 fn json_response(status: StatusCode, body: Body) -> ApiResponse {

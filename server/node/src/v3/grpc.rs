@@ -7,6 +7,7 @@ use super::outbound::{Encoding, Reply};
 use super::services::{InFlightCall, KV_SERVICE_NAME};
 use crate::api::AppState;
 use crate::budget::ConnectionMemory;
+use crate::client::Client;
 use berth_grpc::{Code, MessageReader, Status};
 use berth_http2::{RequestBody, Service};
 use bytes::Bytes;
@@ -22,8 +23,7 @@ use std::task::{Context, Poll, ready};
 pub(crate) struct GrpcService {
     pub(crate) app: Arc<AppState>,
     pub(crate) account: Arc<ConnectionMemory>,
-    /// The common name of the client's certificate.
-    pub(crate) cert_name: Option<Arc<str>>,
+    pub(crate) client: Arc<Client>,
 }
 
 impl Service for GrpcService {
@@ -47,13 +47,7 @@ impl Service for GrpcService {
             // thousands of calls, and all are polled before the close takes effect.
             return Box::pin(std::future::pending());
         }
-        let call = Call::new(
-            &self.app,
-            &self.account,
-            Encoding::Grpc,
-            headers,
-            self.cert_name.clone(),
-        );
+        let call = Call::new(&self.app, &self.account, Encoding::Grpc, headers, &self.client);
         let account = Arc::clone(&self.account);
         Box::pin(async move {
             let reply = {

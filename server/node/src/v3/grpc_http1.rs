@@ -55,8 +55,8 @@ async fn run(
     let (path, body) = (head.uri.path(), MessageReader::new(GrpcBody::Http1(Some(incoming))));
     let mut running = InFlightCall::start_by_grpc_path(path, &app.handle.shared, &state.account)
         .ok_or_else(|| RpcFailure::new(Code::Unimplemented, format!("unknown method {path:.200}")))?;
-    let (deadline, name) = (parse_deadline(&head.headers), state.client_common_name().cloned());
-    let call = Call::new(app, &state.account, Encoding::Grpc, head.headers, name);
+    let deadline = parse_deadline(&head.headers);
+    let call = Call::new(app, &state.account, Encoding::Grpc, head.headers, &state.client);
     let reply = tokio::select! {
         biased;
         failure = wait_for_deadline(deadline) => return Err(failure),

@@ -173,7 +173,7 @@ fn uses_many_leases(txn: &TxnRequest) -> bool {
 async fn serialize_lease_checks(call: &Call) -> Result<Option<Permit>, RpcFailure> {
     let is_restricted = {
         let (caller, published) = call.authorize(allow_any_user).await?;
-        published.view.auth().caller_permissions(&caller)?.check_root().is_err()
+        call.permissions(published.view.auth(), &caller)?.check_root().is_err()
     };
     Ok(if is_restricted {
         Some(wait_for_slot(&call.app.costly_txns).await?)

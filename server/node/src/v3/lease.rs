@@ -42,6 +42,10 @@ pub(super) async fn create_lease(call: &Call, request: LeaseGrantRequest) -> Res
 }
 
 pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, RpcFailure> {
+    // A container's permission is not checked again at apply time, so it needs the lease's current keys.
+    if call.client.restricted().is_some() {
+        call.wait_for_quorum_read().await?;
+    }
     let (caller, _) = call
         .authorize(|permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_lease(id, keyspace))
         .await?;
@@ -68,7 +72,16 @@ pub(super) fn keep_alive(call: Call, inbound: RpcRequestBody) -> Reply {
 /// Renews a lease. A missing lease is reported as TTL 0, not as an error.
 async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
     let _renewal = call.connection_memory().track_memory(RENEWAL_OVERHEAD_BYTES);
-    call.authorize(allow_any_user).await?;
+    // etcd lets any user renew any lease.
+    let is_user = call.client.restricted().is_none();
+    let may_renew = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| {
+        if is_user {
+            Ok(())
+        } else {
+            permissions.check_lease(id, keyspace)
+        }
+    };
+    call.authorize(may_renew).await?;
     query_leader(&call, id, true).await?;
     Metrics::add(&call.shared().v3.counts.renewals, 1);
     let ttl = call

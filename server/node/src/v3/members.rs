@@ -3,10 +3,9 @@
 //! Every new member starts as a Raft learner and is promoted automatically once caught up. Only a member
 //! explicitly added as a learner waits for manual promotion and is reported as one.
 
-use std::net::SocketAddr;
-
 use super::call::{Call, require_root};
 use super::failure::RpcFailure;
+use crate::api::client_urls::{is_local, members_for, with_host_of};
 use crate::api::member_urls::validate_and_sort_urls;
 use crate::membership::{ChangeOutcome, MembershipChange};
 use berth_etcd3::cluster::{
@@ -97,7 +96,7 @@ pub(super) fn is_learner(call: &Call, id: u64) -> bool {
 fn members_response(call: &Call) -> MembersResponse {
     let cluster = &call.app.handle.cluster;
     let links = cluster.links();
-    let members = cluster.members_for_clients().into_iter().map(|member| {
+    let members = members_for(&call.app, call.credentials()).into_iter().map(|member| {
         let is_down = links.get(&member.id).is_some_and(|link| !link.is_up());
         let peer_url = member.peer_urls.first().filter(|_| is_down);
         let client_urls = member.client_urls.iter().map(|url| {
@@ -124,14 +123,7 @@ fn members_response(call: &Call) -> MembersResponse {
 /// the same loopback URL, so `etcdctl endpoint health --cluster` would otherwise reach the local member
 /// instead of one that is down.
 fn replace_loopback_host(client_url: &str, peer_url: &str) -> Option<String> {
-    let (scheme, address) = client_url.split_once("://")?;
-    let address = address
-        .trim_end_matches('/')
-        .parse::<SocketAddr>()
-        .ok()
-        .filter(|address| address.ip().is_loopback())?;
-    let (host, _) = peer_url.split_once("://")?.1.rsplit_once(':')?;
-    Some(format!("{scheme}://{host}:{}", address.port()))
+    with_host_of(client_url, peer_url).filter(|_| is_local(client_url))
 }
 
 fn parse_peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {

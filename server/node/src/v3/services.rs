@@ -1,18 +1,23 @@
 //! The v3 method table: gRPC names, JSON gateway paths and handlers.
 
+use super::audit::{self, Rejection};
 use super::call::Call;
 use super::failure::RpcFailure;
 use super::inbound::{ApiMessage, RpcRequestBody};
 use super::outbound::Reply;
 use super::{concurrency, kv, lease, listing, maintenance, members, snapshot, users, watch};
 use crate::budget::{ConnectionMemory, MemoryGuard, Reservation};
+use crate::client::{Client, Restricted};
 use crate::metrics::Metrics;
 use crate::requests::SharedNodeState;
 use crate::v3_shared::CallCounts;
+use berth_etcd3::Error;
 use berth_grpc::Code;
+use berth_store::Caller;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The gRPC name of the `KV` service. Unlike `Lock` calls, its calls never wait for another call.
 pub(super) const KV_SERVICE_NAME: &str = "etcdserverpb.KV";
@@ -118,6 +123,36 @@ methods! {
 /// Methods served even while some members do not support v3.
 const ALWAYS_AVAILABLE_METHODS: [&str; 3] = ["Status", "MemberList", "Check"];
 
+/// The allowlist of methods. Their handlers then check the keys.
+fn is_open_to(restricted: Restricted, method: &str) -> bool {
+    match method {
+        "Range" | "Put" | "Txn" | "DeleteRange" | "Watch" | "LeaseTimeToLive" | "Leader" | "Observe" | "MemberList"
+        | "Status" | "Alarm" | "AuthStatus" | "Check" => true,
+        "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive" | "Lock" | "Unlock" | "Campaign" | "Proclaim" | "Resign" => {
+            restricted == Restricted::Container
+        }
+        "LeaseLeases" => restricted == Restricted::ReadOnly,
+        _ => false,
+    }
+}
+
+/// Methods that change the store without [`Call::write`], which audits the others.
+const MEMBERSHIP_METHODS: [&str; 5] = [
+    "MemberAdd",
+    "MemberRemove",
+    "MemberUpdate",
+    "MemberPromote",
+    "MoveLeader",
+];
+
+async fn run_audited(method: &Method, call: Call, inbound: RpcRequestBody) -> Result<Reply, RpcFailure> {
+    let client = Arc::clone(&call.client);
+    let audited = client.audit_change(|| (audit::action(method.name), vec!["members".to_owned()]));
+    let reply = (method.run)(call, inbound).await;
+    audited.finish(reply.is_ok(), None);
+    reply
+}
+
 async fn read_request_and_handle<Q: ApiMessage, A, F: Future<Output = Result<A, RpcFailure>>>(
     call: Call,
     inbound: RpcRequestBody,
@@ -162,6 +197,8 @@ pub(super) struct InFlightCall {
     /// Set only with `--metrics extensive`.
     started: Option<Instant>,
     pub(super) charge: MemoryGuard,
+    /// Counts the call against its container's limit.
+    permit: Option<OwnedSemaphorePermit>,
     /// The gRPC status code; `Cancelled` until the call completes.
     pub(super) code: i32,
 }
@@ -198,6 +235,7 @@ impl InFlightCall {
         let running = InFlightCall {
             method: METHODS.iter().position(is_match)?,
             started: None,
+            permit: None,
             charge: account.track_memory(CALL_OVERHEAD_BYTES),
             shared: Arc::clone(shared),
             code: Code::Cancelled as i32,
@@ -211,14 +249,31 @@ impl InFlightCall {
         METHODS[self.method].kind != "unary"
     }
 
+    fn admit(&mut self, client: &Client, method: &str) -> Result<(), RpcFailure> {
+        if client
+            .restricted()
+            .is_some_and(|restricted| !is_open_to(restricted, method))
+        {
+            return Err(Rejection::denied(Error::PermissionDenied, &Caller::Anonymous, None).log(client, method));
+        }
+        self.permit = client.try_open_call().map_err(|_| Error::TooManyRequests)?;
+        Ok(())
+    }
+
     /// Checks that the RPC may proceed, then runs its method's handler.
-    pub(super) async fn run(&mut self, call: Call, inbound: RpcRequestBody) -> Result<Reply, RpcFailure> {
+    pub(super) async fn run(&mut self, mut call: Call, inbound: RpcRequestBody) -> Result<Reply, RpcFailure> {
         let method = &METHODS[self.method];
         self.started = call.app.extensive_metrics.then(Instant::now);
+        call.set_method(method.name);
+        self.admit(&call.client, method.name)
+            .inspect_err(|failure| self.code = failure.code)?;
         let reply = match call
             .check_can_serve(!ALWAYS_AVAILABLE_METHODS.contains(&method.name))
             .await
         {
+            Ok(()) if call.client.is_person() && MEMBERSHIP_METHODS.contains(&method.name) => {
+                Box::pin(run_audited(method, call, inbound)).await
+            }
             Ok(()) => (method.run)(call, inbound).await,
             Err(error) => Err(error),
         };

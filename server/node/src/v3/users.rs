@@ -30,6 +30,9 @@ pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<Aut
     let (name, password) = (request.name.as_bytes(), request.password.as_bytes());
     let hash = user.as_ref().map(|user| user.hash.as_str());
     let is_valid = call.app.passwords.check(name, password, hash).await?;
+    if !is_valid {
+        crate::api::auth::audit_failed_login(&call.client, user.as_deref());
+    }
     let user = user.filter(|_| is_valid).ok_or(Error::AuthFailed)?;
     Ok(AuthenticateResponse {
         header: call.header(),
@@ -136,7 +139,7 @@ pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesRes
     let (caller, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
     let users = published.view.auth();
     if caller.name() != Some(&name) {
-        users.caller_permissions(&caller)?.check_root()?;
+        call.permissions(users, &caller)?.check_root()?;
     }
     Ok(RolesResponse {
         header: call.header(),
@@ -155,7 +158,7 @@ pub(super) async fn get_role(call: Call, RoleName { role }: RoleName) -> Result<
     let users = published.view.auth();
     let user = caller.name().and_then(|name| users.user(name));
     if !user.is_some_and(|user| user.has_role(&role)) {
-        users.caller_permissions(&caller)?.check_root()?;
+        call.permissions(users, &caller)?.check_root()?;
     }
     Ok(AuthRoleGetResponse {
         header: call.header(),

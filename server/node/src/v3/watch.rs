@@ -80,6 +80,7 @@ pub(super) fn watch(call: Call, inbound: RpcRequestBody) -> Reply {
 struct Watch {
     slot: WatchSlot,
     _charge: MemoryGuard,
+    _permit: Option<tokio::sync::OwnedSemaphorePermit>,
     interest: WatchSpec,
     caller: Caller,
     with_previous: bool,
@@ -252,6 +253,8 @@ impl WatchStream {
         if self.open.contains_key(&request.watch_id) && request.watch_id != 0 || request.watch_id < 0 {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
+        let permit = self.call.client.try_open_call();
+        let permit = permit.map_err(|_| format_cancel_reason(&berth_etcd3::Error::TooManyRequests.into()))?;
         let revision = published.view.v3().revision();
         if interest.start == 0 {
             interest.start = revision + 1;
@@ -278,6 +281,7 @@ impl WatchStream {
                 .call
                 .connection_memory()
                 .track_memory(WATCH_OVERHEAD_BYTES + queue_bytes + interest.key.len() + interest.end.len()),
+            _permit: permit,
             slot,
             interest,
             caller,

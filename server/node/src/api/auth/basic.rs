@@ -21,10 +21,7 @@ pub(crate) fn parse_basic_auth(headers: &HeaderMap) -> BasicAuth {
     let Some(value) = value.filter(|value| !value.is_empty()) else {
         return BasicAuth::Absent;
     };
-    let code = value
-        .split_at_checked(BASIC_SCHEME_PREFIX.len())
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BASIC_SCHEME_PREFIX));
-    let pair = code.and_then(|(_, code)| decode_base64(code));
+    let pair = strip_scheme(value).and_then(decode_base64);
     let Some(pair) = pair else {
         return BasicAuth::Malformed;
     };
@@ -35,6 +32,12 @@ pub(crate) fn parse_basic_auth(headers: &HeaderMap) -> BasicAuth {
         },
         None => BasicAuth::Malformed,
     }
+}
+
+/// What follows `Basic ` in a header's value.
+pub(super) fn strip_scheme(value: &[u8]) -> Option<&[u8]> {
+    let (scheme, code) = value.split_at_checked(BASIC_SCHEME_PREFIX.len())?;
+    scheme.eq_ignore_ascii_case(BASIC_SCHEME_PREFIX).then_some(code)
 }
 
 /// Decodes strict base64: standard alphabet, padding required.

@@ -85,7 +85,7 @@ pub(crate) async fn serve_auth_enable(State(app): State<Arc<AppState>>, request:
         );
     }
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
-    if let Err(failure) = require_root(&app, credentials).await {
+    if let Err(failure) = require_root(&app, credentials, request.uri().path().as_bytes()).await {
         return error_response(&app, RouteError::Failed(failure), false);
     }
     let change = match *request.method() {
@@ -112,7 +112,7 @@ where
         return error_response(app, error, false);
     }
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
-    if let Err(failure) = require_root(app, credentials).await {
+    if let Err(failure) = require_root(app, credentials, request.uri().path().as_bytes()).await {
         return error_response(app, RouteError::Failed(failure), false);
     }
     let Some(account) = request.extensions().get::<Arc<ConnectionMemory>>().cloned() else {

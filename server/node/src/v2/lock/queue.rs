@@ -2,6 +2,7 @@
 //! waiter watches its predecessor, which avoids a thundering herd.
 
 use crate::api::error::{KeysError, LockError};
+use crate::budget::{ConnectionClass, Permit};
 use crate::handle::{AdmissionError, Handle};
 use crate::requests::{WatchReceiver, WatchRequest, WatchResponse};
 use berth_replica::ReplyError;
@@ -20,6 +21,7 @@ const IN_ORDER_KEY_DIGITS: usize = 20;
 
 /// The queue of one lock.
 pub(crate) struct Queue<'a> {
+    class: ConnectionClass,
     handle: &'a Handle,
     directory: Key,
 }
@@ -123,10 +125,21 @@ fn delete_command(key: Key) -> Kind {
 
 impl<'a> Queue<'a> {
     /// The queue of the named lock.
-    pub(crate) fn new(handle: &'a Handle, name: &[u8]) -> Result<Queue<'a>, StoreError> {
+    pub(crate) fn new(handle: &'a Handle, class: ConnectionClass, name: &[u8]) -> Result<Queue<'a>, StoreError> {
         let directory = Key::parse([LOCKS_PREFIX, name].concat())
             .map_err(|error| StoreError::new(code::INVALID_FIELD, error, 0))?;
-        Ok(Queue { handle, directory })
+        Ok(Queue {
+            class,
+            handle,
+            directory,
+        })
+    }
+
+    /// The lock's name, with a leading slash.
+    pub(crate) fn name(&self) -> &[u8] {
+        let path = self.path();
+        path.strip_prefix(&LOCKS_PREFIX[..LOCKS_PREFIX.len() - 1])
+            .unwrap_or(path)
     }
 
     /// The path of the v2 directory that holds the lock's queue.
@@ -240,9 +253,11 @@ impl<'a> Queue<'a> {
             request.value.clone()
         };
         let put = Put::file(self.directory.clone(), value.clone()).with_ttl(waiter_ttl(request.ttl));
-        let handle = self.handle.clone();
+        let (handle, class) = (self.handle.clone(), self.class);
         let created = self.handle.shared.budget.run_detached(value.len(), async move {
-            let reply = handle.propose(Kind::CreateInOrder(put)).await?;
+            let reply = handle
+                .propose_as(class, Kind::CreateInOrder(put), Permit::default())
+                .await?;
             let applied = reply.outcome?;
             let key = applied.event().map(|event| event.node.key.clone());
             Ok::<_, KeysError>(key.map(|key| EntryGuard { handle, key: Some(key) }))

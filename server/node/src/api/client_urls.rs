@@ -1,0 +1,80 @@
+//! The client URLs in member lists. Clients follow them, so each gets only URLs that it can reach.
+
+use crate::api::AppState;
+use crate::api::auth::RequestCredentials;
+use berth_replica::Member;
+use berth_wire::access::{ClientInfo, Identity};
+use http::uri::Authority;
+use http::{HeaderMap, HeaderName, header};
+use std::net::IpAddr;
+
+/// The scheme that a client used, if a proxy terminated its connection.
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// The members, with the URLs that are right for this request.
+pub(crate) fn members_for(app: &AppState, request: RequestCredentials<'_>) -> Vec<Member> {
+    let (cluster, client) = (&app.handle.cluster, &request.client.info);
+    let (mut members, links) = (cluster.members_for_clients(), cluster.links());
+    let used = used_url(client, request.headers);
+    for member in &mut members {
+        // Health checks of a member that is down must not reach one that is up.
+        let is_down = links.get(&member.id).is_some_and(|link| !link.is_up());
+        let own_host = member.peer_urls.first().filter(|_| is_down);
+        let replacement = own_host
+            .and_then(|peer_url| with_host_of(&used, peer_url))
+            .unwrap_or_else(|| used.clone());
+        // Among hosts, another member's local URL is right only if this host listens there too.
+        let is_elsewhere = app.host_pages.is_some() && !member.client_urls.contains(&client.url);
+        match client.identity {
+            Identity::Container(_) => (member.client_urls, member.peer_urls) = (vec![client.url.clone()], Vec::new()),
+            Identity::Person(_) => member.client_urls = vec![replacement],
+            _ if app.advertises_client_urls || client.url.is_empty() || is_local(&used) && !is_elsewhere => {}
+            Identity::Anonymous | Identity::Host | Identity::Certified(_) => {
+                for url in member.client_urls.iter_mut().filter(|url| is_local(url)) {
+                    url.clone_from(&replacement);
+                }
+                member.client_urls.sort();
+                member.client_urls.dedup();
+            }
+        }
+    }
+    members
+}
+
+/// The URL that the client used: by its `Host` header, or else by its connection.
+fn used_url(client: &ClientInfo, headers: &HeaderMap) -> String {
+    let named = headers.get(header::HOST).and_then(|host| {
+        // etcd's Go client 3.4 sends a whole URL.
+        let authority: Authority = host.to_str().ok()?.rsplit("://").next()?.parse().ok()?;
+        let is_https = match headers.get(FORWARDED_PROTO) {
+            Some(scheme) => scheme == "https",
+            None => client.url.starts_with("https:"),
+        };
+        let (scheme, default_port) = if is_https { ("https", 443) } else { ("http", 80) };
+        let is_proxied = headers.contains_key("x-forwarded-for");
+        let port = authority.port_u16().or(is_proxied.then_some(default_port))?;
+        Some(format!("{scheme}://{}:{port}", authority.host()))
+    });
+    named.unwrap_or_else(|| client.url.clone())
+}
+
+/// Splits `SCHEME://HOST:PORT`.
+fn split(url: &str) -> Option<(&str, &str, &str)> {
+    let (scheme, address) = url.trim_end_matches('/').split_once("://")?;
+    let (host, port) = address.rsplit_once(':')?;
+    Some((scheme, host, port))
+}
+
+/// Whether the URL means "this machine" to whoever reads it.
+pub(crate) fn is_local(url: &str) -> bool {
+    split(url).is_some_and(|(_, host, _)| {
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        host == "localhost" || address.is_ok_and(|address| address.is_loopback() || address.is_unspecified())
+    })
+}
+
+/// `url` with the host of `other`.
+pub(crate) fn with_host_of(url: &str, other: &str) -> Option<String> {
+    let ((scheme, _, port), (_, host, _)) = (split(url)?, split(other)?);
+    Some(format!("{scheme}://{host}:{port}"))
+}
