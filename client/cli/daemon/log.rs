@@ -87,7 +87,7 @@ fn init(level: Level, outputs: Vec<Output>) {
         },
     };
     let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_env_filter(with_audit(filter))
         .with_ansi(matches!(outputs[..], [Output::Stderr]) && io::stderr().is_terminal())
         .with_target(false)
         .with_writer(Arc::new(LogWriter(outputs)))
@@ -99,9 +99,17 @@ fn init(level: Level, outputs: Vec<Output>) {
     if let Some(error) = error {
         tracing::warn!(%error, "{LOG_ENV_VAR} cannot be read");
     }
-    let replace = move |new| filter.reload(new).is_ok();
+    let replace = move |new| filter.reload(with_audit(new)).is_ok();
     if installed.is_err() || RELOAD_FILTER.set(Box::new(replace)).is_err() {
         tracing::warn!("a logger is already installed");
+    }
+}
+
+/// Keeps the audit log at any level, which every client may change, unless the filter names it.
+fn with_audit(filter: EnvFilter) -> EnvFilter {
+    match "audit=info".parse() {
+        Ok(audit) if !filter.to_string().contains("audit") => filter.add_directive(audit),
+        Ok(_) | Err(_) => filter,
     }
 }
 
