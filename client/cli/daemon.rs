@@ -19,6 +19,7 @@ pub(crate) mod process_store;
 pub(crate) mod proxy;
 pub(crate) mod serve;
 mod store_directories;
+mod store_route;
 pub(crate) mod systemd;
 pub(crate) mod tls;
 pub(crate) mod userns;

@@ -32,7 +32,7 @@ pub(crate) struct StoreDnsFlags {
     /// Key prefix that --listen-dns serves records from; must match the engines' prefix
     #[arg(long, env, value_name = "KEY", default_value = "/services", help_heading = "DNS")]
     pub(crate) prefix: String,
-    /// Credentials that the DNS server (--listen-dns) uses to read the store, needed after `berth auth enable`
+    /// Has no effect: the DNS server (--listen-dns) needs no user
     #[arg(
         long,
         env,

@@ -329,7 +329,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) ttl: u64,
-    /// Store user for registering containers, if authentication is enabled
+    /// User for the store of `berth engine --store`, if it has authentication enabled
     #[arg(
         long,
         env,

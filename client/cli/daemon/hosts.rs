@@ -1,11 +1,13 @@
 //! The store of `berth dev` and its optional cluster membership.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use berth_access::StoreConnector;
 use berth_cluster::{Api, ClientPorts, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
 use berth_docker_api::{ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
 use berth_engine::{ClusterStartControl, Engine, FetchedImage, ImageSource, StartDecision};
@@ -20,16 +22,18 @@ use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config;
 use crate::daemon::local_engine::InProcessEngine;
 use crate::daemon::process_store::InProcessStore;
-use crate::daemon::tls::{self, ListenerKind};
 use crate::docker::system::VERSION;
 use berth_discovery::announce::{hostname, services_directory};
+
+/// Names the store in errors if it has no address without TLS.
+const DEFAULT_CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
 
 /// A host's store, either standalone or part of a cluster.
 #[derive(Debug)]
 pub(crate) struct HostStore {
     process_store: Arc<InProcessStore>,
     cluster: Arc<Cluster>,
-    /// A store client, which works whether this host runs a store member or only a proxy to the members.
+    /// A client with unrestricted access, which bypasses the client port on members and gateways alike.
     pub(crate) client: EtcdClient,
 }
 
@@ -63,14 +67,13 @@ impl HostStore {
             host_pages,
         ));
         process_store.start(role).await?;
-        let settings = args
-            .store
-            .tls
-            .client_and_peer()?
-            .0
-            .settings(ListenerKind::Clients, &store_dir);
-        let tls = tls::local_store_client_tls(&settings.map_err(anyhow::Error::msg)?)?;
-        let client = EtcdClient::from_list(&process_store.urls().await)?.with_tls(tls);
+        let address = process_store
+            .addresses()
+            .first()
+            .copied()
+            .unwrap_or(DEFAULT_CLIENT_ADDRESS);
+        let client = berth_cluster::in_process_client(Arc::clone(&process_store) as _, address);
+        // Only a member of an older version reads the password.
         let client = config::with_credentials(client, args.engine.store_username.as_deref());
         let settings = cluster_settings(args, api, labels, metrics.as_ref()).await?;
         let store = Arc::clone(&process_store) as Arc<dyn StoreControl>;
@@ -87,6 +90,11 @@ impl HostStore {
             cluster,
             client,
         })
+    }
+
+    /// The path to the store for other callers.
+    pub(crate) fn connector(&self) -> Arc<dyn StoreConnector> {
+        Arc::clone(&self.process_store) as _
     }
 
     /// The handler for Docker's cluster API endpoints.

@@ -9,32 +9,35 @@ use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use berth_access::{Connecting, StoreConnector};
 use berth_cluster::{
-    ClusterError, ClusterFuture, ClusterRegistration, HostFilter, MemberSettings, StoreControl, StoreRole,
+    ClusterError, ClusterFuture, ClusterRegistration, HostFilter, MemberSettings, RelayHandle, StoreControl, StoreRole,
 };
 use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{
-    AcceptedHostKeys, HOST_NOT_ALLOWED_MESSAGE, HostInfoHandler, HostWhitelist, HostsSettings, InitialCluster, Node,
-    NodeConfig, TlsProtocol, TlsSettings,
+    AcceptedHostKeys, GatewayPort, HOST_NOT_ALLOWED_MESSAGE, HostInfoHandler, HostWhitelist, HostsSettings,
+    InitialCluster, Node, NodeConfig, NodeError, TlsProtocol, TlsSettings,
 };
+use berth_wire::access::ClientInfo;
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::StoreFlags;
 use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config::{self, FlagStyle};
 use crate::daemon::inodes;
 use crate::daemon::store_directories::StoreDirectories;
+use crate::daemon::store_route::StoreRoute;
 use crate::daemon::tls;
 
 /// Timeout for starting a member, which may first have to be admitted by the others.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Error message hint: serve HTTPS by putting `berth proxy` in front of the store's plaintext address.
-const HTTPS_PROXY_HINT: &str =
-    "give those addresses and their certificates to a berth proxy in front of the plain address";
+/// How long a gateway retries an address that a stopped listener may still hold, and how often.
+const BIND_TIMEOUT: Duration = Duration::from_secs(5);
+const BIND_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the store inside this process and reconfigures it when the host joins or leaves a cluster.
 #[derive(Debug)]
@@ -43,6 +46,8 @@ pub(crate) struct InProcessStore {
     data_dir: PathBuf,
     directories: StoreDirectories,
     node: Mutex<Option<Node>>,
+    gateway: Mutex<Option<GatewayPort>>,
+    route: StoreRoute,
     /// Set if this host should run a store member but its data directory is missing; see
     /// [`StoreControl::is_data_missing`].
     is_data_missing: AtomicBool,
@@ -68,6 +73,8 @@ impl InProcessStore {
             directories: StoreDirectories::new(data_dir.clone()),
             data_dir,
             node: Mutex::default(),
+            gateway: Mutex::default(),
+            route: StoreRoute::default(),
             is_data_missing: AtomicBool::new(false),
             addresses: StdMutex::default(),
             announcer: OnceLock::new(),
@@ -108,24 +115,41 @@ impl InProcessStore {
             let node = start_store_member(config).await?;
             *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) =
                 node.client_addrs().iter().copied().take(count).collect();
+            self.route.set_member(node.connector(), false);
             *self.node.lock().await = Some(node);
         }
         Ok(())
     }
 
-    /// The store's client URLs, whether a local member or the proxy serves them.
-    pub(crate) async fn urls(&self) -> String {
-        match &*self.node.lock().await {
-            Some(node) => node.client_urls().join(","),
-            None => {
-                let addresses = self.addresses();
-                let urls = addresses.iter().map(|address| format!("http://{address}"));
-                urls.collect::<Vec<_>>().join(",")
+    /// The client addresses without TLS.
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn switch_relay(&self, relay: Option<RelayHandle>) -> anyhow::Result<()> {
+        let mut gateway = self.gateway.lock().await;
+        self.route.set_relay(None);
+        if let Some(port) = gateway.take() {
+            port.stop().await;
+        }
+        let Some(relay) = relay else { return Ok(()) };
+        let mut config = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?;
+        config.client_listen = self.addresses();
+        tls::generate_self_signed(&config)?;
+        let deadline = Instant::now() + BIND_TIMEOUT;
+        while gateway.is_none() {
+            let relay = relay.clone();
+            match GatewayPort::start(&config, move |stream, client| relay.clone().forward(stream, client)) {
+                Err(NodeError::Listen { .. }) if Instant::now() < deadline => sleep(BIND_INTERVAL).await,
+                started => *gateway = Some(started?),
             }
         }
+        self.route.set_relay(Some(Arc::new(relay)));
+        Ok(())
     }
 
     pub(crate) async fn stop(&self) {
+        *self.gateway.lock().await = None;
         if let Some(node) = self.node.lock().await.take() {
             node.shutdown().await;
         }
@@ -135,14 +159,7 @@ impl InProcessStore {
     fn config(&self, role: StoreRole) -> anyhow::Result<Option<NodeConfig>> {
         let mut config = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?;
         match role {
-            StoreRole::Stopped | StoreRole::Removed => {
-                if !config.tls.client_listen.is_empty() {
-                    tracing::error!(
-                        "this host has no member of the store, so it does not serve the https addresses of --listen-client: {HTTPS_PROXY_HINT}"
-                    );
-                }
-                return Ok(None);
-            }
+            StoreRole::Stopped | StoreRole::Removed => return Ok(None),
             StoreRole::Standalone | StoreRole::Restored => {}
             StoreRole::Member(settings) => configure_member(&mut config, settings, self)?,
         }
@@ -180,12 +197,12 @@ impl InProcessStore {
             if is_new_member && started.is_err() {
                 self.directories.undo_save()?;
             }
-            *node = Some(started?);
+            self.route.set_member(node.insert(started?).connector(), false);
         }
         Ok(())
     }
 
-    async fn restart_isolated(&self) -> anyhow::Result<String> {
+    async fn restart_isolated(&self) -> anyhow::Result<()> {
         let mut node = self.node.lock().await;
         self.check_role_can_change()?;
         if let Some(node) = node.take() {
@@ -197,7 +214,8 @@ impl InProcessStore {
         }
         let started = timeout(START_TIMEOUT, Node::start(config)).await;
         let started = node.insert(started.context("the store did not start in time")??);
-        Ok(started.client_urls().join(","))
+        self.route.set_member(started.connector(), true);
+        Ok(())
     }
 }
 
@@ -265,6 +283,12 @@ fn to_cluster_error(error: anyhow::Error) -> ClusterError {
     ClusterError::unavailable(format!("{error:#}"))
 }
 
+impl StoreConnector for InProcessStore {
+    fn connect(&self, client: ClientInfo) -> Connecting<'_> {
+        self.route.connect(client)
+    }
+}
+
 impl StoreControl for InProcessStore {
     fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()> {
         // Starting the store blocks this thread, so use `block_in_place` to keep other tasks running.
@@ -276,16 +300,8 @@ impl StoreControl for InProcessStore {
         self.check_role_can_change().map_err(to_cluster_error)
     }
 
-    fn check_proxy_supports_flags(&self) -> Result<(), ClusterError> {
-        let config =
-            config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
-        if config.tls.client_listen.is_empty() {
-            return Ok(());
-        }
-        Err(ClusterError::unavailable(format!(
-            "nothing was changed: a host that joins may have no member of the store, and then cannot serve the https addresses of \
-             --listen-client, with --cert-file and --client-cert-auth. Restart it without them, and {HTTPS_PROXY_HINT}"
-        )))
+    fn set_relay(&self, relay: Option<RelayHandle>) -> ClusterFuture<'_, ()> {
+        Box::pin(async move { self.switch_relay(relay).await.map_err(to_cluster_error) })
     }
 
     fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError> {
@@ -306,9 +322,9 @@ impl StoreControl for InProcessStore {
         });
     }
 
-    fn isolate_from_clients(&self) -> ClusterFuture<'_, String> {
-        let urls = tokio::task::block_in_place(|| Handle::current().block_on(self.restart_isolated()));
-        Box::pin(std::future::ready(urls.map_err(to_cluster_error)))
+    fn isolate_from_clients(&self) -> ClusterFuture<'_, ()> {
+        let restarted = tokio::task::block_in_place(|| Handle::current().block_on(self.restart_isolated()));
+        Box::pin(std::future::ready(restarted.map_err(to_cluster_error)))
     }
 
     fn archive_saved_store(&self) -> Result<(), ClusterError> {
@@ -335,10 +351,6 @@ impl StoreControl for InProcessStore {
         // The lock is held only while the member starts or stops.
         let text = self.node.try_lock().ok()?.as_ref()?.metrics();
         Some(Box::pin(async { Ok(text.await) }))
-    }
-
-    fn addresses(&self) -> Vec<SocketAddr> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn set_registration_mode(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use berth_docker_api::{ApiConfig, Daemon};
 use berth_engine::{ClusterStartControl, EngineConfig, RemoteServices, ShutdownMode};
-use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig, TlsSettings};
+use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig};
 use berth_sdk::EtcdClient;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::AsyncReadExt;
@@ -92,7 +92,6 @@ pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
     if may_forward && !dns.is_empty() {
         bail!("--listen-dns: cannot be combined with --discovery-fallback proxy");
     }
-    let settings = config.tls.client.clone();
     let gateway = may_forward.then(|| proxy::fallback_config(&config)).transpose()?;
     // A data directory that was last used by a proxy starts as a proxy again, not as a member.
     let was_gateway = proxy::state_file(&args.data_dir).exists() && !args.data_dir.join("member").exists();
@@ -109,10 +108,8 @@ pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
     let dns = if dns.is_empty() {
         None
     } else {
-        let store = config::with_credentials(
-            local_store_client(&node, &settings)?,
-            args.dns.store_username.as_deref(),
-        );
+        let address = node.client_addrs().first().context("the store has no address")?;
+        let store = berth_cluster::in_process_client(node.connector(), *address);
         Some(dns.serve(Some(store), &args.dns.prefix, false)?)
     };
     systemd::notify_ready();
@@ -251,12 +248,6 @@ async fn start_node(shutdown: &mut ShutdownListener, config: NodeConfig) -> anyh
     let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
     tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
     Ok(node)
-}
-
-/// A client of the store in this process.
-fn local_store_client(node: &Node, settings: &TlsSettings) -> anyhow::Result<EtcdClient> {
-    let tls = tls::local_store_client_tls(settings)?;
-    Ok(EtcdClient::from_list(&node.client_urls().join(","))?.with_tls(tls))
 }
 
 /// A running engine and the task that registers its containers in the store.

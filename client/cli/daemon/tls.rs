@@ -248,23 +248,6 @@ impl EngineApiTlsFlags {
     }
 }
 
-/// TLS settings for connecting to the in-process store. Verification is skipped because this process owns the
-/// address. If client certificates are required, the store's certificate must also be valid for client
-/// authentication.
-pub(crate) fn local_store_client_tls(settings: &TlsSettings) -> anyhow::Result<Option<ClientTls>> {
-    if settings.cert.is_none() {
-        return Ok(None);
-    }
-    let client_identity = |file: &Option<PathBuf>| file.clone().filter(|_| settings.require_client_cert);
-    let files = TlsFiles {
-        ca: None,
-        cert: client_identity(&settings.cert),
-        key: client_identity(&settings.key),
-        insecure: true,
-    };
-    Ok(Some(ClientTls::new(&files).context("--cert-file, --key-file")?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use berth_access::StoreConnector;
 use berth_discovery::announce::Fencing;
 use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
@@ -154,8 +155,7 @@ struct ClusterTasks {
     /// Tasks that write to the store on this host's behalf.
     agents: JoinSet<()>,
     relay: Option<Relay>,
-    /// Client address of the local store, if this host is a member.
-    member_address: watch::Sender<Option<SocketAddr>>,
+    is_member: watch::Sender<bool>,
 }
 
 /// Manages this daemon's cluster membership, if any.
@@ -164,7 +164,9 @@ pub struct Cluster {
     pub(crate) settings: ClusterSettings,
     dir: ClusterDir,
     pub(crate) store_control: Arc<dyn StoreControl>,
-    /// Store client that connects to this host's own client port, which is served by a local Raft member or by a proxy.
+    /// The path to the store, through this host's member or its relay.
+    pub(crate) connector: Arc<dyn StoreConnector>,
+    /// A client on that path, with unrestricted access.
     store: EtcdClient,
     /// Serializes membership changes.
     change_lock: tokio::sync::Mutex<()>,
@@ -178,7 +180,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the manager in the unjoined state. `store` is a client for this daemon's own client addresses.
+    /// Creates the manager in the unjoined state. `store` is an [`in_process_client`](crate::in_process_client).
     #[must_use]
     pub fn new(
         settings: ClusterSettings,
@@ -189,6 +191,7 @@ impl Cluster {
         Arc::new_cyclic(|this| Self {
             dir: ClusterDir::in_data_dir(&settings.data_dir),
             settings,
+            connector: Arc::clone(&store_control) as _,
             store_control,
             store,
             change_lock: tokio::sync::Mutex::default(),
@@ -412,17 +415,17 @@ impl Cluster {
             Arc::clone(&key),
             self.store_control.host_filter()?,
         )?);
-        let addresses = self.store_control.addresses();
+
         let has_member = own.is_member && !self.store_control.is_data_missing();
         let (relay, store) = if listener.is_none() {
-            duplicate::start_private_relay(&own, &upstreams).await?
+            duplicate::start_private_relay(&own, &upstreams)
         } else if has_member {
             (None, self.store.clone())
         } else {
-            (Some(Relay::start(&addresses, &upstreams).await?), self.store.clone())
+            (Some(self.open_relay(&upstreams).await?), self.store.clone())
         };
         let (store, watch_task) = ClusterStore::new(store.with_shared_header(HeaderName::from_static(HOSTS_KEY), key));
-        let member_address = watch::Sender::new(addresses.first().copied().filter(|_| has_member));
+        let is_member = watch::Sender::new(has_member);
         let joined = Arc::new(self.build_joined_host(own, store, transport, upstreams)?);
         let socket = self.store_control.open_socket().await?;
         let mut tasks = JoinSet::new();
@@ -437,7 +440,8 @@ impl Cluster {
                     upstreams: Arc::clone(&joined.upstreams),
                     rotation: Arc::clone(&joined.rotation),
                     engine: self.settings.engine.clone(),
-                    member: member_address.subscribe(),
+                    is_member: is_member.subscribe(),
+                    connector: Arc::clone(&self.connector),
                 };
                 tasks.spawn(Arc::new(server).serve(listener));
             }
@@ -451,7 +455,7 @@ impl Cluster {
             _tasks: tasks,
             agents,
             relay,
-            member_address,
+            is_member,
         });
         Ok(())
     }

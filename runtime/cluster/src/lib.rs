@@ -58,4 +58,4 @@ pub use local_engine::{EngineFuture, LocalEngine, VolumeSettings, VolumeUsers};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};
 pub use membership::store_flags::{ClientPorts, host_prefix};
 pub use secrets::detach_task_files;
-pub use transport::relay::HostFilter;
+pub use transport::relay::{HostFilter, RelayHandle, in_process_client};

@@ -1,5 +1,6 @@
 //! Connections between hosts, and to their engines.
 
+pub(crate) mod client_frame;
 pub(crate) mod engine_api;
 pub(crate) mod engines;
 pub(crate) mod first_request;

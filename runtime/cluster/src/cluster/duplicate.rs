@@ -2,7 +2,6 @@
 //! recorded address is the original. The duplicate runs no store member, never writes to the store, and
 //! leaves without notifying other hosts.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,19 +10,17 @@ use berth_sdk::EtcdClient;
 use berth_wire::cluster::HostDocument;
 use berth_wire::etcd::Event;
 use http::Method;
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::addresses::is_local_address;
 use super::maintenance::send_to_any_member;
 use super::{Cluster, JoinedHost};
-use crate::error::ClusterError;
 use crate::identity::DUPLICATE_HOST_MESSAGE;
 use crate::identity::local_host::{ClusterDir, LocalHostConfig};
 use crate::membership::roles::StoreRole;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
-use crate::transport::relay::{Relay, Upstreams};
+use crate::transport::relay::{Relay, Upstreams, in_process_client};
 use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport};
 
 /// Marker file of a cloned host. It contains the original's address.
@@ -95,23 +92,16 @@ async fn is_identity_in_use_at(transport: &PeerTransport, (id, lease): (&str, &s
     }
 }
 
-/// Starts a store proxy for a host that is a clone of another, and returns a client for it. It listens on a
-/// private port so that the clone's engine cannot use it to register the original's containers again.
-pub(super) async fn start_private_relay(
-    own: &LocalHostConfig,
-    upstreams: &Arc<Upstreams>,
-) -> Result<(Option<Relay>, EtcdClient), ClusterError> {
-    const ERROR_CONTEXT: &str = "connecting to the cluster's store";
+/// Starts a store proxy for a host that is a clone of another, and returns a client for it. Nobody else
+/// gets it, so that the clone's engine cannot register the original's containers again.
+pub(super) fn start_private_relay(own: &LocalHostConfig, upstreams: &Arc<Upstreams>) -> (Option<Relay>, EtcdClient) {
     if own.is_member {
         let original = host_port(&own.address, own.port);
         upstreams.members.send_modify(|members| members.push(original));
     }
-    let listener = TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await;
-    let bound = listener.and_then(|listener| Ok((listener.local_addr()?, listener)));
-    let (address, listener) = bound.map_err(|error| ClusterError::internal(ERROR_CONTEXT, &error))?;
-    let client = EtcdClient::from_list(&format!("http://{address}"));
-    let client = client.map_err(|error| ClusterError::internal(ERROR_CONTEXT, &error))?;
-    Ok((Some(Relay::serve(vec![listener], upstreams)), client))
+    let relay = Relay::start(upstreams);
+    let client = in_process_client(Arc::new(relay.handle.clone()), own.listen);
+    (Some(relay), client)
 }
 
 impl JoinedHost {

@@ -265,7 +265,6 @@ impl Cluster {
             return Err(already_joined_error());
         }
         self.store_control.check_role_change()?;
-        self.store_control.check_proxy_supports_flags()?;
         self.dir.check_space()?;
         let token = read_token(request)?;
         let store = self.describe_own_store(request).await?;
@@ -345,10 +344,8 @@ impl Cluster {
         if !LocalKeys::must_read(request) {
             return Ok(LocalKeys::default());
         }
-        let endpoints = berth_sdk::parse_endpoints(&self.store_control.isolate_from_clients().await?, None);
-        let store = endpoints.and_then(|endpoints| self.store.with_members(endpoints));
-        let store = store.map_err(|error| ClusterError::internal("calling this host's own store", &error))?;
-        LocalKeys::read_for_join(&store, &self.settings.services, request).await
+        self.store_control.isolate_from_clients().await?;
+        LocalKeys::read_for_join(&self.store, &self.settings.services, request).await
     }
 
     /// Completes the join after this host has been admitted. An inner error means that the host joined, but

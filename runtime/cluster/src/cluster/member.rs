@@ -22,7 +22,7 @@ use crate::membership::roles::{
 use crate::state::commit::write_host;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
-use crate::transport::relay::Relay;
+use crate::transport::relay::{Relay, Upstreams};
 use crate::transport::tls::{CONNECT_TIMEOUT, PeerService};
 
 /// Timeout for removing a member. Another member may first have to become a voter and the leader.
@@ -228,9 +228,7 @@ impl Cluster {
         }
         joined.identity.update_config(|own| own.is_member = true)?;
         if let Some(running) = self.lock_tasks().as_ref() {
-            running
-                .member_address
-                .send_replace(self.store_control.addresses().first().copied());
+            running.is_member.send_replace(true);
         }
         tracing::info!("this host is now a store member");
         // The maintenance loop retries if this write fails.
@@ -289,7 +287,7 @@ impl Cluster {
         joined.identity.update_config(|own| own.is_member = false)?;
         joined.identity.dir.remove_file(CA_KEY_FILE)?;
         if let Some(running) = self.lock_tasks().as_ref() {
-            running.member_address.send_replace(None);
+            running.is_member.send_replace(false);
         }
         if let Err(error) = self.store_control.set_role(StoreRole::Removed).await {
             tracing::warn!(reason = %error, "the data of the removed member was not set aside");
@@ -304,8 +302,15 @@ impl Cluster {
         self.start_relay(joined).await
     }
 
+    /// Starts a relay, and gives it this host's clients.
+    pub(super) async fn open_relay(&self, upstreams: &Arc<Upstreams>) -> Result<Relay, ClusterError> {
+        let relay = Relay::start(upstreams);
+        self.store_control.set_relay(Some(relay.handle.clone())).await?;
+        Ok(relay)
+    }
+
     async fn start_relay(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
-        let relay = Relay::start(&self.store_control.addresses(), &joined.upstreams).await?;
+        let relay = self.open_relay(&joined.upstreams).await?;
         if let Some(running) = self.lock_tasks().as_mut() {
             running.relay = Some(relay);
         }
@@ -314,9 +319,10 @@ impl Cluster {
 
     /// Stops the proxy to the cluster's store, so that a local store can bind the client ports.
     pub(super) async fn stop_relay(&self) {
-        let relay = self.lock_tasks().as_mut().and_then(|running| running.relay.take());
-        if let Some(relay) = relay {
-            relay.stop().await;
+        // Only opening the addresses can fail.
+        drop(self.store_control.set_relay(None).await);
+        if let Some(running) = self.lock_tasks().as_mut() {
+            running.relay = None;
         }
     }
 

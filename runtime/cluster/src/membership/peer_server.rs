@@ -2,13 +2,15 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_access::StoreConnector;
 use berth_tls::{PendingAuth, UnauthenticatedConnections};
+use berth_wire::access::{self, ClientInfo};
 use berth_wire::cluster::HOSTS_KEY;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -38,6 +40,7 @@ use crate::membership::join::{
 use crate::membership::rotation::Rotation;
 use crate::secrets::{KeyRing, SECRET_KEYS_PATH};
 use crate::state::ClusterStore;
+use crate::transport::client_frame;
 use crate::transport::first_request::{FirstRequest, reject};
 use crate::transport::relay::Upstreams;
 use crate::transport::tls::PeerTransport;
@@ -73,8 +76,9 @@ pub(crate) struct PeerServer {
     pub(crate) rotation: Arc<Rotation>,
     /// Path of the local engine's Docker API socket.
     pub(crate) engine: PathBuf,
-    /// Client address of the local store, if this host is a member.
-    pub(crate) member: watch::Receiver<Option<SocketAddr>>,
+    /// Whether this host runs a member, to which `connector` then leads.
+    pub(crate) is_member: watch::Receiver<bool>,
+    pub(crate) connector: Arc<dyn StoreConnector>,
 }
 
 /// The remote end of a peer connection.
@@ -156,8 +160,9 @@ impl PeerServer {
                 let _permit = timeout(HANDSHAKE_TIMEOUT, engine.acquire()).await?;
                 self.receive_volumes(Box::new(stream), &host).await
             } else {
-                let (_permit, request) = self.limit_store_connections(&mut stream, store).await?;
-                self.forward_to_store(&mut stream, &host, request).await
+                let client = read_client(&mut stream, purpose).await?;
+                let (_permit, request) = self.limit_store_connections(&mut stream, &client, store).await?;
+                self.forward_to_store(&mut stream, &host, client, request).await
             }
         };
         tokio::select! {
@@ -202,8 +207,12 @@ impl PeerServer {
     async fn limit_store_connections<'a>(
         &self,
         caller: &mut TlsStream<TcpStream>,
+        client: &ClientInfo,
         limit: &'a Semaphore,
     ) -> io::Result<(Option<SemaphorePermit<'a>>, Option<FirstRequest>)> {
+        if client.identity == access::Identity::Host {
+            return Ok((None, None));
+        }
         if let Ok(permit) = limit.try_acquire() {
             return Ok((Some(permit), None));
         }
@@ -212,7 +221,7 @@ impl PeerServer {
             Sha256::digest(request.header(HOSTS_KEY)),
             self.identity.local_config().accepted_keys(),
         );
-        if keys.iter().any(|key| Sha256::digest(key) == shown) {
+        if client.identity == access::Identity::Anonymous && keys.iter().any(|key| Sha256::digest(key) == shown) {
             return Ok((None, Some(request)));
         }
         Ok((timeout(HANDSHAKE_TIMEOUT, limit.acquire()).await?.ok(), Some(request)))
@@ -222,9 +231,12 @@ impl PeerServer {
         &self,
         caller: &mut TlsStream<TcpStream>,
         host: &str,
+        client: ClientInfo,
         request: Option<FirstRequest>,
     ) -> io::Result<()> {
-        let address = (*self.member.borrow()).ok_or(io::ErrorKind::NotConnected)?;
+        if !*self.is_member.borrow() {
+            return Err(io::ErrorKind::NotConnected.into());
+        }
         let mut first = Vec::new();
         if !self.store.snapshot().is_synced {
             // A member that restarted without a quorum cannot confirm that the caller is still in the
@@ -236,7 +248,7 @@ impl PeerServer {
             if let Some(read) = request.as_stale_read()
                 && self.store.has_host_stale(host).await
             {
-                let mut member = TcpStream::connect(address).await?;
+                let mut member = self.connector.connect(client).await?;
                 member.write_all(&read).await?;
                 copy(&mut member, caller).await?;
                 return caller.shutdown().await;
@@ -255,8 +267,8 @@ impl PeerServer {
             first = request.bytes;
         }
         self.require_host(host).await.map_err(io::Error::other)?;
-        let mut member = TcpStream::connect(address).await?;
-        member.set_nodelay(true)?;
+        let mut member = self.connector.connect(client).await?;
+
         member.write_all(&first).await?;
         tokio::select! {
             biased;
@@ -368,6 +380,20 @@ impl PeerServer {
             ))
         })
     }
+}
+
+/// The client of a gateway's connection. One within the gateway gets the gateway's address.
+async fn read_client(stream: &mut TlsStream<TcpStream>, service: PeerService) -> io::Result<ClientInfo> {
+    let mut client = ClientInfo::default();
+    if service == PeerService::IdentifiedStore {
+        client = timeout(HANDSHAKE_TIMEOUT, client_frame::read(stream)).await??;
+    }
+    let gateway = stream.get_ref().0.peer_addr()?.ip().to_canonical();
+    client.address = client
+        .address
+        .filter(|address| !address.is_loopback())
+        .or(Some(gateway));
+    Ok(client)
 }
 
 fn unknown_host_error() -> ClusterError {

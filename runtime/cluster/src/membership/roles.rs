@@ -1,14 +1,13 @@
 //! Decides which hosts run a Raft member of the store and which only proxy to it (gateways), and defines the
 //! interface for switching roles.
 
-use std::fmt::Debug;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use berth_access::StoreConnector;
 use berth_discovery::announce::Fencing;
 use berth_sdk::EtcdClient;
 use berth_wire::cluster::HostDocument;
@@ -16,7 +15,7 @@ use tokio::net::UnixListener;
 
 use crate::error::ClusterError;
 use crate::state::view::View;
-use crate::transport::relay::HostFilter;
+use crate::transport::relay::{HostFilter, RelayHandle};
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
@@ -25,7 +24,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(120);
 pub type ClusterFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClusterError>> + Send + 'a>>;
 
 /// The cluster's interface for reconfiguring this daemon's store and container registration.
-pub trait StoreControl: Debug + Send + Sync {
+pub trait StoreControl: StoreConnector {
     /// Switches the store to another role. Client addresses stay the same, so clients can reconnect.
     fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()>;
 
@@ -35,12 +34,8 @@ pub trait StoreControl: Debug + Send + Sync {
     /// Fails if the store belongs to a cluster configured by command-line flags.
     fn check_role_change(&self) -> Result<(), ClusterError>;
 
-    /// Checks that the local store's flags are also supported by the proxy that replaces it on a non-member
-    /// host (gateway).
-    ///
-    /// # Errors
-    /// The error lists the flags that a gateway does not support.
-    fn check_proxy_supports_flags(&self) -> Result<(), ClusterError>;
+    /// Passes the clients of this host to a relay. `None` ends that, and frees the client addresses.
+    fn set_relay(&self, relay: Option<RelayHandle>) -> ClusterFuture<'_, ()>;
 
     /// The `Host` header filter from `--host-whitelist`, for the store proxy on a non-member host.
     ///
@@ -52,9 +47,8 @@ pub trait StoreControl: Debug + Send + Sync {
     /// closes all connections from hosts and members.
     fn set_accepted_secrets(&self, accepted: Vec<String>, revokes: bool);
 
-    /// Cuts clients off from the store and serves it on temporary ports until the next [`Self::set_role`].
-    /// Returns their URLs.
-    fn isolate_from_clients(&self) -> ClusterFuture<'_, String>;
+    /// Cuts everyone but Berth itself off from the store, until the next [`Self::set_role`].
+    fn isolate_from_clients(&self) -> ClusterFuture<'_, ()>;
 
     /// Archives the copy of this host's standalone store that an earlier join saved, so that a later
     /// `berth leave` does not restore stale data.
@@ -77,9 +71,6 @@ pub trait StoreControl: Debug + Send + Sync {
 
     /// The `/metrics` text of this host's member; `None` if it runs none.
     fn metrics(&self) -> Option<ClusterFuture<'_, String>>;
-
-    /// The store's non-TLS client addresses.
-    fn addresses(&self) -> Vec<SocketAddr>;
 
     /// Switches container registration to cluster mode, or to standalone mode with `None`.
     fn set_registration_mode(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()>;

@@ -9,32 +9,48 @@ use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use berth_access::{Connecting, StoreConnector};
+use berth_sdk::{Endpoint, EtcdClient};
+use berth_wire::access::{ClientInfo, Identity};
 use berth_wire::cluster::HOSTS_KEY;
 use http::{HeaderValue, Request, StatusCode, Uri};
 use sha2::{Digest as _, Sha256};
-use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
+use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::error::ClusterError;
 use crate::identity::random_id;
+use crate::transport::client_frame;
 use crate::transport::first_request::{FirstRequest, reject};
 use crate::transport::http::send;
-use crate::transport::tls::{PeerService, PeerTransport, enable_fast_keepalive, enable_keepalive};
+use crate::transport::tls::{Duplex, PeerService, PeerTransport, enable_fast_keepalive};
 
 /// How long a member may take to report its health.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to retry binding an address that the just-stopped store may still hold.
+/// How long to retry binding an address that a just-stopped task may still hold.
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed accept or bind.
+/// Pause after a failed bind, and between probes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The TCP proxy through which a non-member host reaches the cluster's store. Runs until dropped.
+const OLD_MEMBERS_MESSAGE: &str =
+    "the members that this host reaches are too old to learn who is calling: upgrade them\n";
+
+/// The proxy through which a non-member host reaches the cluster's store. Dropping it closes its connections.
 #[derive(Debug)]
 pub(crate) struct Relay {
-    tasks: JoinSet<()>,
+    pub(crate) handle: RelayHandle,
+    _supervisor: JoinSet<()>,
+    _running: watch::Sender<()>,
+}
+
+/// Passes connections to the members, while this host is a gateway.
+#[derive(Debug, Clone)]
+pub struct RelayHandle {
+    upstreams: Arc<Upstreams>,
+    running: watch::Receiver<()>,
 }
 
 /// Validates a request's `Host` header. The error is the response body.
@@ -76,29 +92,59 @@ enum MemberHealth {
 }
 
 impl Relay {
-    /// Starts the store proxy on the given listen addresses.
-    pub(crate) async fn start(addresses: &[SocketAddr], upstreams: &Arc<Upstreams>) -> Result<Self, ClusterError> {
-        let mut listeners = Vec::new();
-        for address in addresses {
-            let failed = |error| ClusterError::internal(&format!("listening on {address}"), &error);
-            listeners.push(bind(*address).await.map_err(failed)?);
+    pub(crate) fn start(upstreams: &Arc<Upstreams>) -> Self {
+        let (sender, running) = watch::channel(());
+        Self {
+            handle: RelayHandle {
+                upstreams: Arc::clone(upstreams),
+                running,
+            },
+            _supervisor: JoinSet::from_iter([Arc::clone(upstreams).supervise()]),
+            _running: sender,
         }
-        Ok(Self::serve(listeners, upstreams))
     }
+}
 
-    pub(crate) fn serve(listeners: Vec<TcpListener>, upstreams: &Arc<Upstreams>) -> Self {
-        let mut tasks = JoinSet::new();
-        for listener in listeners {
-            tasks.spawn(accept(listener, Arc::clone(upstreams)));
+impl RelayHandle {
+    /// Forwards a client's connection until it closes.
+    pub async fn forward(mut self, mut stream: impl AsyncRead + AsyncWrite + Send + Unpin, client: ClientInfo) {
+        tokio::select! {
+            biased;
+            _ = self.running.changed() => {}
+            result = self.upstreams.forward(&mut stream, &client) => if let Err(error) = result {
+                tracing::debug!(%error, "a connection to the cluster's store ended");
+            },
         }
-        tasks.spawn(Arc::clone(upstreams).supervise());
-        Self { tasks }
     }
+}
 
-    /// Stops the relay and waits until its ports are released. Dropping it releases them slightly later.
-    pub(crate) async fn stop(mut self) {
-        self.tasks.shutdown().await;
+impl StoreConnector for RelayHandle {
+    fn connect(&self, client: ClientInfo) -> Connecting<'_> {
+        Box::pin(async move {
+            let (ours, theirs) = UnixStream::pair()?;
+            tokio::spawn(self.clone().forward(ours, client));
+            Ok(theirs)
+        })
     }
+}
+
+/// A client for Berth's own parts. `address` only names the store, in errors and in the `Host` header.
+#[must_use]
+pub fn in_process_client(connector: Arc<dyn StoreConnector>, address: SocketAddr) -> EtcdClient {
+    let host = if address.is_ipv6() {
+        format!("[{}]", address.ip())
+    } else {
+        address.ip().to_string()
+    };
+    let client = EtcdClient::new(vec![Endpoint::Tcp {
+        host,
+        port: address.port(),
+        tls: false,
+    }]);
+    client.expect("the list is not empty").with_connector(move || {
+        let connector = Arc::clone(&connector);
+        async move { connector.connect(ClientInfo::host()).await }
+    })
 }
 
 /// Binds an address, retrying while another part of this process still holds it.
@@ -110,28 +156,6 @@ pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
                 sleep(RETRY_INTERVAL).await;
             }
             bound => return bound,
-        }
-    }
-}
-
-async fn accept(listener: TcpListener, upstreams: Arc<Upstreams>) {
-    // Dropping the `JoinSet` aborts all proxied connections.
-    let mut connections = JoinSet::new();
-    loop {
-        while connections.try_join_next().is_some() {}
-        match listener.accept().await {
-            Ok((client, _)) => {
-                let upstreams = Arc::clone(&upstreams);
-                connections.spawn(async move {
-                    if let Err(error) = upstreams.forward(client).await {
-                        tracing::debug!(%error, "a connection to the cluster's store ended");
-                    }
-                });
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection");
-                sleep(RETRY_INTERVAL).await;
-            }
         }
     }
 }
@@ -172,28 +196,31 @@ impl Upstreams {
 
     /// Checks the `Host` header of the first request only, since browsers use a connection for one host name.
     /// Returns the bytes read.
-    async fn check_host(&self, client: &mut TcpStream) -> io::Result<Vec<u8>> {
+    async fn check_host(&self, mut client: &mut dyn Duplex) -> io::Result<Vec<u8>> {
         let Some(HostFilter(check)) = &self.filter else {
             return Ok(Vec::new());
         };
-        let request = FirstRequest::read(client).await?;
+        let request = FirstRequest::read(&mut client).await?;
         let is_exempt = request.is_http2()
             || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.shared_secret_header());
         if !is_exempt && let Err(text) = check(request.header("host")) {
-            reject(client, StatusCode::MISDIRECTED_REQUEST, text).await?;
+            reject(&mut client, StatusCode::MISDIRECTED_REQUEST, text).await?;
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         Ok(request.bytes)
     }
 
-    async fn forward(&self, mut client: TcpStream) -> io::Result<()> {
-        client.set_nodelay(true)?;
-        enable_keepalive(&client)?;
-        let first = self.check_host(&mut client).await?;
+    async fn forward(&self, mut client: &mut dyn Duplex, info: &ClientInfo) -> io::Result<()> {
+        let first = if info.identity == Identity::Anonymous && info.url.starts_with("http:") {
+            self.check_host(client).await?
+        } else {
+            Vec::new()
+        };
+        let mut has_old_member = false;
         let mut last_error = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
         let mut current = self.current.subscribe();
         for address in self.candidates() {
-            let mut member = match self.transport.dial(&address, PeerService::Store).await {
+            let mut member = match self.transport.dial(&address, PeerService::IdentifiedStore).await {
                 Ok(member) => member,
                 Err(error) => {
                     self.probe_requested.notify_one();
@@ -202,6 +229,13 @@ impl Upstreams {
                 }
             };
             enable_fast_keepalive(member.get_ref().0)?;
+            if PeerService::from_alpn(member.get_ref().1.alpn_protocol()) == Some(PeerService::IdentifiedStore) {
+                member.write_all(&client_frame::encode(info)?).await?;
+            } else if !matches!(info.identity, Identity::Anonymous | Identity::Host) {
+                // An older member would give it the access of an anonymous client. It knows hosts by their key.
+                has_old_member = true;
+                continue;
+            }
             member.write_all(&first).await?;
             member.flush().await?;
             // Record the first member chosen without notifying watchers, because a notification makes them
@@ -217,6 +251,9 @@ impl Upstreams {
                 copied = copy_bidirectional(&mut client, &mut member) => copied.map(drop),
                 () = replaced => Ok(()),
             };
+        }
+        if has_old_member {
+            reject(&mut client, StatusCode::SERVICE_UNAVAILABLE, OLD_MEMBERS_MESSAGE).await?;
         }
         Err(last_error)
     }

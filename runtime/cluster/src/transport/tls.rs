@@ -43,16 +43,20 @@ pub(crate) enum PeerService {
     Joining,
     /// The host's Docker Engine API.
     Engine,
-    /// The store's etcd client API.
+    /// The store's etcd client API, for an anonymous client.
     Store,
+    /// The same after a frame that identifies the client. An older host selects [`Self::Store`] in its place.
+    IdentifiedStore,
     /// Receives the volumes of a move.
     Volume,
 }
 
 impl PeerService {
-    const ALL: [PeerService; 4] = [
+    /// In the order of preference.
+    const ALL: [PeerService; 5] = [
         PeerService::Joining,
         PeerService::Engine,
+        PeerService::IdentifiedStore,
         PeerService::Store,
         PeerService::Volume,
     ];
@@ -62,6 +66,7 @@ impl PeerService {
             PeerService::Joining => b"berth-join/1",
             PeerService::Engine => b"berth-engine/1",
             PeerService::Store => b"berth-store/1",
+            PeerService::IdentifiedStore => b"berth-store/2",
             PeerService::Volume => b"berth-volume/1",
         }
     }
@@ -135,6 +140,9 @@ impl PeerTransport {
                 .clone()
         };
         config.alpn_protocols = vec![purpose.protocol().to_vec()];
+        if purpose == PeerService::IdentifiedStore {
+            config.alpn_protocols.push(PeerService::Store.protocol().to_vec());
+        }
         connect(endpoint, config).await
     }
 

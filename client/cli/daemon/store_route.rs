@@ -1,0 +1,44 @@
+//! Where a connection to the store leads within `berth dev`, as the host changes between member and gateway.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use berth_access::{Connecting, StoreConnector};
+use berth_wire::access::{ClientInfo, Identity};
+
+#[derive(Debug, Default)]
+pub(crate) struct StoreRoute(Mutex<Targets>);
+
+#[derive(Debug, Default)]
+struct Targets {
+    /// The last member that was started, which refuses connections once it stops.
+    member: Option<Arc<dyn StoreConnector>>,
+    /// The member's keys are being copied into a cluster, so a later write would be lost.
+    is_isolated: bool,
+    relay: Option<Arc<dyn StoreConnector>>,
+}
+
+impl StoreRoute {
+    fn targets(&self) -> MutexGuard<'_, Targets> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_member(&self, member: Arc<dyn StoreConnector>, is_isolated: bool) {
+        let mut targets = self.targets();
+        (targets.member, targets.is_isolated) = (Some(member), is_isolated);
+    }
+
+    pub(crate) fn set_relay(&self, relay: Option<Arc<dyn StoreConnector>>) {
+        self.targets().relay = relay;
+    }
+
+    pub(crate) fn connect(&self, client: ClientInfo) -> Connecting<'static> {
+        let targets = self.targets();
+        let is_admitted = !targets.is_isolated || client.identity == Identity::Host;
+        let target = targets
+            .relay
+            .clone()
+            .or_else(|| targets.member.clone().filter(|_| is_admitted));
+        Box::pin(async move { target.ok_or(io::ErrorKind::ConnectionRefused)?.connect(client).await })
+    }
+}
