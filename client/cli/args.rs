@@ -1,5 +1,6 @@
 //! Command-line definitions: all commands, flags and help texts.
 
+mod access;
 mod ambassador;
 mod auth;
 mod build;
@@ -34,6 +35,7 @@ use std::net::SocketAddr;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+pub(crate) use access::{AccessCommand, GrantArgs, RoleName};
 pub(crate) use ambassador::{AmbassadorArgs, ServiceArg};
 pub(crate) use auth::{
     AccessArgs, AuthArgs, AuthCommand, RoleArgs, RoleChangeArgs, RoleCommand, UserArgs, UserCommand,

@@ -81,7 +81,7 @@ impl CertFiles {
 }
 
 /// Creates a file with mode 0600; fails if it already exists.
-fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn create_private_file(path: &Path, contents: impl AsRef<[u8]>) -> anyhow::Result<()> {
     let created = File::options().write(true).create_new(true).mode(0o600).open(path);
     let mut file = match created {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -89,7 +89,7 @@ fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
         }
         created => created.with_context(|| format!("cannot create {}", path.display()))?,
     };
-    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    let written = file.write_all(contents.as_ref()).and_then(|()| file.sync_all());
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -151,7 +151,10 @@ fn create_leaf(args: &LeafCertArgs, kind: &str, uses: &[ExtendedKeyUsagePurpose]
     Ok(files)
 }
 
-fn leaf_cert_params(hosts: Vec<String>, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Result<CertificateParams> {
+pub(crate) fn leaf_cert_params(
+    hosts: Vec<String>,
+    uses: &[ExtendedKeyUsagePurpose],
+) -> anyhow::Result<CertificateParams> {
     let named = hosts.join(",");
     let params = CertificateParams::new(hosts);
     let mut params = params.with_context(|| format!("--hosts {named:?}: not all are names or addresses"))?;
@@ -161,7 +164,7 @@ fn leaf_cert_params(hosts: Vec<String>, uses: &[ExtendedKeyUsagePurpose]) -> any
 }
 
 /// Sets the certificate's common name and validity period.
-fn set_name_and_validity(params: &mut CertificateParams, name: &str, days: u32) -> anyhow::Result<()> {
+pub(crate) fn set_name_and_validity(params: &mut CertificateParams, name: &str, days: u32) -> anyhow::Result<()> {
     if name.is_empty() || name.len() > MAX_COMMON_NAME_BYTES {
         bail!("--name {name:?}: it must have 1 to {MAX_COMMON_NAME_BYTES} bytes");
     }
@@ -193,8 +196,8 @@ pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result
                 Ok(()) | Err(_) => {}
             }
         }
-        create_private_file(&key, &key_pair.serialize_pem())?;
-        create_private_file(&cert, &signed.pem())?;
+        create_private_file(&key, key_pair.serialize_pem())?;
+        create_private_file(&cert, signed.pem())?;
     }
     Ok((cert, key))
 }

@@ -30,7 +30,16 @@ const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
     ("Servers", &["demo", "dev", "store", "engine", "proxy"]),
     (
         "Several hosts",
-        &["up", "join", "leave", "hosts", "machine", "drain", "rebalance"],
+        &[
+            "up",
+            "join",
+            "leave",
+            "hosts",
+            "access",
+            "machine",
+            "drain",
+            "rebalance",
+        ],
     ),
     (
         "Containers",

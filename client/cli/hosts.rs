@@ -1,5 +1,6 @@
 //! `up`, `join`, `leave` and `hosts`: cluster commands sent to this host's daemon.
 
+mod access;
 mod drain;
 mod machine;
 
@@ -44,6 +45,7 @@ pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcom
         ClusterCommand::Join(args) => join(global, args).await,
         ClusterCommand::Leave { force } => leave(global, force).await,
         ClusterCommand::Hosts(args) => run_hosts_command(global, args).await,
+        ClusterCommand::Access(command) => access::run(global, command).await,
         ClusterCommand::Machine(command) => machine::run(global, command).await,
         ClusterCommand::Drain(args) => drain::drain(global, &args).await,
         ClusterCommand::Rebalance(args) => drain::rebalance(global, &args).await,
@@ -69,6 +71,7 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
         eprint_line(
             "the cluster has a new CA and a new token. Save a member's directory `cluster` again: later backups need it",
         );
+        eprint_line("all grants are void: berth access grant creates new ones");
         for name in unreachable_hosts {
             eprint_line(&format!(
                 "{name} did not respond and is locked out now. Run berth hosts rm {name} here; then berth leave --force and berth join there"

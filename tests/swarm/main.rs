@@ -21,6 +21,7 @@ mod names;
 mod network;
 mod nodes;
 mod outages;
+mod people;
 mod placement;
 mod processes;
 mod projects;

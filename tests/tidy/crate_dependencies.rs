@@ -80,10 +80,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-wire",
         ],
     ),
+    ("berth-access-port", &["berth-access", "berth-tls", "berth-wire"]),
     ("berth-buildkit", &["berth-engine", "berth-grpc", "berth-wire"]),
     (
         "berth-docker-api",
         &[
+            "berth-access",
+            "berth-access-port",
             "berth-buildkit",
             "berth-dns",
             "berth-engine",
@@ -99,6 +102,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "berth-cluster",
         &[
             "berth-access",
+            "berth-access-port",
             "berth-discovery",
             "berth-etcd3",
             "berth-exec",
@@ -112,6 +116,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "berth",
         &[
             "berth-access",
+            "berth-access-port",
             "berth-cluster",
             "berth-compose",
             "berth-discovery",

@@ -146,6 +146,7 @@ fn healthy_cluster_is_shown(browser: &Browser) {
 fn only_root_may_read_logs(browser: &Browser, worker: &str) {
     open_row(browser, "containers", "worker");
     browser.wait_text(".card", "Not scheduled");
+    browser.wait_text(".card", "berth access grant");
     browser.wait_text(".command", &format!("logs --tail 100 -f {}", &worker[..12]));
     let host = browser.run_script("return document.querySelector('.facts a').hash.slice(2)");
     let statuses = |user: &str| {

@@ -7,6 +7,7 @@ mod hosts;
 mod keys;
 mod members;
 mod network;
+mod people;
 mod rendering;
 mod stacks;
 mod v3;

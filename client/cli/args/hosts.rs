@@ -3,6 +3,7 @@
 use berth_wire::network::Cidr;
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::access::AccessCommand;
 use super::machine::MachineCommand;
 
 /// Cluster management commands.
@@ -26,6 +27,9 @@ pub(crate) enum ClusterCommand {
     /// Provision machines as cluster hosts, like docker-machine
     #[command(subcommand)]
     Machine(MachineCommand),
+    /// Manage who may use the cluster
+    #[command(subcommand)]
+    Access(AccessCommand),
 }
 
 /// Move the cluster's containers off a host, and place no new ones there

@@ -248,6 +248,9 @@ fn warn_about_incomplete_restore(
             "the records of hosts and containers are valid only in DATA/store, with that host's own DATA/cluster beside it",
         );
     }
+    if options.ca_keys.is_some() {
+        eprint_line("all grants are void: once the cluster runs, berth access grant creates new ones");
+    }
     if restored.header.revision > 1 && options.bump_revision == 0 {
         eprint_line(
             "if v3 keys changed after this file was saved, clients that watch or cache them will keep the lost values: \

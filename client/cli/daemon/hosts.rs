@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use berth_access::StoreConnector;
 use berth_cluster::{Api, ClientPorts, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
-use berth_docker_api::{ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
+use berth_docker_api::{AccessPortWatch, ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
 use berth_engine::{ClusterStartControl, Engine, FetchedImage, ImageSource, StartDecision};
 use berth_node::{HostInfoFuture, HostInfoHandler};
 use berth_sdk::EtcdClient;
@@ -280,6 +280,10 @@ impl ClusterBackend for ClusterApi {
 
     fn host_id(&self) -> Option<String> {
         self.0.host_id()
+    }
+
+    fn access_port(&self) -> AccessPortWatch {
+        self.0.docker_access_port()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Cluster routes on the host's local socket: Docker's Swarm API, and Berth's own under `/berth`.
 
+mod grants;
 mod hosts;
 mod machines;
 mod metrics;
@@ -70,6 +71,7 @@ impl Api {
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))
+            .merge(grants::routes())
             .merge(services::routes())
             .merge(service_logs::routes())
             .merge(secrets::routes())

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use berth_access::StoreConnector;
+use berth_access_port::AccessPort;
 use berth_discovery::announce::Fencing;
 use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
@@ -50,6 +51,7 @@ use crate::transport::engines::{Engines, keep_connections_warm};
 use crate::transport::relay::{Relay, Upstreams};
 use crate::transport::tls::PeerTransport;
 
+mod access;
 mod addresses;
 mod ca_rotation;
 mod duplicate;
@@ -127,6 +129,7 @@ pub(crate) struct JoinedHost {
     pub(crate) network: Arc<NetworkAgent>,
     pub(crate) secret_keys: Arc<SecretKeys>,
     pub(crate) cached_hosts: tokio::sync::Mutex<Option<ProbedHosts>>,
+    pub(crate) access: watch::Sender<access::AccessStatus>,
     agent: Arc<AgentState>,
     pub(crate) router: Arc<Router>,
     rotation: Arc<Rotation>,
@@ -176,6 +179,7 @@ pub struct Cluster {
     deadlines: watch::Sender<KillDeadlines>,
     local_network: Arc<LocalNetwork>,
     engine_slot: EngineSlot,
+    docker_access_port: watch::Sender<Option<AccessPort>>,
     this: Weak<Cluster>,
 }
 
@@ -200,6 +204,7 @@ impl Cluster {
             deadlines: watch::Sender::default(),
             local_network: Arc::default(),
             engine_slot: EngineSlot::default(),
+            docker_access_port: watch::Sender::default(),
             this: this.clone(),
         })
     }
@@ -444,6 +449,7 @@ impl Cluster {
                     connector: Arc::clone(&self.connector),
                 };
                 tasks.spawn(Arc::new(server).serve(listener));
+                tasks.spawn(self.serve_access_ports(&joined));
             }
             None => joined.identity.mark_as_cloned_host(),
         }
@@ -520,6 +526,7 @@ impl Cluster {
                 Arc::clone(&self.local_network),
             )),
             cached_hosts: tokio::sync::Mutex::default(),
+            access: watch::Sender::default(),
             router: Arc::new(Router::new(Arc::clone(&agent))),
             identity,
             store,

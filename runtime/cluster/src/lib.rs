@@ -14,7 +14,7 @@
 //! | module | job |
 //! |---|---|
 //! | `api` | Docker's Swarm routes, and Berth's own |
-//! | `cluster` | `up`, `join` and `leave`; starts and stops the loops below |
+//! | `cluster` | `up`, `join` and `leave`; the access ports; starts and stops the loops below |
 //! | `router` | the cluster socket |
 //! | `membership` | the heartbeat, admitting hosts, the peer server, the roles of stores |
 //! | `network` | this host's part in the cluster network |
@@ -49,6 +49,7 @@ mod transport;
 mod volume_copy;
 
 pub use api::{Api, check_label};
+pub use berth_scheduler::grants;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::writes_after_restore;
 pub use cluster::{Cluster, ClusterSettings, is_cloned_host, startup_store_role};

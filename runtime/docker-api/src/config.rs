@@ -7,9 +7,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
+use berth_access_port::AccessPort;
 use http::{Request, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::sync::watch;
 
 /// The API server's listeners and version information.
 #[derive(Debug, Clone)]
@@ -38,6 +40,9 @@ pub type ClusterRequest = Request<Bytes>;
 /// Future response of a cluster route; `None` if no route matches.
 pub type ClusterResponse = Pin<Box<dyn Future<Output = Option<Response<Body>>> + Send>>;
 
+/// The access port of the Docker API, while the cluster has it open.
+pub type AccessPortWatch = watch::Receiver<Option<AccessPort>>;
+
 /// The Docker API's interface to the cluster.
 pub trait ClusterBackend: Debug + Send + Sync {
     /// Handles a request of Docker's Swarm API or under `/berth`. `path` is decoded and has no version prefix.
@@ -51,6 +56,9 @@ pub trait ClusterBackend: Debug + Send + Sync {
 
     /// This host's ID; `None` outside a cluster.
     fn host_id(&self) -> Option<String>;
+
+    /// Subscribes to the port for the holders of grants.
+    fn access_port(&self) -> AccessPortWatch;
 }
 
 /// TCP listeners of the API. TLS is mandatory, because API access is equivalent to root on the host.

@@ -140,7 +140,13 @@ impl Listeners {
     ) -> Result<(JoinHandle<()>, watch::Receiver<bool>), DaemonError> {
         let (lost_tx, lost) = watch::channel(false);
         let server = match self {
-            Self::InProcess(listener, tcp) => tokio::spawn(socket::serve((listener, new_listeners), tcp, api, stop)),
+            Self::InProcess(listener, tcp) => tokio::spawn(socket::serve(
+                (listener, new_listeners),
+                tcp,
+                api.access_port(),
+                api,
+                stop,
+            )),
             Self::Front(process) => {
                 let (ready, is_ready) = oneshot::channel();
                 let server = tokio::spawn(process.supervise(api, new_listeners, stop, ready, lost_tx));

@@ -98,6 +98,8 @@ pub(crate) enum Failure {
     SearchLimit(i64),
     #[error("invalid repository name: repository name ({0}) should not have a scheme")]
     SearchScheme(String),
+    #[error("{0}")]
+    Denied(String),
     #[error("page not found")]
     NoSuchPage,
     /// The route requires Swarm mode. Holds dockerd's message.

@@ -5,6 +5,7 @@
 //! The two processes share a control socket. The engine passes the listening sockets over it, and the front
 //! process passes one end of a new socket pair per request. Each exits when the other does.
 
+mod access_port;
 mod certificates;
 mod control;
 mod engine_side;

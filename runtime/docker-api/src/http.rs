@@ -15,7 +15,7 @@ use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::config::{ApiConfig, ClusterBackend};
+use crate::config::{AccessPortWatch, ApiConfig, ClusterBackend};
 use crate::error::Failure;
 use crate::http::params::Params;
 use crate::version::{API_MINOR, API_VERSION, MIN_API_MINOR};
@@ -25,6 +25,7 @@ pub(crate) use buildkit::SESSION_ID_HEADER;
 pub(crate) use client_socket::ClientSocket;
 pub(crate) use cluster_port::ForCluster;
 pub(crate) use drain::DrainOnDrop;
+pub(crate) use people::FromPerson;
 pub(crate) use registry::REGISTRY_AUTH_HEADER;
 pub(crate) use transfer::HangupHandle;
 pub(crate) use upgrade::{Duplex, UpgradedStream};
@@ -53,6 +54,7 @@ mod logs;
 mod metrics;
 mod networks;
 mod params;
+mod people;
 mod progress;
 mod prune;
 mod quirks;
@@ -114,6 +116,11 @@ impl Api {
         }
     }
 
+    pub(crate) fn access_port(&self) -> AccessPortWatch {
+        let never_open = || watch::channel(None).1;
+        self.hosts.as_ref().map_or_else(never_open, |hosts| hosts.access_port())
+    }
+
     /// Closes upgraded connections at shutdown. Clients of exited processes get all remaining output; the
     /// others are notified that the output is incomplete.
     pub(crate) async fn close_attached_clients(&self, drain_timeout: Duration) {
@@ -143,9 +150,13 @@ type ApiResult = Result<Response<Body>, Failure>;
 pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     let version = api.identity.version.clone();
     let head = request.method() == Method::HEAD;
-    let result = match request.extensions().get() {
-        Some(ForCluster) => cluster_port::proxy(&api, request).await,
-        None => route(api, request).await,
+    let result = match (
+        request.extensions().get::<FromPerson>().cloned(),
+        request.extensions().get(),
+    ) {
+        (Some(caller), _) => people::serve(&api, &caller, request).await,
+        (None, Some(ForCluster)) => cluster_port::proxy(&api, request).await,
+        (None, None) => route(api, request).await,
     };
     let mut response = result.unwrap_or_else(|failure| error::error_response(&failure));
     if head {

@@ -14,7 +14,9 @@ mod socket;
 mod tls;
 mod version;
 
-pub use config::{ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse, FrontProcessUser, TcpConfig, TlsFiles};
+pub use config::{
+    AccessPortWatch, ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse, FrontProcessUser, TcpConfig, TlsFiles,
+};
 pub use daemon::Daemon;
 pub use error::DaemonError;
 pub use front::{FRONT_PROCESS_ARG, run as run_front};

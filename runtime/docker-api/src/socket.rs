@@ -26,7 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::config::TcpConfig;
+use crate::config::{AccessPortWatch, TcpConfig};
 use crate::error::DaemonError;
 use crate::http::websocket::is_same_origin;
 use crate::http::{self, Api, DrainOnDrop, ForCluster, HangupHandle};
@@ -37,6 +37,7 @@ pub(crate) use file::SocketFile;
 use repaired::RepairedStream;
 use upgrade_barrier::UpgradeBarrier;
 
+mod access_port;
 mod disconnect;
 mod file;
 mod repaired;
@@ -252,6 +253,7 @@ struct ServerContext<A> {
 pub(crate) async fn serve<A: RequestHandler>(
     unix: (UnixListener, mpsc::Receiver<UnixListener>),
     tcp: Option<TcpPorts>,
+    access_port: AccessPortWatch,
     service: A,
     stop: watch::Receiver<bool>,
 ) {
@@ -264,8 +266,13 @@ pub(crate) async fn serve<A: RequestHandler>(
         _alive: alive,
     };
     let mut listeners = JoinSet::new();
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let for_people = ServerContext {
+        permits: Arc::clone(&permits),
+        ..server_context.clone()
+    };
+    listeners.spawn(access_port::serve(access_port, for_people));
     if let Some(ports) = tcp {
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for (index, listener) in ports.listeners.into_iter().enumerate() {
             let server_context = ServerContext {
                 service: SameOriginGuard(server_context.service.clone()),

@@ -18,6 +18,7 @@
 mod documents;
 mod explain;
 mod features;
+pub mod grants;
 mod group;
 mod host_selection;
 pub mod keys;

@@ -26,6 +26,10 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     if backup.contains_key(&token) {
         writes.delete(token);
     }
+    // So may any grant.
+    for grant in state.grants.values() {
+        writes.delete(grant.key());
+    }
     for host in state.leases.keys() {
         writes.delete(keys::document_key("leases", host));
     }

@@ -18,6 +18,7 @@ use crate::documents::{
     StoredHostSettings, StoredStatus, UploadedArchive,
 };
 use crate::features::Feature;
+use crate::grants::Grant;
 use crate::network::NetworkState;
 use crate::services::ServiceState;
 use crate::volumes::{VolumeDrain, VolumeMove};
@@ -297,6 +298,8 @@ pub struct State {
     pub restored: OrdMap<String, ()>,
     /// The guard keys of the features that the cluster has used.
     pub guards: OrdMap<Feature, Stored<bool>>,
+    /// People's grants, by fingerprint.
+    pub grants: OrdMap<String, Stored<Grant>>,
     /// The cluster network.
     pub network: NetworkState,
     /// Services, tasks, secrets and configs.
@@ -351,6 +354,7 @@ impl State {
                 let value = value.map(|value| Arc::new(value.to_owned()));
                 insert_or_remove(&mut self.registrations, id, value.map(|value| Stored { index, value }));
             }
+            "access" => return insert_or_remove(&mut self.grants, id, parse_document(value, index)),
             "faults" => insert_or_remove(&mut self.faults, id, parse_document(value, index)),
             "settings" => insert_or_remove(&mut self.settings, id, parse_document(value, index)),
             "strategy" => self.strategy = parse_document(value, index).map(|stored| *stored).unwrap_or_default(),

@@ -88,6 +88,7 @@ pub(crate) const TEST_PACKAGES: &[Package] = &[
         "/usr/share/gocode/src/go.etcd.io/etcd/tests/e2e",
     ),
     package("conntrack", "/usr/sbin/conntrack"),
+    package("libnss3-tools", "/usr/bin/pk12util"),
     package("python3-etcd3", "/usr/lib/python3/dist-packages/etcd3"),
     package("openssh-client", "/usr/bin/ssh"),
     package("openssl", "/usr/bin/openssl"),

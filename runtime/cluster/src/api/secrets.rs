@@ -20,7 +20,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{ApiResult, InCluster, json_response, parse, parse_filters};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
@@ -136,10 +136,18 @@ struct ListQuery {
     filters: String,
 }
 
+#[derive(Debug, Deserialize)]
+struct DataQuery {
+    /// An access port sets it for the role `read-only`.
+    #[serde(default, rename = "berth-omit-data")]
+    is_omitted: BoolQueryParam,
+}
+
 async fn list(
     InCluster(joined): InCluster,
     Extension(kind): Extension<SecretKind>,
     Query(query): Query<ListQuery>,
+    Query(data): Query<DataQuery>,
 ) -> ApiResult {
     let view = joined.store.services_view().await?;
     let mut secrets: Vec<&Secret> = view.services.secrets.values().map(|secret| &*secret.value).collect();
@@ -147,6 +155,7 @@ async fn list(
     apply_filters(&mut secrets, &query.filters)?;
     let mut documents: Vec<Value> = secrets.iter().copied().map(document).collect();
     if kind == SecretKind::Config
+        && !data.is_omitted.0
         && let Err(error) = add_data(&joined, &view, &secrets, &mut documents).await
     {
         tracing::warn!(reason = %error, "configs are listed without their data");
@@ -158,6 +167,7 @@ async fn inspect(
     InCluster(joined): InCluster,
     Extension(kind): Extension<SecretKind>,
     Path(reference): Path<String>,
+    Query(data): Query<DataQuery>,
 ) -> ApiResult {
     // `docker inspect` tries every kind of object, and gives up at any other error.
     let view = joined.store.services_view().await;
@@ -165,7 +175,7 @@ async fn inspect(
         view.map_err(|error| ClusterError::NotFound(format!("{} {reference} not found: {error}", kind.as_str())))?;
     let secret = &*view.services.find_secret(kind, &reference)?.value;
     let mut found = document(secret);
-    if kind == SecretKind::Config {
+    if kind == SecretKind::Config && !data.is_omitted.0 {
         add_data(&joined, &view, &[secret], std::slice::from_mut(&mut found)).await?;
     }
     json_response(&found)

@@ -110,6 +110,15 @@ fn interfaces() -> Vec<(String, IpAddr)> {
     found.collect()
 }
 
+/// The addresses of the interfaces that other machines may reach.
+pub(super) fn external_addresses(bridge: &str) -> Vec<IpAddr> {
+    let is_internal = |name: &str| {
+        name.starts_with(bridge) || INTERNAL_INTERFACE_PREFIXES.iter().any(|inner| name.starts_with(inner))
+    };
+    let external = interfaces().into_iter().filter(|(name, _)| !is_internal(name));
+    external.map(|(_, address)| address).collect()
+}
+
 /// Whether a local interface has this address. A test bind would not work: with `ip_nonlocal_bind` it always succeeds.
 pub(super) fn is_local_address(address: &str) -> bool {
     address
@@ -167,14 +176,10 @@ pub(super) fn detect_advertise_address(other: Option<SocketAddr>, bridge: &str) 
         return stable_source_for(other)
             .map_err(|error| ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip())));
     }
-    let is_internal = |name: &str| {
-        name.starts_with(bridge) || INTERNAL_INTERFACE_PREFIXES.iter().any(|inner| name.starts_with(inner))
-    };
-    let external = interfaces().into_iter().filter(|(name, _)| !is_internal(name));
     // No packet is sent.
     let routed = DEFAULT_ROUTE_TARGETS.map(|target| stable_source_for(SocketAddr::new(target, DEFAULT_CLUSTER_PORT)));
     let routed: Vec<IpAddr> = routed.into_iter().flatten().collect();
-    let found = best_address(external.map(|(_, address)| address), &routed, &temporary_addresses());
+    let found = best_address(external_addresses(bridge).into_iter(), &routed, &temporary_addresses());
     found.ok_or_else(|| {
         ClusterError::bad_request(
             "this host has no address by which others could reach it: name one with --advertise-addr",

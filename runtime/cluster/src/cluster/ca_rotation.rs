@@ -79,6 +79,9 @@ impl Cluster {
         // Rotate the join token last, so that the old credentials cannot be used to read the new one. Do a
         // quorum read first, because closing the old connections may have triggered a leader election.
         read_hosts(joined).await?;
+        retry(|| void_grants(joined))
+            .await
+            .map_err(|error| store_error(&error))?;
         self.issue_join_token(true).await?;
         let own = DeleteOptions {
             prev_value: Some(step.authority.certificate),
@@ -95,6 +98,25 @@ impl Cluster {
         skipped.sort();
         Ok(skipped)
     }
+}
+
+/// Deletes all grants: whoever had the old credentials could have added one.
+async fn void_grants(joined: &JoinedHost) -> Result<(), berth_sdk::SdkError> {
+    let store = &joined.store.client;
+    let keys: Vec<String> = QuorumView::read(store)
+        .await?
+        .grants
+        .values()
+        .map(|grant| grant.key())
+        .collect();
+    for key in keys {
+        if let Err(error) = store.delete(&key, &DeleteOptions::default()).await
+            && !is_conflict(&error)
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 fn store_error(error: &berth_sdk::SdkError) -> ClusterError {

@@ -31,7 +31,7 @@ fn first_certificate(text: &str) -> Result<CertificateDer<'static>, ClusterError
         .map_err(|error| ClusterError::internal("reading a certificate", &error))
 }
 
-fn is_valid_for(text: &str, time: Duration) -> bool {
+pub(super) fn is_valid_for(text: &str, time: Duration) -> bool {
     first_certificate(text).is_ok_and(|certificate| remaining_validity(&certificate).is_some_and(|rest| rest > time))
 }
 

@@ -1,13 +1,14 @@
 //! The cluster CA. A host certificate contains the host's ID rather than its address, which may change.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SubjectPublicKeyInfo, date_time_ymd,
 };
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, ServerName};
 use serde::{Deserialize, Serialize};
 
 use super::local_host::{CA_CERT_FILE, CA_KEY_FILE, ClusterDir};
@@ -30,6 +31,14 @@ pub(crate) const CA_CERT_RENEW_BEFORE: Duration = Duration::from_secs(1825 * 86_
 pub(crate) struct CaKeyPair {
     pub(crate) certificate: String,
     pub(crate) key: String,
+}
+
+/// A host's request for the certificate of its access ports.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ServerCertificateRequest {
+    /// DNS names and IP addresses.
+    pub(crate) names: BTreeSet<String>,
+    pub(crate) public_key: String,
 }
 
 fn certificate_error(error: &rcgen::Error) -> ClusterError {
@@ -80,18 +89,44 @@ impl CaKeyPair {
 
     /// Issues a host certificate and returns it followed by the CA certificate.
     pub(crate) fn sign(&self, host: &str, public_key: &str) -> Result<String, ClusterError> {
+        let uses = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        Ok(self.issue(host, vec![TLS_SERVER_NAME.to_owned()], uses, public_key)? + &self.certificate)
+    }
+
+    /// Issues a certificate for the access ports. No host accepts it from a peer: it is not for clients, and never
+    /// matches [`TLS_SERVER_NAME`]. Invalid names and wildcards are left out.
+    pub(crate) fn sign_server(&self, request: &ServerCertificateRequest) -> Result<String, ClusterError> {
+        let names = request.names.iter().map(|name| name.trim_end_matches('.'));
+        let names =
+            names.filter(|name| ServerName::try_from(*name).is_ok() && !name.eq_ignore_ascii_case(TLS_SERVER_NAME));
+        let uses = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        self.issue(
+            "berth access port",
+            names.map(str::to_owned).collect(),
+            uses,
+            &request.public_key,
+        )
+    }
+
+    fn issue(
+        &self,
+        subject: &str,
+        names: Vec<String>,
+        uses: Vec<ExtendedKeyUsagePurpose>,
+        public_key: &str,
+    ) -> Result<String, ClusterError> {
         let issue = || {
-            let mut params = CertificateParams::new(vec![TLS_SERVER_NAME.to_owned()])?;
+            let mut params = CertificateParams::new(names)?;
             set_validity(&mut params, HOST_CERT_VALIDITY);
-            params.distinguished_name.push(DnType::CommonName, host);
-            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            params.distinguished_name.push(DnType::CommonName, subject);
+            params.extended_key_usages = uses;
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
             params.use_authority_key_identifier_extension = true;
             let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
             params.signed_by(&SubjectPublicKeyInfo::from_pem(public_key)?, &issuer)
         };
         let certificate = issue().map_err(|error| certificate_error(&error))?;
-        Ok(certificate.pem() + &self.certificate)
+        Ok(certificate.pem())
     }
 }
 
@@ -140,5 +175,46 @@ impl ClusterDir {
         let mut all = pem_blocks(&self.read(file)?);
         change(&mut all);
         self.write(file, &all.concat())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use berth_tls::{CaClientVerifier, CaServerVerifier, TrustedCas};
+    use rustls::client::danger::ServerCertVerifier as _;
+    use rustls::server::danger::ClientCertVerifier as _;
+    use rustls_pki_types::UnixTime;
+
+    use super::*;
+
+    #[test]
+    fn the_certificate_of_an_access_port_is_no_identity_between_hosts() {
+        let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let (ca, public_key) = (generate_ca().unwrap(), generate_key_pair().unwrap().1);
+        let roots = Arc::new(TrustedCas::new(vec![der(&ca.certificate)], Arc::new(berth_tls::provider())).unwrap());
+        let (servers, clients) = (CaServerVerifier::new(Arc::clone(&roots)), CaClientVerifier::new(roots));
+        let accepted = |pem: String| {
+            let (certificate, now) = (der(&pem), UnixTime::now());
+            let is_server = |name: &str| {
+                servers
+                    .verify_server_cert(&certificate, &[], &name.try_into().unwrap(), &[], now)
+                    .is_ok()
+            };
+            let is_client = clients.verify_client_cert(&certificate, &[], now).is_ok();
+            [is_server("192.0.2.1"), is_server(TLS_SERVER_NAME), is_client]
+        };
+        assert_eq!(accepted(ca.sign("id", &public_key).unwrap()), [false, true, true]);
+        let names = [
+            "192.0.2.1",
+            TLS_SERVER_NAME,
+            "Host.Berth.Internal.",
+            "*.berth.internal",
+            "hôte",
+        ];
+        let names = names.map(str::to_owned).into();
+        let signed = ca.sign_server(&ServerCertificateRequest { names, public_key });
+        assert_eq!(accepted(signed.unwrap()), [true, false, false]);
     }
 }

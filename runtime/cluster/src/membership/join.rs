@@ -35,6 +35,7 @@ pub(crate) const ROTATE_PATH: &str = "/rotate";
 pub(crate) const ANNOUNCE_MEMBER_PATH: &str = "/member";
 pub(crate) const MEMBERSHIP_PATH: &str = "/membership";
 pub(crate) const CA_KEY_PATH: &str = "/authority";
+pub(crate) const SERVER_CERTIFICATE_PATH: &str = "/server-certificate";
 
 /// Default cluster port.
 pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 2377;

@@ -364,6 +364,10 @@ impl PeerServer {
                 let text = self.identity.dir.read(AUTHORITY_KEY_FILE)?;
                 encode_json(&PemResponse { text })
             }
+            (join::SERVER_CERTIFICATE_PATH, Some((host, true))) if self.store.has_host(host).await? => {
+                let text = self.ca_key_pair()?.sign_server(&read_json(request).await?)?;
+                encode_json(&PemResponse { text })
+            }
             (SECRET_KEYS_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 encode_json(&KeyRing::read(&self.identity.dir)?)
             }

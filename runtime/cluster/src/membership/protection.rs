@@ -80,7 +80,7 @@ impl Protection {
         })
     }
 
-    fn admits_anonymous(&self) -> bool {
+    pub(crate) fn admits_anonymous(&self) -> bool {
         let guest = self.guest.as_ref();
         guest.is_none_or(|guest| added_permission(&KeyPermissions::default(), guest).is_some())
     }

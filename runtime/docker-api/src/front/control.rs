@@ -30,6 +30,9 @@ pub(super) const READY_MESSAGE: &[u8] = b"ready";
 pub(super) const TLS_FILES_MESSAGE: &[u8] = b"keys";
 /// Control message sent after the API's Unix socket file was deleted. It carries a replacement listener.
 pub(super) const NEW_LISTENER_MESSAGE: &[u8] = b"socket";
+/// Control message for an opened access port. It carries the listener and a socket for updates.
+pub(super) const ACCESS_PORT_MESSAGE: &[u8] = b"access";
+
 /// Control message that tells the front process to stop, because the engine is shutting down.
 pub(super) const STOP_MESSAGE: &[u8] = b"stop";
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::PROTOCOL_VERSION;
 use crate::http::{
-    ForCluster, REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket,
+    ForCluster, FromPerson, REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket,
 };
 
 /// Maximum size of a header frame. Fits the longest URI that the HTTP server accepts.
@@ -77,6 +77,9 @@ pub(super) struct ForwardedRequest {
     /// The request arrived on a cluster port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     cluster: bool,
+    /// The request arrived on the access port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    person: Option<FromPerson>,
 }
 
 /// HTTP methods that the API uses.
@@ -214,6 +217,7 @@ impl ForwardedRequest {
             secrets: text(SECRETS_HEADER),
             session: text(SESSION_ID_HEADER),
             cluster: request.extensions().get::<ForCluster>().is_some(),
+            person: request.extensions().get().cloned(),
         })
     }
 
@@ -274,6 +278,9 @@ impl ForwardedRequest {
         if let Some(key) = self.websocket {
             let key = HeaderValue::try_from(key).map_err(|_| malformed_message_error("WebSocket key"))?;
             websocket::set_handshake_headers(headers, key);
+        }
+        if let Some(person) = self.person {
+            request.extensions_mut().insert(person);
         }
         if self.cluster {
             request.extensions_mut().insert(ForCluster);

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener as StdUnixListener;
 use std::sync::Arc;
 
+use berth_access_port::AccessPort;
 use berth_wire::failure::chain;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixListener;
@@ -15,10 +16,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::control::{
-    self, ControlSocket, MAX_DESCRIPTORS, MAX_SETTINGS_BYTES, NEW_LISTENER_MESSAGE, READY_MESSAGE, STOP_MESSAGE,
-    TLS_FILES_MESSAGE,
+    self, ACCESS_PORT_MESSAGE, ControlSocket, MAX_DESCRIPTORS, MAX_SETTINGS_BYTES, NEW_LISTENER_MESSAGE, READY_MESSAGE,
+    STOP_MESSAGE, TLS_FILES_MESSAGE,
 };
-use super::{Forwarder, PROTOCOL_VERSION, certificates};
+use super::{Forwarder, PROTOCOL_VERSION, access_port, certificates};
 use crate::config::{FrontProcessUser, TlsFiles};
 use crate::error::DaemonError;
 use crate::socket::{self, DRAIN_TIMEOUT, MAX_CONNECTIONS, TcpPorts};
@@ -27,8 +28,11 @@ use crate::tls::Tls;
 /// File descriptors per connection: the socket, a duplicate for monitoring it, and both ends of the request stream.
 const FDS_PER_CONNECTION: usize = 4;
 
+/// What the access port adds: three descriptors per proxied connection, and one per handshake.
+const ACCESS_PORT_FDS: usize = 4 * berth_access_port::MAX_CONNECTIONS;
+
 /// File descriptor limit: all Unix and TCP connections, the listeners, and a reserve for the runtime.
-const MAX_OPEN_FILES: usize = 2 * MAX_CONNECTIONS * FDS_PER_CONNECTION + MAX_DESCRIPTORS + 64;
+const MAX_OPEN_FILES: usize = 2 * MAX_CONNECTIONS * FDS_PER_CONNECTION + ACCESS_PORT_FDS + MAX_DESCRIPTORS + 64;
 
 /// Startup settings that the engine sends to the front (API listener) process. The listening sockets are
 /// attached to this message, Unix socket first.
@@ -148,8 +152,9 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
     let (drain_guard, mut drained) = mpsc::channel(1);
     let service = Arc::new(Forwarder::new(Arc::clone(&control), drain_guard));
     let (listener_tx, new_listeners) = mpsc::channel(1);
-    tokio::spawn(handle_control_messages(control, stop, listener_tx, tls));
-    socket::serve((unix, new_listeners), tcp, service, stopped).await;
+    let (access_port_tx, access_port) = watch::channel(None);
+    tokio::spawn(handle_control_messages(control, stop, listener_tx, access_port_tx, tls));
+    socket::serve((unix, new_listeners), tcp, access_port, service, stopped).await;
     // Let the engine's final output drain to attached clients.
     drop(timeout(DRAIN_TIMEOUT, drained.recv()).await);
     Ok(())
@@ -169,6 +174,7 @@ async fn handle_control_messages(
     control: Arc<ControlSocket>,
     stop: watch::Sender<bool>,
     listener_tx: mpsc::Sender<UnixListener>,
+    access_port_tx: watch::Sender<Option<AccessPort>>,
     tls: Option<(Tls, TlsFiles)>,
 ) {
     loop {
@@ -187,6 +193,9 @@ async fn handle_control_messages(
                     // The send fails only during shutdown, when the new listener is no longer needed.
                     drop(listener_tx.send(listener).await);
                 }
+            }
+            Ok((message, descriptors)) if message == ACCESS_PORT_MESSAGE => {
+                tokio::spawn(access_port::receive(descriptors, access_port_tx.clone()));
             }
             Ok((message, _)) if !message.is_empty() => {
                 tracing::debug!("unknown control message from the engine")

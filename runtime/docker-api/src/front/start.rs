@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::control::{self, ControlSocket, MAX_DESCRIPTORS, NEW_LISTENER_MESSAGE, STOP_MESSAGE};
 use super::process::Settings;
-use super::{FRONT_PROCESS_ARG, certificates, stderr};
+use super::{FRONT_PROCESS_ARG, access_port, certificates, stderr};
 use crate::config::{FrontProcessUser, TlsFiles};
 use crate::error::DaemonError;
 use crate::http::Api;
@@ -112,10 +112,17 @@ impl FrontProcess {
             std::future::pending::<()>().await;
         };
         let passing_listeners = send_new_listeners(&self.control, new_listeners);
-        let mut served = pin!(super::serve(Arc::clone(&self.control), api, ready));
+        let ((front_ready, is_front_ready), ports) = (oneshot::channel(), api.access_port());
+        let passing_access_ports = async {
+            // Until it is ready, the front expects only certificates.
+            let _ = is_front_ready.await.map(|()| ready.send(()));
+            access_port::send_all(&self.control, ports).await;
+        };
+        let mut served = pin!(super::serve(Arc::clone(&self.control), api, front_ready));
         tokio::select! {
             () = sending => {}
             () = passing_listeners => {}
+            () = passing_access_ports => {}
             () = served.as_mut() => {
                 tracing::error!("the API front-end process has exited; stopping the engine");
                 lost.send_replace(true);

@@ -8,6 +8,7 @@ use berth_wire::transaction::Transaction;
 use serde_json::{Map, Value};
 
 pub use self::plan::plan_deploy;
+pub(crate) use self::ports::service_on_port;
 pub use self::revisions::images_of;
 use self::revisions::{build_revision, find_equal_revision};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use berth_wire::network::Transport;
 
 use crate::documents::{DEFAULT_PEER_PORT, peer_port};
+use crate::grants::{DOCKER_PORT, KEYS_PORT};
 use crate::ledger::reserved_resources;
 use crate::services::parse::{Options, ParsedSpec, port_key};
 use crate::services::{Port, Service, ServiceError, TaskSpec, error};
@@ -28,6 +29,7 @@ enum Owner<'a> {
     ContainerOnHost(&'a str),
     Host(&'a str),
     Store,
+    Grants,
 }
 
 impl Owner<'_> {
@@ -39,6 +41,7 @@ impl Owner<'_> {
             Self::ContainerOnHost(host) => format!("a container on host {host}"),
             Self::Host(host) => format!("host {host} as its cluster port"),
             Self::Store => "Berth's store".to_owned(),
+            Self::Grants => "Berth, while berth access ls lists a grant".to_owned(),
         };
         error(400, format!("port '{number}' is already in use by {owner}"))
     }
@@ -83,13 +86,13 @@ pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result
     }
     // Containers and tasks occupy only some hosts, which placement avoids.
     for port in host_ports(task) {
-        if let Some(owner @ (Owner::Ingress(_) | Owner::Store | Owner::Host(_))) = owners.get(&port) {
+        if let Some(owner @ (Owner::Ingress(_) | Owner::Store | Owner::Grants | Owner::Host(_))) = owners.get(&port) {
             return Err(owner.conflict(port.0));
         }
     }
     // The engine takes any port of a range that is free, as the peer port is on a gateway.
     let options = Options::parse(&task.template["ContainerSpec"])?;
-    owners.retain(|_, owner| matches!(owner, Owner::Store | Owner::Host(_)));
+    owners.retain(|_, owner| matches!(owner, Owner::Store | Owner::Grants | Owner::Host(_)));
     for (range, protocol) in options.port_ranges() {
         for (&(number, transport), owner) in &owners {
             if range.contains(&number) && port_key(number, transport) == format!("{number}/{protocol}") {
@@ -98,6 +101,14 @@ pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result
         }
     }
     Ok(())
+}
+
+/// The name of the service that publishes a TCP port.
+pub(crate) fn service_on_port(state: &State, port: u16) -> Option<&str> {
+    let (Owner::Ingress(service) | Owner::Tasks(service)) = owners(state, "").remove(&(port, Transport::Tcp))? else {
+        return None;
+    };
+    Some(&service.name)
 }
 
 /// The ports that are occupied on any host, except by the service `own`.
@@ -115,6 +126,9 @@ fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
     for container in state.containers.values() {
         let ports = reserved_resources(container).into_iter().flat_map(|(_, ports)| ports);
         owners.extend(ports.filter_map(|port| Some((parse_key(port)?, Owner::PlacedContainer(container.name())))));
+    }
+    if !state.grants.is_empty() {
+        owners.extend([KEYS_PORT, DOCKER_PORT].map(|port| ((port, Transport::Tcp), Owner::Grants)));
     }
     for service in state.services.live().filter(|service| service.id != own) {
         let revision = state.services.revision(&service.current.revision).into_iter();

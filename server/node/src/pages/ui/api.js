@@ -125,6 +125,8 @@ function parseError(status, text) {
   }
   const description = [parsed.message, parsed.cause].filter(Boolean).join(': ') || text.trim().slice(0, 200);
   const isV3Denial = /^etcdserver: (permission denied|user name is empty)/.test(description);
+  // The holder of a grant needs another role, not a password.
+  if (status === 401 && parsed.cause?.startsWith('person ')) return new RequestError(parsed.cause, 403);
   if (status === 401 || isV3Denial) return new RequestError('not permitted', 401, parsed.errorCode);
   if (status === 501) return new RequestError('this gateway is read-only', status);
   return new RequestError(description || `HTTP status ${status}`, status, parsed.errorCode, parsed.index);

@@ -176,7 +176,7 @@ function containerDetails(container) {
 export const logCommand = ({ id }) =>
   card(
     'Log',
-    el('p', { class: 'dim' }, 'Only root can follow logs here, once authentication is enabled. On a host, run:'),
+    el('p', { class: 'dim' }, 'Logs need a certificate from berth access grant, or the user root. On a host, run:'),
     command(`berth -H cluster logs --tail 100 -f ${id.replace(/[^0-9a-f]/g, '').slice(0, 12)}`),
   );
 

@@ -1,0 +1,163 @@
+//! One connection to an access port, from the handshake to the end of its grant.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use berth_access::{Connecting, audit};
+use berth_tls::{PendingAuth, accept_tls, reject_plain_http};
+use berth_wire::access::{ClientInfo, Identity, Person};
+use rustix::net::sockopt;
+use rustls::ServerConfig;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink, split};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::{Admission, MAX_CONNECTIONS, fingerprint};
+
+/// Further connections of one name get a 503, so that one person cannot lock out the others.
+const MAX_CONNECTIONS_PER_PERSON: usize = 256;
+/// Time limit from `accept` until the client is admitted or has its error.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long responses still pass after a grant has ended, so that people can revoke their own.
+const REVOCATION_GRACE_PERIOD: Duration = Duration::from_millis(300);
+/// How long input is discarded after the last response. Closing with unread input could discard that response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Idle time before TCP keepalive probes start.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+/// How often a half-closed connection is checked for a reset.
+const RESET_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+const NO_CERTIFICATE: &str = "this port needs the certificate of a grant: run berth access grant on a host";
+const NO_GRANT: &str = "this certificate is unknown, revoked or expired: run berth access grant on a host";
+const FORBIDDEN: &str = "403 Forbidden";
+const UNAVAILABLE: &str = "503 Service Unavailable";
+
+type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
+
+/// What the connections of a port share.
+pub(crate) struct Server {
+    pub(crate) admission: watch::Receiver<Admission>,
+    pub(crate) connect: Box<dyn Fn(ClientInfo) -> Connecting<'static> + Send + Sync>,
+    pub(crate) open: Mutex<Vec<Weak<Session>>>,
+}
+
+/// An admitted connection. It counts towards the limits until it is dropped.
+pub(crate) struct Session {
+    fingerprint: String,
+    person: Person,
+}
+
+impl Server {
+    pub(crate) async fn serve(
+        &self,
+        socket: TcpStream,
+        config: Arc<ServerConfig>,
+        probation: PendingAuth,
+    ) -> io::Result<()> {
+        socket.set_nodelay(true)?;
+        sockopt::set_socket_keepalive(&socket, true)?;
+        sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE)?;
+        let local = socket.local_addr()?;
+        let mut client = ClientInfo {
+            identity: Identity::Anonymous,
+            url: format!("https://{}", SocketAddr::new(local.ip().to_canonical(), local.port())),
+            address: Some(socket.peer_addr()?.ip().to_canonical()),
+        };
+        let admitting = timeout(HANDSHAKE_TIMEOUT, async {
+            let socket = reject_plain_http(socket).await.map_err(io::Error::other)?;
+            let stream = accept_tls(socket, config).await.map_err(io::Error::other)?;
+            match self.admit(&stream, &mut client) {
+                Ok(session) => Ok((stream, session)),
+                Err((status, cause)) => {
+                    audit::Request::new(&client, "connect", &client.url).log_denial(&cause);
+                    reject(stream, status, &cause).await?;
+                    Err(io::Error::other(cause))
+                }
+            }
+        });
+        let (stream, session) = probation.run(admitting).await.ok_or(io::ErrorKind::TimedOut)???;
+        match (self.connect)(client).await {
+            Ok(upstream) => self.proxy(stream, upstream, &session).await,
+            Err(error) => {
+                let cause = "this host cannot serve the request now: try again, or use another host";
+                timeout(HANDSHAKE_TIMEOUT, reject(stream, UNAVAILABLE, cause)).await??;
+                Err(error)
+            }
+        }
+    }
+
+    /// Finds the client's grant and sets its identity. An error has the HTTP status and the cause.
+    fn admit(&self, stream: &TlsStream, client: &mut ClientInfo) -> Result<Arc<Session>, (&'static str, String)> {
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let fingerprint = fingerprint(certificate.ok_or_else(|| (FORBIDDEN, NO_CERTIFICATE.to_owned()))?);
+        let person = self.admission.borrow().people.get(&fingerprint).cloned();
+        let person = person.ok_or_else(|| (FORBIDDEN, NO_GRANT.to_owned()))?;
+        client.identity = Identity::Person(person.clone());
+
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|session| session.strong_count() > 0);
+        let sessions = open.iter().filter_map(Weak::upgrade);
+        let own = sessions.filter(|session| session.person.name == person.name).count();
+        if own >= MAX_CONNECTIONS_PER_PERSON || open.len() >= MAX_CONNECTIONS {
+            let limits = format!("{MAX_CONNECTIONS_PER_PERSON} per person and {MAX_CONNECTIONS} in all");
+            return Err((UNAVAILABLE, format!("too many connections: a port takes {limits}")));
+        }
+        let session = Arc::new(Session { fingerprint, person });
+        open.push(Arc::downgrade(&session));
+        Ok(session)
+    }
+
+    /// Copies both ways until the output or the grant ends. EOF from the client only ends the input.
+    async fn proxy(&self, client: TlsStream, mut upstream: UnixStream, session: &Session) -> io::Result<()> {
+        let socket = client.get_ref().0.as_fd().try_clone_to_owned()?;
+        let ((mut from_client, mut to_client), (mut from_api, mut to_api)) = (split(client), upstream.split());
+        let revoked = async {
+            let has_ended = |now: &Admission| now.people.get(&session.fingerprint) != Some(&session.person);
+            drop(self.admission.clone().wait_for(has_ended).await);
+        };
+        let input = async {
+            // A process may exit without reading its input, and its output must still arrive.
+            drop(copy(&mut from_client, &mut to_api).await);
+            drop(to_api.shutdown().await);
+            // A socket that was reset has no peer.
+            while rustix::net::getpeername(&socket).is_ok() {
+                sleep(RESET_POLL_INTERVAL).await;
+            }
+        };
+        let mut output = pin!(async {
+            let copied = copy(&mut from_api, &mut to_client).await;
+            copied.and(to_client.shutdown().await)
+        });
+        let ended = tokio::select! {
+            biased;
+            () = revoked => return timeout(REVOCATION_GRACE_PERIOD, output).await?,
+            ended = &mut output => ended,
+            () = input => return Ok(()),
+        };
+        drop(timeout(LINGER_TIMEOUT, copy(&mut from_client, &mut sink())).await);
+        ended
+    }
+}
+
+/// Responds to the first request with an error, without parsing it. `message` must need no escaping in JSON.
+async fn reject(mut stream: TlsStream, status: &str, message: &str) -> io::Result<()> {
+    if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+        // Go's client discards a response that precedes its request.
+        let is_head = stream.read_u8().await? == b'H';
+        let body = format!("{{\"message\":\"{message}\"}}\n");
+        let response = format!(
+            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{}",
+            body.len(),
+            if is_head { "" } else { &body }
+        );
+        stream.write_all(response.as_bytes()).await?;
+    }
+    stream.shutdown().await?;
+    drop(timeout(LINGER_TIMEOUT, copy(&mut stream, &mut sink())).await);
+    Ok(())
+}

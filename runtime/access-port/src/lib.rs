@@ -1,0 +1,101 @@
+//! An access port: terminates TLS, identifies a person by a pinned certificate, and proxies the connection to an API
+//! for as long as the grant lasts. It opens no file and starts no thread, so that the front can run it.
+#![forbid(unsafe_code)]
+
+mod connection;
+mod tls;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fmt, io};
+
+use berth_access::Connecting;
+use berth_tls::UnauthenticatedConnections;
+use berth_wire::access::{ClientInfo, Person};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use connection::Server;
+pub use tls::fingerprint;
+
+/// A port's connections with a grant, and separately those in their handshake. Further ones with a grant get a 503;
+/// of the others, the oldest is closed.
+pub const MAX_CONNECTIONS: usize = 1_024;
+/// Delay after a failed `accept`.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What a port presents, and whom it admits right now.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    /// The server's private key and certificate.
+    pub server_pem: String,
+    /// The holders of valid grants, by [`fingerprint`].
+    pub people: BTreeMap<String, Person>,
+}
+
+impl fmt::Debug for Admission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Admission").field(&self.people).finish_non_exhaustive()
+    }
+}
+
+/// A bound access port.
+#[derive(Debug, Clone)]
+pub struct AccessPort {
+    /// A non-blocking listener.
+    pub listener: Arc<std::net::TcpListener>,
+    /// Dropping the sender closes the port and its connections.
+    pub admission: watch::Receiver<Admission>,
+}
+
+impl AccessPort {
+    /// Proxies each admitted client to what `connect` opens, until the port is closed. `protocols` are for ALPN.
+    pub async fn serve(
+        self,
+        protocols: &[&str],
+        connect: impl Fn(ClientInfo) -> Connecting<'static> + Send + Sync + 'static,
+    ) {
+        let server = Arc::new(Server {
+            admission: self.admission.clone(),
+            connect: Box::new(connect),
+            open: Mutex::default(),
+        });
+        if let Err(error) = self.accept(protocols, server).await {
+            tracing::error!(%error, "cannot serve an access port");
+        }
+    }
+
+    async fn accept(mut self, protocols: &[&str], server: Arc<Server>) -> io::Result<()> {
+        let listener = TcpListener::from_std(self.listener.try_clone()?)?;
+        let mut unidentified = UnauthenticatedConnections::new(MAX_CONNECTIONS / 2, MAX_CONNECTIONS);
+        let mut config = tls::server_config(&self.admission.borrow_and_update().server_pem, protocols)?;
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                changed = self.admission.changed() => {
+                    let Ok(()) = changed else { return Ok(()) };
+                    config = tls::server_config(&self.admission.borrow().server_pem, protocols)?;
+                    continue;
+                }
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((socket, client)) => {
+                    let (server, config) = (Arc::clone(&server), Arc::clone(&config));
+                    let probation = unidentified.admit(client.ip());
+                    tokio::spawn(async move {
+                        if let Err(error) = server.serve(socket, config, probation).await {
+                            tracing::debug!(%client, %error, "a connection to an access port ended");
+                        }
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection at an access port");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The TLS settings of an access port.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use berth_tls::{InsecureVerifier, Pem, SUPPORTED_TLS_VERSIONS, TlsIdentity, TlsIdentityError};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier as _};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
+use sha2::{Digest as _, Sha256};
+
+/// The SHA-256 of a DER certificate, in lower-case hex.
+#[must_use]
+pub fn fingerprint(certificate: &[u8]) -> String {
+    let digest = Sha256::digest(certificate);
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(crate) fn server_config(pem: &str, protocols: &[&str]) -> io::Result<Arc<ServerConfig>> {
+    let provider = Arc::new(berth_tls::provider());
+    let pem = Pem::from_bytes(Path::new("the server certificate"), pem.into());
+    let identity = TlsIdentity::new(&pem, &pem, &provider)
+        .map_err(|(TlsIdentityError::Cert(error) | TlsIdentityError::Key(error))| io::Error::other(error))?;
+    let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        .with_protocol_versions(SUPPORTED_TLS_VERSIONS)
+        .map_err(io::Error::other)?
+        .with_client_cert_verifier(Arc::new(KeyPossessionVerifier(InsecureVerifier(provider))))
+        .with_cert_resolver(identity.resolver());
+    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+    Ok(Arc::new(config))
+}
+
+/// Checks only that a client has the key of its certificate. The grant is looked up after the handshake, which also
+/// covers resumed sessions, and lets a rejected client learn why.
+#[derive(Debug)]
+struct KeyPossessionVerifier(InsecureVerifier);
+
+impl ClientCertVerifier for KeyPossessionVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,233 @@
+//! Keeps this host's access ports open while a grant is valid and a quorum confirms that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_access::StoreConnector;
+use berth_access_port::{AccessPort, Admission};
+use berth_discovery::follow::index_from_not_found_error;
+use berth_scheduler::grants::{self, DOCKER_PORT, KEYS_PORT};
+use berth_sdk::KeysCall;
+use berth_wire::access::Person;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::{Cluster, JoinedHost};
+use crate::identity::machine::now;
+use crate::state::ClusterStore;
+use crate::state::view::View;
+
+mod certificate;
+
+/// The ports close when the last quorum read is this old, since the host could miss a revocation. With
+/// [`CHECK_INTERVAL`], their connections end within 30 s.
+const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(29);
+/// How often the grants are confirmed by a quorum read, and the server certificate is checked.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// How often expiries are checked, and a busy port is tried again.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The state of this host's access ports.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct AccessStatus {
+    /// The fingerprints of the admitted certificates.
+    pub(crate) admitted: BTreeSet<String>,
+    /// Why a port is closed although a grant exists.
+    pub(crate) problems: Vec<String>,
+}
+
+/// The result of a quorum read of all grants.
+struct Confirmation {
+    started: Instant,
+    index: u64,
+    keys: BTreeSet<String>,
+}
+
+/// The listeners, which close when this is dropped.
+struct Ports {
+    joined: Arc<JoinedHost>,
+    connector: Arc<dyn StoreConnector>,
+    /// The engine's API server serves the Docker port, so that it is covered by `--privilege-split`.
+    docker: watch::Sender<Option<AccessPort>>,
+    open: BTreeMap<u16, watch::Sender<Admission>>,
+}
+
+impl Cluster {
+    /// Subscribes to the access port of the Docker API, which the caller must serve.
+    #[must_use]
+    pub fn docker_access_port(&self) -> watch::Receiver<Option<AccessPort>> {
+        self.docker_access_port.subscribe()
+    }
+
+    pub(super) fn serve_access_ports(&self, joined: &Arc<JoinedHost>) -> impl Future<Output = ()> + use<> {
+        let (joined, bridge) = (Arc::clone(joined), self.settings.bridge.clone());
+        let ports = Ports {
+            joined: Arc::clone(&joined),
+            connector: Arc::clone(&self.connector),
+            docker: self.docker_access_port.clone(),
+            open: BTreeMap::new(),
+        };
+        async move {
+            let (confirmation, server_pem) = (watch::Sender::default(), watch::Sender::default());
+            tokio::join!(
+                ports.run(confirmation.subscribe(), server_pem.subscribe()),
+                confirm_grants(&joined.store, &confirmation),
+                certificate::keep_current(&joined, &bridge, &server_pem),
+            );
+        }
+    }
+}
+
+impl Ports {
+    async fn run(
+        mut self,
+        mut confirmation: watch::Receiver<Option<Confirmation>>,
+        mut server_pem: watch::Receiver<Option<String>>,
+    ) {
+        loop {
+            let view = self.joined.store.snapshot();
+            let people = admitted_people(&view, confirmation.borrow().as_ref());
+            let pem = server_pem.borrow().clone();
+            let mut status = AccessStatus::default();
+            match (people, pem) {
+                (Some(people), Some(server_pem)) if !people.is_empty() => {
+                    status.admitted = people.keys().cloned().collect();
+                    let admission = Admission { server_pem, people };
+                    for port in [KEYS_PORT, DOCKER_PORT] {
+                        if let Err(error) = self.open(port, &admission).await {
+                            status.problems.push(format!("cannot listen on port {port}: {error}"));
+                        }
+                    }
+                }
+                (people, _) => {
+                    if people.is_none() && !self.open.is_empty() {
+                        tracing::warn!("the access ports are closed until this host reaches a majority of the store");
+                    }
+                    self.close();
+                }
+            }
+            if self.joined.access.borrow().problems != status.problems {
+                status.problems.iter().for_each(|problem| tracing::warn!("{problem}"));
+            }
+            replace_if_changed(&self.joined.access, status);
+            tokio::select! {
+                () = wait_for_next_check(&self.joined.store, view, CHECK_INTERVAL) => {}
+                _ = confirmation.changed() => {}
+                _ = server_pem.changed() => {}
+            }
+        }
+    }
+
+    async fn open(&mut self, number: u16, admission: &Admission) -> io::Result<()> {
+        if let Some(sender) = self.open.get(&number) {
+            replace_if_changed(sender, admission.clone());
+            return Ok(());
+        }
+        let address = SocketAddr::new(self.joined.identity.local_config().listen.ip(), number);
+        let listener = Arc::new(TcpListener::bind(address).await?.into_std()?);
+        let (sender, admission) = watch::channel(admission.clone());
+        let port = AccessPort { listener, admission };
+        if number == DOCKER_PORT {
+            self.docker.send_replace(Some(port));
+        } else {
+            let connector = Arc::clone(&self.connector);
+            // Only gRPC clients offer nothing but HTTP/2.
+            tokio::spawn(port.serve(&["http/1.1", "h2"], move |client| {
+                let connector = Arc::clone(&connector);
+                Box::pin(async move { connector.connect(client).await })
+            }));
+        }
+        self.open.insert(number, sender);
+        tracing::info!(%address, "access port opened");
+        Ok(())
+    }
+
+    fn close(&mut self) {
+        if std::mem::take(&mut self.open).contains_key(&DOCKER_PORT) {
+            self.docker.send_replace(None);
+        }
+    }
+}
+
+impl Drop for Ports {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+fn replace_if_changed<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
+    if *sender.borrow() != new {
+        sender.send_replace(new);
+    }
+}
+
+/// The holders of valid grants; `None` without a recent quorum. The quorum read overrules a watch that is stuck.
+fn admitted_people(view: &View, confirmation: Option<&Confirmation>) -> Option<BTreeMap<String, Person>> {
+    let read = confirmation.filter(|read| read.started.elapsed() < QUORUM_LOSS_TIMEOUT)?;
+    let valid = view.grants.values().filter(|grant| grant.expires > now());
+    let confirmed = valid.filter(|grant| grant.index > read.index || read.keys.contains(&grant.key()));
+    let people = confirmed.map(|grant| {
+        let (name, role) = (grant.name.clone(), grant.role);
+        (grant.fingerprint.clone(), Person { name, role })
+    });
+    Some(people.collect())
+}
+
+/// Waits until the grants differ from those in `seen`, or for `interval` if there are any.
+async fn wait_for_next_check(store: &ClusterStore, seen: Arc<View>, interval: Duration) {
+    let (grants, mut views) = (seen.grants.clone(), store.view.clone());
+    drop(seen);
+    let changed = async {
+        if views.wait_for(|view| view.grants != grants).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
+    if grants.is_empty() {
+        changed.await;
+    } else {
+        drop(timeout(interval, changed).await);
+    }
+}
+
+async fn confirm_grants(store: &ClusterStore, confirmation: &watch::Sender<Option<Confirmation>>) {
+    let call = KeysCall::get(&grants::directory(), false, false, true);
+    loop {
+        let (view, started) = (store.snapshot(), Instant::now());
+        if !view.grants.is_empty() {
+            let listing = match store.writer.send(&call).await {
+                Ok(response) => Some((response.index, response.event.node.nodes)),
+                Err(failures) => index_from_not_found_error(&failures).map(|index| (index, Vec::new())),
+            };
+            if let Some((index, nodes)) = listing {
+                let keys = nodes.into_iter().map(|node| node.key).collect();
+                confirmation.send_replace(Some(Confirmation { started, index, keys }));
+            }
+        }
+        wait_for_next_check(store, view, REFRESH_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grant_counts_only_while_a_recent_quorum_read_agrees() {
+        let (mut view, key) = (View::default(), format!("{}/f", grants::directory()));
+        let grant = serde_json::json!({ "name": "ops", "role": "admin", "fingerprint": "f", "expires": i64::MAX });
+        view.state.apply(&key, Some(&grant.to_string()), 5);
+        let admitted = |age: u64, index, is_listed: bool| {
+            let started = Instant::now() - Duration::from_secs(age);
+            let keys = is_listed.then(|| key.clone()).into_iter().collect();
+            admitted_people(&view, Some(&Confirmation { started, index, keys })).map(|people| people.len())
+        };
+        assert_eq!(admitted(0, 5, true), Some(1));
+        assert_eq!(admitted(0, 4, false), Some(1));
+        assert_eq!(admitted(0, 6, false), Some(0));
+        assert_eq!(admitted(29, 5, true), None);
+    }
+}

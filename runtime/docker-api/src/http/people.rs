@@ -1,0 +1,157 @@
+//! Authorizes and audits the requests of an access port, and proxies them to the cluster socket.
+//!
+//! Each request is parsed here and gets a connection of its own, so that none can hide behind another.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use berth_access::audit;
+use berth_wire::access::{ClientInfo, Identity, Role};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use http_body::Body as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+
+use super::websocket::is_same_origin;
+use super::{Api, ApiResult, Params, cluster_port, split_version};
+use crate::error::Failure;
+
+const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'_').remove(b'-');
+
+/// A request extension that marks a request from an access port.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FromPerson {
+    client: ClientInfo,
+    /// Another site made the person's browser send the request, with the person's certificate.
+    is_cross_site: bool,
+}
+
+impl FromPerson {
+    pub(crate) fn new(client: ClientInfo, headers: &HeaderMap) -> Self {
+        let site = headers.get("sec-fetch-site");
+        let is_cross_site =
+            !is_same_origin(headers) || site.is_some_and(|site| site != "same-origin" && site != "none");
+        Self { client, is_cross_site }
+    }
+}
+
+/// Logs a change when it is dropped, so also if the client leaves before the response.
+struct AuditedChange<'a> {
+    request: audit::Request<'a>,
+    result: String,
+}
+
+impl Drop for AuditedChange<'_> {
+    fn drop(&mut self) {
+        self.request.log_change(&self.result, None);
+    }
+}
+
+pub(super) async fn serve(api: &Arc<Api>, caller: &FromPerson, request: Request<Body>) -> ApiResult {
+    let decoded = percent_decode_str(request.uri().path())
+        .decode_utf8_lossy()
+        .into_owned();
+    let (minor, path) = split_version(&decoded)?;
+    let action = format!("docker.{}", request.method().as_str().to_ascii_lowercase());
+    // Other parameters can hold secrets, as build arguments do.
+    let object = match Params::parse(request.uri().query().unwrap_or_default()).get("name") {
+        Some(name) => format!("{path}?name={name}"),
+        None => path.to_owned(),
+    };
+    let audited = audit::Request::new(&caller.client, &action, &object);
+    let request = match authorize(caller, request.method().as_str(), path) {
+        Ok(Role::Admin) => request,
+        Ok(Role::ReadOnly) => plain_read(&request, minor, path)?,
+        Err(cause) => {
+            audited.log_denial(&cause);
+            return Err(Failure::Denied(format!("person {:?}: {cause}", audited.who.1)));
+        }
+    };
+    let is_change = !request.method().is_safe() || request.headers().contains_key(header::UPGRADE);
+    let mut change = is_change.then(|| AuditedChange {
+        request: audited,
+        result: "unknown".to_owned(),
+    });
+    let mut response = cluster_port::proxy(api, request).await?;
+    if let Some(change) = &mut change {
+        let (status, is_stream) = (response.status(), response.body().size_hint().exact().is_none());
+        change.result = match status {
+            _ if status >= StatusCode::BAD_REQUEST => status.as_str(),
+            _ if is_stream || status.is_informational() => "started",
+            _ => "ok",
+        }
+        .to_owned();
+    }
+    // A container's output must never run as a page that has the person's certificate.
+    let sandbox = HeaderValue::from_static("sandbox; default-src 'none'");
+    response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, sandbox);
+    Ok(response)
+}
+
+/// Returns the role that allows a request, or the cause of its denial. `path` is decoded and has no version.
+fn authorize(caller: &FromPerson, method: &str, path: &str) -> Result<Role, String> {
+    let Identity::Person(person) = &caller.client.identity else {
+        return Err("this port needs a grant".to_owned());
+    };
+    match (person.role, method, path) {
+        _ if caller.is_cross_site => Err("requests from other sites are rejected".to_owned()),
+        (Role::ReadOnly, ..) if !is_read(method, path) => Err(format!(
+            "the role read-only cannot {method} {path}: that needs berth access grant --role admin"
+        )),
+        (_, "POST", "/swarm/leave" | "/berth/authority") => {
+            Err("this would close the port before the result is known: run it on the host itself".to_owned())
+        }
+        (role, ..) => Ok(role),
+    }
+}
+
+/// The allowlist of `read-only`. It lacks the GETs that return files or tokens, attach, or call a registry.
+fn is_read(method: &str, path: &str) -> bool {
+    let segments: Vec<&str> = path.split('/').skip(1).collect();
+    let is_plain = |segment: &&str| !matches!(*segment, "" | "." | "..") && !segment.contains(['?', '#', '%']);
+    let is_listed = matches!(
+        segments[..],
+        ["_ping" | "version" | "info" | "events" | "metrics" | "plugins"]
+            | ["system", "df"]
+            | ["containers" | "images", "json"]
+            | ["containers", _, "json" | "logs" | "stats" | "top" | "changes"]
+            | ["exec", _, "json"]
+            | ["images", _, .., "json" | "history"]
+            | ["networks" | "volumes" | "nodes" | "services" | "tasks" | "secrets" | "configs"]
+            | [
+                "networks" | "volumes" | "nodes" | "services" | "tasks" | "secrets" | "configs",
+                _
+            ]
+            | ["services" | "tasks", _, "logs"]
+            | [
+                "berth",
+                "hosts" | "crashed" | "placements" | "moves" | "authority" | "network" | "stacks"
+            ]
+            | ["berth", "placements" | "stacks" | "drains", _]
+            | ["berth", "network", "local" | "path"]
+    );
+    matches!((method, path), ("GET", _) | ("HEAD", "/_ping")) && is_listed && segments.iter().all(is_plain)
+}
+
+/// Rebuilds a request from what was authorized, without body or upgrade, so that no later parser reads it otherwise.
+fn plain_read(request: &Request<Body>, minor: u32, path: &str) -> Result<Request<Body>, Failure> {
+    // A config is a file, and `read-only` reads no files.
+    let restriction = if path.starts_with("/configs") {
+        "berth-omit-data=1&"
+    } else {
+        ""
+    };
+    let (path, query) = (
+        utf8_percent_encode(path, PATH_ESCAPES),
+        request.uri().query().unwrap_or_default(),
+    );
+    let mut plain = Request::builder()
+        .method(request.method())
+        .uri(format!("/v1.{minor}{path}?{restriction}{query}"));
+    for name in [header::HOST, header::ACCEPT, header::USER_AGENT] {
+        if let Some(value) = request.headers().get(&name) {
+            plain = plain.header(name, value);
+        }
+    }
+    plain.body(Body::empty()).map_err(|_| Failure::NoSuchPage)
+}

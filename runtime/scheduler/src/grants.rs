@@ -1,0 +1,199 @@
+//! Grants: the pinned client certificates with which people use the access ports of every host.
+
+use berth_wire::access::Role;
+use berth_wire::cluster::DIRECTORY;
+use berth_wire::network::NetworkRejection;
+use berth_wire::transaction::Transaction;
+use serde::{Deserialize, Serialize};
+
+use crate::services::commands::service_on_port;
+use crate::state::State;
+use crate::writes::TransactionBuilder;
+use crate::{Feature, keys};
+
+/// The access port of the keys API and the web UI.
+pub const KEYS_PORT: u16 = 3379;
+/// The access port of the Docker API for all hosts.
+pub const DOCKER_PORT: u16 = 3377;
+/// Further grants are rejected, since every host rereads all of them regularly.
+const MAX_GRANTS: usize = 256;
+/// Further ones of a name are rejected, so that one transaction revokes them all.
+const MAX_GRANTS_PER_NAME: usize = 32;
+/// The longest common name that X.509 allows.
+const MAX_NAME_BYTES: usize = 64;
+const FINGERPRINT_DIGITS: usize = 64;
+
+/// One certificate of a person.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The person's name.
+    pub name: String,
+    /// What the person may do.
+    pub role: Role,
+    /// The certificate's SHA-256, in lower-case hex.
+    pub fingerprint: String,
+    /// The end of the grant, in Unix seconds.
+    pub expires: i64,
+}
+
+impl Grant {
+    /// The grant's key in the store.
+    #[must_use]
+    pub fn key(&self) -> String {
+        format!("{}/{}", directory(), self.fingerprint)
+    }
+}
+
+/// The response to a new grant.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct GrantResponse {
+    /// The cluster's CA certificate, in PEM.
+    pub ca: String,
+    /// The advertised address of the host that responds.
+    pub address: String,
+    /// Names the hosts that do not serve the grant, or that serve keys without one.
+    pub warnings: Vec<String>,
+}
+
+/// The store directory of all grants.
+#[must_use]
+pub fn directory() -> String {
+    format!("{DIRECTORY}/access")
+}
+
+fn rejection<T>(status: u16, message: String) -> Result<T, NetworkRejection> {
+    Err(NetworkRejection { status, message })
+}
+
+/// Checks that a name is safe in paths, shells and logs.
+///
+/// # Errors
+/// What a valid name looks like.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_valid = name.len() <= MAX_NAME_BYTES
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+    let rule =
+        || format!("a name has up to {MAX_NAME_BYTES} letters, digits and ._-@, and starts with a letter or digit");
+    is_valid.then_some(()).ok_or_else(rule)
+}
+
+/// Adds a grant, and removes the expired ones of its name. `now` is in Unix seconds.
+///
+/// # Errors
+/// 400 if the grant is invalid, and 409 if the cluster's state forbids it.
+pub fn add(state: &State, grant: &Grant, now: i64) -> Result<Transaction, NetworkRejection> {
+    let Grant { name, fingerprint, .. } = grant;
+    let reject = |status, cause: &str| rejection(status, format!("grant {name:?}: {cause}"));
+    if let Err(rule) = check_name(name) {
+        return reject(400, &rule);
+    }
+    if fingerprint.len() != FINGERPRINT_DIGITS || !fingerprint.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f')) {
+        return reject(400, "the fingerprint must be a SHA-256 in lower-case hex");
+    }
+    if grant.expires <= now {
+        return reject(400, "it has already expired by this host's clock");
+    }
+    if state.grants.contains_key(fingerprint) {
+        return reject(409, "its certificate already has a grant");
+    }
+    let same_name = state.grants.values().filter(|other| other.name == *name);
+    let (expired, valid): (Vec<_>, Vec<_>) = same_name.partition(|other| other.expires <= now);
+    if let Some(role) = valid.iter().map(|other| other.role).find(|role| *role != grant.role) {
+        return reject(
+            409,
+            &format!("the name has the role {role}: run berth access revoke {name} first"),
+        );
+    }
+    if state.grants.len() - expired.len() >= MAX_GRANTS || valid.len() >= MAX_GRANTS_PER_NAME {
+        return reject(
+            409,
+            &format!("a cluster has at most {MAX_GRANTS} grants, and {MAX_GRANTS_PER_NAME} per name: revoke some"),
+        );
+    }
+    for port in [KEYS_PORT, DOCKER_PORT] {
+        if let Some(service) = service_on_port(state, port) {
+            return reject(
+                409,
+                &format!("it needs port {port}, which service {service:?} publishes"),
+            );
+        }
+    }
+    let mut writes = TransactionBuilder::default();
+    writes.if_missing(keys::ca_rotation());
+    writes.if_missing(grant.key());
+    writes.set(grant.key(), grant);
+    for old in expired {
+        writes.delete(old.key());
+    }
+    let mut transaction = writes.build();
+    Feature::Access.require(state, "a grant", &mut transaction)?;
+    Ok(transaction)
+}
+
+/// Removes all grants of a name.
+///
+/// # Errors
+/// 404 if it has none.
+pub fn revoke(state: &State, name: &str) -> Result<Transaction, NetworkRejection> {
+    let mut writes = TransactionBuilder::default();
+    for grant in state.grants.values().filter(|grant| grant.name == name) {
+        writes.delete(grant.key());
+    }
+    let transaction = writes.build();
+    if transaction.writes.is_empty() {
+        return rejection(404, format!("no grant is named {name:?}: berth access ls lists them"));
+    }
+    Ok(transaction)
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_wire::transaction::Write;
+
+    use super::*;
+
+    fn grant(name: &str, role: Role, number: usize, expires: i64) -> Grant {
+        Grant {
+            name: name.to_owned(),
+            role,
+            fingerprint: format!("{number:064x}"),
+            expires,
+        }
+    }
+
+    #[test]
+    fn expired_grants_give_way_and_valid_ones_do_not() {
+        let mut state = State::default();
+        for number in 0..MAX_GRANTS {
+            let old = grant(&format!("p{number}"), Role::Admin, number, 10);
+            state.apply(&old.key(), Some(&serde_json::to_string(&old).unwrap()), 1);
+        }
+        let reader = grant("p0", Role::ReadOnly, 999, 20);
+        let traversal = Grant {
+            fingerprint: "../tokens/join".to_owned(),
+            ..reader.clone()
+        };
+        for (new, cause) in [
+            (reader.clone(), "has the role admin"),
+            (traversal, "SHA-256"),
+            (grant("p0", Role::Admin, 999, 20), "at most 256"),
+            (grant("p0", Role::Admin, 1, 20), "already has a grant"),
+            (grant("p0", Role::Admin, 999, 9), "expired"),
+            (grant("../a", Role::Admin, 999, 20), "a name has"),
+        ] {
+            let message = add(&state, &new, 9).unwrap_err().message;
+            assert!(message.contains(cause), "{message}");
+        }
+        let removal = revoke(&state, "p0").unwrap().writes.remove(0);
+        assert!(add(&state, &reader, 10).unwrap().writes.contains(&removal));
+    }
+
+    #[test]
+    fn a_restore_voids_grants() {
+        let old = grant("ops", Role::Admin, 1, 10);
+        let backup = [(old.key(), serde_json::to_string(&old).unwrap())].into();
+        let writes = crate::writes_after_restore(&backup);
+        assert!(matches!(&writes[..], [Write::Delete(write)] if write.key == old.key()));
+    }
+}

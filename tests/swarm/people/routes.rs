@@ -1,0 +1,146 @@
+//! Walks every Docker route as `read-only`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use berth_harness::{Hosts, base64};
+
+use super::{Laptop, SECRET};
+
+/// The paths that `read-only` may GET. Every other method is denied.
+const READABLE: &str = "
+    /_ping /version /info /events /metrics /plugins /system/df /exec/*/json
+    /containers/json /containers/*/json /containers/*/logs /containers/*/stats /containers/*/top /containers/*/changes
+    /images/json /images/*/json /images/*/history
+    /networks /networks/* /networks/create /networks/prune /volumes /volumes/* /volumes/create /volumes/prune
+    /nodes /nodes/* /services /services/* /services/*/logs /tasks /tasks/* /tasks/*/logs
+    /secrets /secrets/* /configs /configs/*
+    /berth/crashed /berth/hosts /berth/placements /berth/placements/* /berth/moves /berth/authority /berth/drains/*
+    /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/*";
+
+/// The paths at which every method is denied.
+const DENIED: &str = "
+    /auth /build /build/prune /commit /grpc /session /distribution/*/json /exec/*/start /exec/*/resize
+    /containers/create /containers/prune /containers/* /containers/*/* /containers/*/update /containers/*/start
+    /containers/*/stop /containers/*/restart /containers/*/kill /containers/*/pause /containers/*/unpause
+    /containers/*/rename /containers/*/wait /containers/*/attach /containers/*/attach/ws /containers/*/resize
+    /containers/*/archive /containers/*/export /containers/*/exec
+    /images/search /images/prune /images/create /images/load /images/get /images/* /images/*/get /images/*/tag
+    /images/*/push /networks/*/connect /networks/*/disconnect
+    /swarm /swarm/init /swarm/join /swarm/leave /swarm/update
+    /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
+    /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans
+    /berth/grants /berth/grants/* /berth/certificates/*/warnings";
+
+/// Other spellings of denied paths.
+const DISGUISED: &str = "
+    //swarm /%73warm /v1.41/swarm /nodes/../swarm /nodes/%2e%2e%2fswarm /containers/web%2Fexport
+    /containers/web%2Fexport%3F/json /containers/web%252Fexport/json /images/app/get%3F/json /images/get%23/json";
+
+/// The paths in the engine's `match` arms and in the cluster's Axum routers.
+fn paths_in_source() -> BTreeSet<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("runtime");
+    let read = |file: &Path| std::fs::read_to_string(root.join(file)).unwrap();
+    let mut paths = BTreeSet::new();
+    for (file, prefix) in [
+        ("http", ""),
+        ("http/image_routes", "/images"),
+        ("http/networks", "/networks"),
+    ] {
+        let text = read(format!("docker-api/src/{file}.rs").as_ref());
+        let function = text
+            .split("async fn route(")
+            .nth(1)
+            .unwrap()
+            .split("\n}")
+            .next()
+            .unwrap();
+        for arm in function.lines().filter(|line| line.trim_start().starts_with("(\"")) {
+            let pattern = arm
+                .split("=>")
+                .next()
+                .unwrap()
+                .split(['[', ']'])
+                .nth(1)
+                .unwrap_or("name");
+            let segments = pattern.split_terminator(", ").map(|part| match part.strip_prefix('"') {
+                Some(literal) => format!("/{}", literal.trim_end_matches('"')),
+                None => "/*".to_owned(),
+            });
+            paths.insert(prefix.to_owned() + &segments.collect::<String>());
+        }
+    }
+    let files = std::fs::read_dir(root.join("cluster/src/api")).unwrap();
+    let files = files.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+    // That is the router of --metrics-addr.
+    let files = files.filter(|path| !path.ends_with("metrics.rs"));
+    for text in files.chain(["cluster/src/api.rs".into()]).map(|file| read(&file)) {
+        for call in text.replace("(&base,", "(\"{base}\",").split(".route(").skip(1) {
+            for base in ["/secrets", "/configs"] {
+                let path = call.split('"').nth(1).unwrap().replace("{base}", base);
+                let segments = path
+                    .split('/')
+                    .map(|part| if part.starts_with('{') { "*" } else { part });
+                paths.insert(segments.collect::<Vec<_>>().join("/"));
+            }
+        }
+    }
+    paths
+}
+
+#[test]
+fn every_route_is_classified() {
+    let listed = READABLE.split_whitespace().chain(DENIED.split_whitespace());
+    let (listed, found): (BTreeSet<String>, _) = (listed.map(str::to_owned).collect(), paths_in_source());
+    let difference: Vec<_> = listed.symmetric_difference(&found).collect();
+    assert!(
+        difference.is_empty(),
+        "in only one of the source and READABLE or DENIED: {difference:?}"
+    );
+}
+
+/// Sends all requests of a method on one connection. `web` names a container, a service, a secret and a config.
+pub(super) fn walk(hosts: &Hosts, reader: &Laptop<'_>) {
+    let token = hosts
+        .run_berth(0, &["up"])
+        .ok()
+        .split_whitespace()
+        .last()
+        .unwrap()
+        .to_owned();
+    let paths: Vec<&str> = [READABLE, DENIED, DISGUISED]
+        .into_iter()
+        .flat_map(str::split_whitespace)
+        .collect();
+    let url = |path: &&str| format!(" \"$D/v1.41{}?stdout=1&stream=0&until=1\"", path.replace('*', "web"));
+    let urls: String = paths.iter().map(url).collect();
+    for method in ["-XGET", "--head", "-XPOST", "-XPUT", "-XDELETE"] {
+        let output = reader.ok(&format!("c --path-as-is {method} -w '%{{http_code}}<end>' {urls}"));
+        let responses: Vec<&str> = output.split_terminator("<end>").collect();
+        assert_eq!(responses.len(), paths.len());
+        for (path, response) in paths.iter().zip(responses) {
+            let is_readable = READABLE.split_whitespace().any(|known| known == *path);
+            let is_allowed = is_readable && method == "-XGET" || (method, *path) == ("--head", "/_ping");
+            let statuses: &[&str] = if is_allowed { &["200", "400", "404"] } else { &["403"] };
+            assert!(
+                statuses.iter().any(|status| response.ends_with(status)),
+                "{method} {path}: {response}"
+            );
+            for hidden in [&token, SECRET, &base64(SECRET), "page not found"] {
+                assert!(!response.contains(hidden), "{method} {path}: {response}");
+            }
+        }
+    }
+    let config = reader.ok("c $D/configs/web?berth-omit-data=0 $D/%63onfigs; docker config inspect web");
+    assert!(!config.contains("Data"), "{config}");
+
+    // The router proxies an upgrade as raw bytes, so the next request would pass unchecked.
+    let requests = "GET /version HTTP/1.1\\r\\nHost: a\\r\\nConnection: Upgrade\\r\\nUpgrade: tcp\\r\\n\\r\\n\
+        GET /swarm HTTP/1.1\\r\\nHost: a\\r\\nConnection: close\\r\\n\\r\\n";
+    let client = "openssl s_client -quiet -cert \"$ETCDCTL_CERT\" -key \"$ETCDCTL_KEY\" $BERTH_ACCESS_HOST:3377";
+    let output = reader.ok(&format!("printf '{requests}' | {client}"));
+    assert!(
+        output.contains("ApiVersion") && output.contains("cannot GET /swarm"),
+        "{output}"
+    );
+}
