@@ -34,6 +34,7 @@ mod metadata;
 mod registered_keys;
 mod renewal_schedule;
 mod resync;
+mod self_registration;
 mod service_settings;
 mod single_writes;
 mod traefik;
@@ -68,6 +69,7 @@ use layouts::{HostSettings, single_writer_keys};
 pub use registered_keys::RegisteredKeys;
 pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;
 use renewal_schedule::aligned_delay;
+pub use self_registration::{SelfRegistration, engine_registers, self_document_key};
 pub use service_settings::{belongs_to_service, key_segment_error};
 use transactions::ChangeLogCache;
 use v3::V3Writer;
@@ -466,6 +468,7 @@ impl Announcer {
         for directory in unsure {
             self.resync_directory(&directory).await?;
         }
+        self.exclude_self_registrations(desired).await?;
         let batches = plan_writes(desired, &self.known);
         if batches.is_empty() {
             return Ok(true);

@@ -146,7 +146,10 @@ impl<'a> EndpointOwners<'a> {
 
     /// The service instance that an endpoint belongs to, looked up by its instance ID.
     pub fn owner_of(&self, endpoint: &ServiceEndpoint) -> Option<&'a Instance> {
-        self.by_id.get(endpoint.id.as_str()).copied()
+        // A container that registers itself has one document for each port.
+        let mut at_address = self.by_address.get(endpoint.address.as_str()).into_iter().flatten();
+        let exact = at_address.find(|instance| instance.id == endpoint.id);
+        exact.or_else(|| self.by_id.get(endpoint.id.as_str())).copied()
     }
 
     /// Fills in the instance ID of endpoints whose key has no `.ID` suffix, by matching the address. If

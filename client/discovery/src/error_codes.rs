@@ -6,6 +6,8 @@ pub const KEY_NOT_FOUND: u16 = 100;
 pub const COMPARE_FAILED: u16 = 101;
 /// The key to be created already exists.
 pub const KEY_EXISTS: u16 = 105;
+/// The caller lacks permission.
+pub const UNAUTHORIZED: u16 = 110;
 /// The watch index is older than the store's event history.
 pub const HISTORY_CLEARED: u16 = 401;
 /// Codes from this one up mean that the store failed to process the request, not that it rejected it.

@@ -227,7 +227,8 @@ pub async fn list(store: &EtcdClient, key: &str) -> Result<(KeyValueMap, u64), F
     }
 }
 
-fn collect_values(node: Node, files: &mut KeyValueMap) {
+/// Adds the keys at and below a node.
+pub fn collect_values(node: Node, files: &mut KeyValueMap) {
     if let Some(value) = node.value {
         files.insert(node.key, value);
     }

@@ -414,7 +414,7 @@ impl Announcer {
     }
 
     /// Reads a key's value and modified index.
-    async fn read(&self, key: &str, options: GetOptions) -> Result<CachedChangeLog, StoreUnavailable> {
+    pub(super) async fn read(&self, key: &str, options: GetOptions) -> Result<CachedChangeLog, StoreUnavailable> {
         match self.store.get(key, options).await {
             Ok(found) => {
                 let node = found.event.node;
@@ -429,7 +429,7 @@ impl Announcer {
 }
 
 /// The current time in RFC 3339 format.
-fn now_rfc3339() -> String {
+pub(super) fn now_rfc3339() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     clock::render(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }

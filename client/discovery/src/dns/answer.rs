@@ -10,7 +10,7 @@ use super::hosts::HostnameCache;
 use super::records::{LookupResult, find_records};
 use super::zone::Zone;
 use crate::network::{Client, Network};
-use crate::services::{LocalContainers, Services};
+use crate::services::{LocalContainers, Services, Viewpoint};
 
 /// TTL in seconds for both positive and negative responses. Zero, so that clients see changes immediately.
 pub(super) const RECORD_TTL_SECS: u32 = 0;
@@ -48,6 +48,17 @@ pub(super) struct QueryContext<'a> {
     pub(super) hosts: Option<&'a HostnameCache>,
     /// The cluster network while it is on, and who the client is in it.
     pub(super) network: Option<(&'a Network, Client<'a>)>,
+}
+
+impl<'a> QueryContext<'a> {
+    pub(super) fn viewpoint(&self) -> Viewpoint<'a> {
+        Viewpoint {
+            reach: self.reach,
+            is_local: self.is_local,
+            local_containers: self.local_containers,
+            network: self.network,
+        }
+    }
 }
 
 /// The outcome of handling a query.

@@ -1,7 +1,7 @@
 //! Looks up the DNS records for a name.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,7 +11,7 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::answer::{QueryContext, RECORD_TTL_SECS, soa_record};
 use super::txt;
-use crate::services::{Endpoint, Host, Instance, RoundRobinCounters, Service, Services};
+use crate::services::{Endpoint, Host, Instance, ReachableEndpoint, RoundRobinCounters, Service, Services};
 
 /// Maximum PTR records per address. A host with published ports can have any number of names.
 const MAX_PTR_RECORDS: usize = 8;
@@ -32,15 +32,6 @@ pub(super) enum LookupResult {
     Forward,
     /// The records cannot be built until these hostnames of service endpoints are resolved.
     ResolveHosts(Vec<Name>),
-}
-
-/// An instance's endpoint, with the host and port at which the client can reach it.
-struct ReachableEndpoint<'a> {
-    endpoint: &'a Endpoint,
-    host: Host,
-    port: u16,
-    /// `host` is the container's own address in the cluster network.
-    is_own: bool,
 }
 
 pub(super) fn find_records(services: Option<&Services>, query: &Query, context: &QueryContext<'_>) -> LookupResult {
@@ -204,7 +195,8 @@ fn explain_unreachable<'a>(
         && answers.is_empty()
         && context.is_local
         && endpoints.clone().all(|endpoint| {
-            !endpoint.is_reachable(context.local_containers) && through_cluster_network(endpoint, context).is_none()
+            !endpoint.is_reachable(context.local_containers)
+                && context.viewpoint().through_cluster_network(endpoint).is_none()
         })
         && let Some((why, is_first_report)) = endpoints.next().and_then(Endpoint::unreachable_reason)
     {
@@ -229,53 +221,8 @@ fn reachable_endpoints<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     context: &QueryContext<'_>,
 ) -> Vec<ReachableEndpoint<'a>> {
-    let translate = |endpoint: &'a Endpoint| {
-        if let Some(routed) = through_cluster_network(endpoint, context) {
-            return Some(routed);
-        }
-        if context.is_local && !endpoint.is_reachable(context.local_containers) {
-            return None;
-        }
-        let (host, port) = match (&endpoint.host, context.reach) {
-            (Host::Address(address), Some(reach)) => {
-                let translated = reach(SocketAddr::new(*address, endpoint.host_port))?;
-                (Host::Address(translated.ip()), translated.port())
-            }
-            (host, _) => (host.clone(), endpoint.host_port),
-        };
-        let is_hidden = matches!(host, Host::Address(address) if is_out_of_reach(endpoint, address, context));
-        (!is_hidden).then_some(ReachableEndpoint {
-            endpoint,
-            host,
-            port,
-            is_own: false,
-        })
-    };
-    endpoints.filter_map(translate).collect()
-}
-
-/// The endpoint at an address of the cluster network, if the client reaches one.
-fn through_cluster_network<'a>(endpoint: &'a Endpoint, context: &QueryContext<'_>) -> Option<ReachableEndpoint<'a>> {
-    let (network, client) = context.network?;
-    let (host, port) = match &endpoint.target {
-        Some(target) => (Host::Address(network.own_address(client, target)?), endpoint.port),
-        None if endpoint.is_routed(network, client)? => (endpoint.host.clone(), endpoint.host_port),
-        None => return None,
-    };
-    Some(ReachableEndpoint {
-        endpoint,
-        host,
-        port,
-        is_own: endpoint.target.is_some(),
-    })
-}
-
-/// Whether an endpoint's address is in the cluster network, but not for this client.
-fn is_out_of_reach(endpoint: &Endpoint, address: IpAddr, context: &QueryContext<'_>) -> bool {
-    let target = endpoint.target.as_deref();
-    context
-        .network
-        .is_some_and(|(network, client)| network.reaches(client, address, target) == Some(false))
+    let viewpoint = context.viewpoint();
+    endpoints.filter_map(|endpoint| viewpoint.choose(endpoint)).collect()
 }
 
 /// For A and AAAA records, uses each container's own IP instead of its host's if the client can reach it.
@@ -289,12 +236,7 @@ fn prefer_container_ips<'a>(
         if let (true, Host::Address(own)) = (entry.is_own, &entry.host) {
             return Some(*own);
         }
-        let own = entry.endpoint.direct;
-        let own = own.filter(|own| context.is_local && !is_out_of_reach(entry.endpoint, own.ip(), context))?;
-        context
-            .reach
-            .is_none_or(|reach| reach(own) == Some(own))
-            .then_some(own.ip())
+        context.viewpoint().direct_address(entry.endpoint).map(|own| own.ip())
     };
     if reachable.iter().any(|entry| reached(entry).is_some()) {
         reachable.retain_mut(|entry| match reached(entry) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockWriteGuard};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use berth_sdk::KeyAnswer;
 use berth_wire::etcd::Node;
@@ -13,8 +13,12 @@ use tokio::sync::watch;
 
 use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
 use super::instances::{Instance, Instances, ReachabilityMap, parse_healthy_instances};
+use super::journal::{Deletion, Journal, LastWrite};
 use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
 use crate::network::{self, Client, Network, Target};
+
+/// A key and its instance document arrive through separate watches. After this long, the key counts without one.
+const DOCUMENT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Shared handle to the service cache, which one task keeps up to date.
 #[derive(Debug, Clone)]
@@ -22,6 +26,7 @@ pub struct SharedServiceCache {
     directory: Arc<str>,
     services: Arc<RwLock<Services>>,
     changed: watch::Sender<()>,
+    updated: watch::Sender<()>,
     /// The cache version, incremented whenever the cached services change.
     changes: Arc<AtomicU64>,
     /// The containers of the local engine; set only if this process runs one.
@@ -34,13 +39,14 @@ pub struct Services {
     /// The cache has been loaded from the store at least once.
     is_loaded: bool,
     by_name: BTreeMap<Vec<u8>, Service>,
-    instances: Instances,
+    pub(super) instances: Instances,
+    pub(super) journal: Journal,
     stale_since: Option<SystemTime>,
 }
 
 /// The endpoints of all instances of a service, by key. Never empty.
 #[derive(Debug, Default)]
-pub struct Service(BTreeMap<String, Endpoint>);
+pub struct Service(pub(super) BTreeMap<String, Endpoint>);
 
 /// One port of a service instance and the address at which to connect to it.
 #[derive(Debug)]
@@ -62,10 +68,21 @@ pub struct Endpoint {
     pub(super) on_bridge: bool,
     /// Whether the endpoint's store key has a TTL. Keys written by a Berth engine always do.
     expires: bool,
+    pub(super) written: LastWrite,
+    pub(super) document: DocumentState,
     pub(super) claim: AddressClaim,
     /// Round-robin counters that rotate the order of DNS records. A response with several endpoints uses the
     /// counters of the one whose store key sorts first.
     pub round_robin: RoundRobinCounters,
+}
+
+/// Whether the cache has an endpoint's instance document, on which the choice of address depends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DocumentState {
+    Present,
+    /// The document, or the key's deletion, is expected before this time.
+    Awaited(Instant),
+    Absent,
 }
 
 /// Response counters that rotate which instance is listed first.
@@ -93,6 +110,7 @@ impl SharedServiceCache {
             directory: directory.into(),
             services: Arc::default(),
             changed: watch::Sender::default(),
+            updated: watch::Sender::default(),
             changes: Arc::default(),
             local_containers: Arc::default(),
         }
@@ -106,7 +124,7 @@ impl SharedServiceCache {
         if self.local_containers.set(local_containers).is_ok() {
             tokio::spawn(async move {
                 while container_changes.changed().await.is_ok() {
-                    drop(services.lock_for_update());
+                    services.lock_for_update().journal.touch_all();
                 }
             });
         }
@@ -122,8 +140,14 @@ impl SharedServiceCache {
         self.changed.subscribe()
     }
 
-    /// Wakes the receivers of [`Self::changes`].
+    /// Like [`Self::changes`], but also for instance documents and local containers.
+    pub fn updates(&self) -> watch::Receiver<()> {
+        self.updated.subscribe()
+    }
+
+    /// Reports a change that may concern every service.
     pub(super) fn notify(&self) {
+        self.lock_for_update().journal.touch_all();
         self.changed.send_replace(());
     }
 
@@ -144,10 +168,11 @@ impl SharedServiceCache {
         self.changes.load(Ordering::Acquire) + network::version()
     }
 
-    fn lock_for_update(&self) -> RwLockWriteGuard<'_, Services> {
+    pub(super) fn lock_for_update(&self) -> RwLockWriteGuard<'_, Services> {
         let services = self.services.write().unwrap_or_else(PoisonError::into_inner);
         // Bump the version under the write lock, so that readers who see it also see the change.
         self.changes.fetch_add(1, Ordering::Release);
+        self.updated.send_replace(());
         services
     }
 
@@ -209,6 +234,11 @@ impl SharedServiceCache {
 
     /// Replaces all cached services with those in a store listing; `None` clears them.
     pub fn replace_from_listing(&self, directory: Option<&Node>) {
+        self.replace_at_index(directory, 0);
+    }
+
+    /// Like [`Self::replace_from_listing`], with the store index of the listing.
+    pub(super) fn replace_at_index(&self, directory: Option<&Node>, index: u64) {
         let mut nodes = Vec::new();
         let listed = directory.iter().flat_map(|directory| &directory.nodes);
         for node in listed {
@@ -216,10 +246,11 @@ impl SharedServiceCache {
         }
         let keys: BTreeSet<&str> = nodes.iter().map(|node| node.key.as_str()).collect();
         let mut services = self.lock_for_update();
-        services.is_loaded = true;
-        services.retain(|key| keys.contains(key));
+        let was_loaded = std::mem::replace(&mut services.is_loaded, true);
+        let has_missed_deletions = services.retain(|key| keys.contains(key)) || !was_loaded;
+        services.journal.record_listing(index, has_missed_deletions);
         for node in nodes {
-            services.put(&self.directory, node);
+            services.put(&self.directory, node, None);
         }
         services.resolve_all_owners();
         self.changed.send_replace(());
@@ -230,10 +261,13 @@ impl SharedServiceCache {
         let node = &response.event.node;
         let mut services = self.lock_for_update();
         services.is_loaded = true;
+        services.journal.index = node.modified_index;
         if is_deletion(response) {
             let below = format!("{}/", node.key.trim_end_matches('/'));
-            services.retain(|key| key != node.key && !key.starts_with(&below));
-        } else if let Some(name) = services.put(&self.directory, node) {
+            if services.retain(|key| key != node.key && !key.starts_with(&below)) {
+                services.journal.record_deletion(Deletion::new(&response.event));
+            }
+        } else if let Some(name) = services.put(&self.directory, node, Some(&response.event.action)) {
             services.resolve_owners(&name);
         }
         self.changed.send_replace(());
@@ -262,29 +296,49 @@ impl Services {
         self.stale_since
     }
 
-    fn retain(&mut self, keep: impl Fn(&str) -> bool) {
-        self.by_name.retain(|_, service| {
+    /// What has changed recently.
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// Returns whether a key was removed.
+    fn retain(&mut self, keep: impl Fn(&str) -> bool) -> bool {
+        let before = self.journal.position();
+        self.by_name.retain(|name, service| {
+            let count = service.0.len();
             service.0.retain(|key, _| keep(key));
+            if service.0.len() < count {
+                self.journal.touch(name);
+            }
             !service.0.is_empty()
         });
+        self.journal.position() != before
     }
 
     /// Stores a key's current value and returns its service name. A value that is not a valid endpoint
-    /// removes the entry.
-    fn put(&mut self, directory: &str, node: &Node) -> Option<Vec<u8>> {
+    /// removes the entry. `action` is `None` for a listing.
+    fn put(&mut self, directory: &str, node: &Node, action: Option<&str>) -> Option<Vec<u8>> {
         let key = node.key.as_str();
         let (name, key_name) = split_key(directory, key)?;
         let name = name.to_ascii_lowercase().into_bytes();
         if let Some(mut endpoint) = parse_endpoint(key_name, node.value.as_deref()) {
             endpoint.expires = node.ttl.is_some();
+            endpoint.written = LastWrite::new(action.unwrap_or("set"), node);
+            // Engines never write a primary key unconditionally.
+            if endpoint.expires && (action != Some("set") || container_id_in_key(key_name).is_some()) {
+                endpoint.document = DocumentState::Awaited(Instant::now() + DOCUMENT_TIMEOUT);
+            }
             let service = self.by_name.entry(name.clone()).or_default();
             // Replace the cached endpoint only if it changed, to preserve its round-robin counters.
-            if service
+            match service
                 .0
-                .get(key)
-                .is_none_or(|known| !known.has_same_registration(&endpoint))
+                .get_mut(key)
+                .filter(|known| known.has_same_registration(&endpoint))
             {
-                service.0.insert(key.to_owned(), endpoint);
+                Some(known) if action.is_some() => known.written = endpoint.written,
+                // A listing also shows the indexes of refreshes, which are not events.
+                Some(_) => {}
+                None => drop(service.0.insert(key.to_owned(), endpoint)),
             }
         } else if let Some(service) = self.by_name.get_mut(&name) {
             service.0.remove(key);
@@ -304,6 +358,7 @@ impl Services {
 
     /// Uses the cached instance metadata to determine which container owns each of a service's addresses.
     fn resolve_owners(&mut self, name: &[u8]) {
+        self.journal.touch(name);
         let Some(Service(endpoints)) = self.by_name.get_mut(name) else {
             return;
         };
@@ -336,6 +391,11 @@ impl Services {
             let mut candidates = candidates.into_iter().flatten().copied();
             endpoint.target = candidates.find(|target| id.is_none_or(|id| id == target.id)).cloned();
             let claims = claims.map_or(&[][..], Vec::as_slice);
+            if claims.iter().any(|claim| claim.applies_to(id)) {
+                endpoint.document = DocumentState::Present;
+            } else if endpoint.document == DocumentState::Present {
+                endpoint.document = DocumentState::Awaited(Instant::now() + DOCUMENT_TIMEOUT);
+            }
             let claim = AddressClaim::merge(claims, id, endpoint.expires.then_some(&name));
             if !claim.has_same_owner_and_route(&endpoint.claim) {
                 endpoint.claim = claim;
@@ -384,15 +444,19 @@ impl Endpoint {
     }
 }
 
-fn is_deletion(response: &KeyAnswer) -> bool {
+pub(super) fn is_deletion(response: &KeyAnswer) -> bool {
     ["delete", "expire", "compareAndDelete"].contains(&response.event.action.as_str())
 }
 
 /// Splits a key into service name and remainder. Rejects hidden keys and names that are not valid DNS labels.
-fn split_key<'a>(directory: &str, key: &'a str) -> Option<(&'a str, &'a str)> {
+pub(super) fn split_key<'a>(directory: &str, key: &'a str) -> Option<(&'a str, &'a str)> {
     let (name, key_name) = key.strip_prefix(directory)?.strip_prefix('/')?.split_once('/')?;
-    let is_label = !name.starts_with('_') && !name.contains('.') && (1..=63).contains(&name.len());
-    is_label.then_some((name, key_name))
+    is_service_name(name).then_some((name, key_name))
+}
+
+/// Whether lookups find this name: it is one DNS label, and not hidden.
+pub fn is_service_name(name: &str) -> bool {
+    !name.starts_with('_') && !name.contains('.') && (1..=63).contains(&name.len())
 }
 
 pub(super) fn parse_endpoint(key_name: &str, value: Option<&str>) -> Option<Endpoint> {
@@ -414,6 +478,8 @@ pub(super) fn parse_endpoint(key_name: &str, value: Option<&str>) -> Option<Endp
         target: None,
         on_bridge: false,
         expires: false,
+        written: LastWrite::default(),
+        document: DocumentState::Absent,
         claim: AddressClaim::default(),
         round_robin: RoundRobinCounters::default(),
     })

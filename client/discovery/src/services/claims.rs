@@ -68,11 +68,7 @@ impl AddressClaim {
     /// reachability. `id` is the container ID in the address's store key, if any; `service` is set if an
     /// engine wrote that key.
     pub(super) fn merge(claims: &[&Self], id: Option<&str>, service: Option<&str>) -> Self {
-        let is_match = |claim: &&&Self| match (&claim.owner, id) {
-            (AddressOwner::Containers(ids), Some(id)) => ids.iter().any(|known| known == id),
-            _ => true,
-        };
-        let matching = claims.iter().filter(is_match);
+        let matching = claims.iter().filter(|claim| claim.applies_to(id));
         let Some(best) = matching.clone().min_by_key(|claim| claim.reachability) else {
             let owner = match (id, service) {
                 (Some(id), Some(_)) => AddressOwner::Containers(vec![id.to_owned()]),
@@ -91,6 +87,14 @@ impl AddressClaim {
             }
         }
         Self::new(AddressOwner::Containers(ids), best.reachability, &best.host)
+    }
+
+    /// Whether the claim may be about the key with this container ID.
+    pub(super) fn applies_to(&self, id: Option<&str>) -> bool {
+        match (&self.owner, id) {
+            (AddressOwner::Containers(ids), Some(id)) => ids.iter().any(|known| known == id),
+            _ => true,
+        }
     }
 
     pub(super) fn has_same_owner_and_route(&self, other: &Self) -> bool {

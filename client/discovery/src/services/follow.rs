@@ -6,9 +6,10 @@ use berth_sdk::{EtcdClient, Failures, GetOptions, KeyAnswer, KeysCall, SdkError}
 use berth_wire::etcd::Node;
 use tokio::time::{sleep, timeout};
 
-use super::cache::SharedServiceCache;
+use super::cache::{SharedServiceCache, is_deletion, split_key};
 use super::instances::{ReachabilityMap, check_reachability};
-use crate::announce::MAX_REQUEST_TIMEOUT;
+use super::journal::Deletion;
+use crate::announce::{MAX_REQUEST_TIMEOUT, parse_endpoint_key};
 use crate::follow::{
     EventOrGap, IDLE_CONNECTION_TIMEOUT, RELIST_INTERVAL, ResumableWatch, index_from_not_found_error,
     time_until_aligned_tick,
@@ -48,9 +49,9 @@ impl WatchedDirectory {
         }
     }
 
-    fn replace(self, services: &SharedServiceCache, directory: Option<&Node>) {
+    fn replace(self, services: &SharedServiceCache, directory: Option<&Node>, index: u64) {
         match self {
-            Self::Services => services.replace_from_listing(directory),
+            Self::Services => services.replace_at_index(directory, index),
             Self::Instances => services.replace_instances(directory),
         }
     }
@@ -84,6 +85,30 @@ pub async fn load_services_once(store: &EtcdClient, services: &SharedServiceCach
     if let Err(failures) = list(WatchedDirectory::Services, store, services).await {
         let error = failures.into_error().chain();
         tracing::debug!(error, "services cannot be read yet");
+    }
+}
+
+/// Extends the journal back to the index `from`, as far as the store's history allows, so that watchers resume across
+/// a restart of this process. Takes up to a second; on etcd, which reports no progress, the caller must time it out.
+pub async fn load_earlier_deletions(store: &EtcdClient, services: &SharedServiceCache, from: u64) -> Option<()> {
+    let until = services.with_cached_services(|cached| Some(cached?.journal.complete_after()))?;
+    if from > until {
+        return Some(());
+    }
+    let watch = KeysCall::watch(services.directory(), true, Some(from)).query("progress", 1);
+    let mut events = store.stream(watch).await.ok()?;
+    let mut deletions = Vec::new();
+    loop {
+        let response = events.next().await.ok()??;
+        let node = &response.event.node;
+        let endpoint = split_key(services.directory(), &node.key).and_then(|(_, name)| parse_endpoint_key(name));
+        if response.index <= until && is_deletion(&response) && (node.dir || endpoint.is_some()) {
+            deletions.push(Deletion::new(&response.event));
+        }
+        if response.index >= until {
+            services.lock_for_update().journal.prepend(from..=until, deletions);
+            return Some(());
+        }
     }
 }
 
@@ -194,12 +219,12 @@ async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServi
     let call = KeysCall::get(&part.directory(services), true, true, false);
     match store.send(&call).await {
         Ok(response) => {
-            part.replace(services, Some(&response.event.node));
+            part.replace(services, Some(&response.event.node), response.index);
             Ok(response.index)
         }
         Err(failures) => {
             let index = index_from_not_found_error(&failures).ok_or(failures)?;
-            part.replace(services, None);
+            part.replace(services, None, index);
             Ok(index)
         }
     }
