@@ -6,6 +6,7 @@ pub(crate) mod announcer_manager;
 pub(crate) mod backup;
 mod cleanup;
 pub(crate) mod config;
+mod container_keys;
 pub(crate) mod discovery_adapters;
 pub(crate) mod dns;
 pub(crate) mod etcd;

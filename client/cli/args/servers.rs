@@ -464,6 +464,9 @@ pub(crate) struct EngineArgs {
     /// Members of the store to register containers in; without it none are registered
     #[arg(long, env, value_name = "URL[,URL]")]
     pub(crate) store: Option<String>,
+    /// Offer containers lookups and registration at keys.berth.internal:2379; needs `--store`
+    #[arg(long, env)]
+    pub(crate) container_keys: bool,
     #[command(flatten)]
     pub(crate) store_tls: StoreTlsFlags,
     #[command(flatten)]

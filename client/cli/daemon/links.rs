@@ -54,7 +54,7 @@ impl StoreLinkResolver {
 
     /// Starts the task that syncs the service cache with the store, unless one is running. Must be called
     /// within a Tokio runtime.
-    fn ensure_store_watcher(&self) {
+    pub(super) fn ensure_store_watcher(&self) {
         self.watcher.get_or_init(|| {
             let mut follower = JoinSet::new();
             follower.spawn(sync_service_cache(self.store.clone(), self.services.clone()));

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::args::StoreFlags;
 use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config::{self, FlagStyle};
+use crate::daemon::container_keys;
 use crate::daemon::inodes;
 use crate::daemon::store_directories::StoreDirectories;
 use crate::daemon::store_route::StoreRoute;
@@ -273,7 +274,7 @@ async fn start_store_member(config: NodeConfig) -> anyhow::Result<Node> {
     inodes::register_written_dir(&config.data_dir);
     tls::generate_self_signed(&config)?;
     let data_dir = config.data_dir.clone();
-    let node = Node::start(config).await?;
+    let node = container_keys::start_node(config).await?;
     let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
     tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
     Ok(node)

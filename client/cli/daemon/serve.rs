@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use berth_docker_api::{ApiConfig, Daemon};
 use berth_engine::{ClusterStartControl, EngineConfig, RemoteServices, ShutdownMode};
+use berth_keys_socket::KeysServer;
 use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig};
 use berth_sdk::EtcdClient;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -16,6 +17,7 @@ use crate::args::{AmbassadorArgs, DevArgs, EngineArgs, EngineFlags, GlobalFlags,
 use crate::daemon::ambassador;
 use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config::{self, FlagStyle};
+use crate::daemon::container_keys::{EngineRoutes, EngineStore};
 use crate::daemon::discovery_adapters::local_containers;
 use crate::daemon::dns::{self, DnsServer};
 use crate::daemon::hosts::HostStore;
@@ -49,7 +51,11 @@ pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Resu
         ..api
     };
     let data_dir = args.data_dir.join("engine");
-    let store = Some((host.client.clone(), Some(&host)));
+    let store = Some(EngineStore {
+        client: host.client.clone(),
+        host: Some(&host),
+        has_keys_sockets: true,
+    });
     let engine = match start_engine(
         &mut shutdown,
         api,
@@ -135,12 +141,19 @@ pub(crate) async fn run_engine(global: &GlobalFlags, args: EngineArgs) -> anyhow
     if store.is_none() && !dns.is_empty() {
         bail!("--listen-dns: it needs --store");
     }
+    if store.is_none() && args.container_keys {
+        bail!("--container-keys: it needs --store");
+    }
     let dns = dns.serve(store.clone(), &args.engine.prefix, true)?;
     if store.is_none() {
         tracing::warn!("no --store is given: containers are not registered");
     }
     let api = config::build_api_config(global, &args.engine, &[])?;
-    let store = store.map(|store| (store, None));
+    let store = store.map(|client| EngineStore {
+        client,
+        host: None,
+        has_keys_sockets: args.container_keys,
+    });
     let gate = super::cleanup::cleanup_only_start_gate(&args);
     let engine = start_engine(&mut shutdown, api, &args.engine, &args.data_dir, store, &dns, gate).await?;
     systemd::notify_ready();
@@ -254,6 +267,7 @@ async fn start_node(shutdown: &mut ShutdownListener, config: NodeConfig) -> anyh
 struct RunningEngine {
     daemon: Daemon,
     announcer: Option<Arc<AnnouncerManager>>,
+    keys: Option<Arc<KeysServer>>,
 }
 
 /// Starts an engine and registers its containers in a store, either in-process (possibly clustered) or external.
@@ -262,20 +276,24 @@ async fn start_engine(
     api: ApiConfig,
     flags: &EngineFlags,
     data_dir: &Path,
-    store: Option<(EtcdClient, Option<&HostStore>)>,
+    store: Option<EngineStore<'_>>,
     dns: &DnsServer,
     gate: Option<Arc<dyn ClusterStartControl>>,
 ) -> anyhow::Result<RunningEngine> {
     inodes::register_written_dir(data_dir);
     let links = store
         .as_ref()
-        .map(|(store, _)| StoreLinkResolver::new(store.clone(), &flags.prefix, dns.services()));
+        .map(|store| StoreLinkResolver::new(store.client.clone(), &flags.prefix, dns.services()));
+    let keys = store
+        .as_ref()
+        .and_then(|store| store.keys_server(links.as_ref()?, data_dir));
     let service_cache = links.as_ref().map(|links| links.services().clone());
     let services = links.map(|links| Arc::new(links) as Arc<dyn RemoteServices>);
-    let host = store.as_ref().and_then(|(_, host)| *host);
+    let host = store.as_ref().and_then(|store| store.host);
     let cluster = host.and_then(HostStore::registration_settings);
     let config = EngineConfig {
         gate,
+        keys: keys.clone().map(|keys| keys as _),
         cluster_network: host.map(HostStore::cluster_network),
         names: dns.name_resolver(),
         services,
@@ -292,7 +310,7 @@ async fn start_engine(
     }
     let announcer = match store {
         None => None,
-        Some((store, _)) => match AnnouncerManager::start(&daemon, &data_dir, flags, store, cluster).await {
+        Some(store) => match AnnouncerManager::start(&daemon, &data_dir, flags, store.client, cluster).await {
             Ok(announcer) => Some(announcer),
             Err(error) => {
                 shutdown
@@ -302,13 +320,20 @@ async fn start_engine(
             }
         },
     };
+    if let Some(keys) = &keys {
+        keys.start(EngineRoutes(daemon.engine().container_addresses()));
+    }
     if !daemon.tcp_addrs().is_empty() {
         let addresses: Vec<String> = daemon.tcp_addrs().iter().map(ToString::to_string).collect();
         tracing::info!(tcp = %addresses.join(","), "engine listens, for clients with certificates");
     }
     tokio::spawn(super::mounted_sockets::remount(socket.clone()));
     tracing::info!(socket = %socket.display(), data = %data_dir.display(), "engine ready");
-    Ok(RunningEngine { daemon, announcer })
+    Ok(RunningEngine {
+        daemon,
+        announcer,
+        keys,
+    })
 }
 
 /// Whether to stop the containers when the engine shuts down.
@@ -334,10 +359,18 @@ impl RunningEngine {
         } else {
             (ShutdownMode::KeepContainers, KeysAtShutdown::Keep)
         };
+        if let Some(keys) = &self.keys {
+            keys.stop(stops).await;
+        }
         if let Some(announcer) = self.announcer {
             announcer.stop(keys_at_shutdown).await;
         }
-        self.daemon.shutdown(mode).await.context("stopping the engine")
+        let result = self.daemon.shutdown(mode).await;
+        // Containers may have registered again while they were being stopped.
+        if let Some(keys) = self.keys.filter(|_| stops) {
+            keys.stop(true).await;
+        }
+        result.context("stopping the engine")
     }
 }
 

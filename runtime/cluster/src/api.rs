@@ -1,5 +1,6 @@
 //! Cluster routes on the host's local socket: Docker's Swarm API, and Berth's own under `/berth`.
 
+mod container_access;
 mod grants;
 mod hosts;
 mod machines;
@@ -72,6 +73,7 @@ impl Api {
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))
             .merge(grants::routes())
+            .merge(container_access::routes())
             .merge(services::routes())
             .merge(service_logs::routes())
             .merge(secrets::routes())

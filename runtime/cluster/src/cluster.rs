@@ -170,7 +170,7 @@ pub struct Cluster {
     /// The path to the store, through this host's member or its relay.
     pub(crate) connector: Arc<dyn StoreConnector>,
     /// A client on that path, with unrestricted access.
-    store: EtcdClient,
+    pub(crate) store: EtcdClient,
     /// Serializes membership changes.
     change_lock: tokio::sync::Mutex<()>,
     running: Mutex<Option<ClusterTasks>>,

@@ -5,6 +5,7 @@ use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::etcd::Node;
 
 use berth_discovery::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
+use berth_discovery::error_codes::UNAUTHORIZED;
 
 /// Criteria for selecting a service's endpoints.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +29,7 @@ impl EndpointFilter<'_> {
             if !self.needs_instance_documents(&endpoints, &instances) {
                 break;
             }
-            instances = read_instances(self.store, &documents).await?;
+            instances = read_instances(self.store, &documents, self.tag.is_some()).await?;
         }
         let holders = EndpointOwners::new(&instances);
         holders.fill_ids(&mut endpoints);
@@ -49,8 +50,8 @@ impl EndpointFilter<'_> {
     }
 }
 
-/// Reads the service instances' JSON metadata at and below a key.
-async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, SdkError> {
+/// Reads the service instances' JSON metadata at and below a key. With `is_required`, a denial is an error.
+async fn read_instances(store: &EtcdClient, key: &str, is_required: bool) -> Result<Vec<Instance>, SdkError> {
     fn collect_instances(node: &Node, documents: &mut Vec<Instance>) {
         documents.extend(node.value.as_deref().map(Instance::new));
         node.nodes.iter().for_each(|node| collect_instances(node, documents));
@@ -62,6 +63,7 @@ async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, 
     let mut documents = Vec::new();
     match store.get(key, options).await {
         Ok(response) => collect_instances(&response.event.node, &mut documents),
+        Err(error) if is_required && error.store_code() == Some(UNAUTHORIZED) => return Err(error),
         // Treat a missing key or a permission error as having no instance metadata.
         Err(error) if error.is_store_refusal() => {}
         Err(error) => return Err(error),

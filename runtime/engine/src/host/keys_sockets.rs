@@ -43,6 +43,10 @@ impl KeysSockets {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn has_server(&self) -> bool {
+        self.server.is_some()
+    }
+
     /// What the name of the keys API resolves to in a container; `None` if it gets no such name of its own.
     pub(crate) fn address_for(&self, container: &Container) -> Option<Ipv4Addr> {
         let labels = &container.config.labels;

@@ -57,8 +57,9 @@ impl EventLoop {
     /// Brings the resolvers' name table up to date.
     pub(super) fn update_dns_table(&mut self) {
         let shared = &self.actions.shared;
-        // Skip the work if no container uses embedded DNS.
-        let is_enabled = self.networks.has_user_defined() || shared.resolvers.has_service_names();
+        // Skip the work if no container uses embedded DNS or HTTP lookups.
+        let is_enabled =
+            self.networks.has_user_defined() || shared.resolvers.has_service_names() || shared.keys.has_server();
         let dirty = self.containers.take_dirty_for_dns();
         let sources = DnsSources {
             containers: &self.containers,

@@ -1,0 +1,153 @@
+//! Compares what watchers learn with what lookups return.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+
+use berth_discovery::services::{LookupClient, SharedServiceCache};
+use berth_dns::QueryingContainer;
+use berth_sdk::KeyAnswer;
+
+use super::*;
+
+/// A container that reaches even ports, and from the default network all.
+struct Scene {
+    cache: SharedServiceCache,
+    view: View,
+    is_on_default_network: bool,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let cache = SharedServiceCache::new("/s");
+        cache.replace_from_listing(None);
+        Self {
+            cache,
+            view: View::new("/s"),
+            is_on_default_network: false,
+        }
+    }
+
+    fn write(&self, index: u64, key: &str, port: Option<u64>) {
+        let value = port.map(|port| format!("192.0.2.1:{port}"));
+        let action = if port.is_some() { "set" } else { "expire" }.to_owned();
+        let node = Node {
+            key: key.to_owned(),
+            value,
+            modified_index: index,
+            ..Node::default()
+        };
+        let event = Event {
+            action,
+            node,
+            prev_node: None,
+        };
+        self.cache.apply_event(&KeyAnswer {
+            event,
+            index,
+            document: String::new(),
+        });
+    }
+
+    fn read<T>(&mut self, read: impl FnOnce(&mut View, &Source<'_>) -> T) -> T {
+        let is_on_default_network = self.is_on_default_network;
+        let client = LookupClient {
+            container: QueryingContainer {
+                id: "c",
+                is_on_default_network,
+            },
+            project: None,
+            has_ipv6: false,
+            reach: &|to: SocketAddr| (is_on_default_network || to.port().is_multiple_of(2)).then_some(to),
+            local_containers: None,
+        };
+        self.cache.with_cached_services(|services| {
+            let source = Source {
+                services: services.unwrap(),
+                client,
+            };
+            self.view.update(&source);
+            read(&mut self.view, &source)
+        })
+    }
+
+    /// One long poll.
+    fn poll(&mut self, key: &str, since: u64) -> Result<Option<Event>, KeysError> {
+        let mut watch = Watch {
+            key: key.to_owned(),
+            recursive: true,
+            since,
+        };
+        self.read(|view, source| {
+            view.open(&mut watch, source)
+                .and_then(|_| view.next_event(&mut watch, source))
+        })
+    }
+
+    fn list(&mut self, key: &str) -> (BTreeMap<String, String>, u64) {
+        let (node, index) = self.read(|view, source| view.get(key, true, source));
+        let mut values = BTreeMap::new();
+        berth_discovery::follow::collect_values(node.unwrap_or_default(), &mut values);
+        (values, index)
+    }
+}
+
+#[test]
+fn a_client_that_lists_and_then_polls_always_has_the_current_state() {
+    let state = Cell::new(1_u64);
+    let random = |below: u64| {
+        state.set(state.get().wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+        (state.get() >> 33) % below
+    };
+    for watched in ["/s", "/s/n0", "/s/n0/80-tcp", "/s/n0/80-tcp.a"] {
+        let mut scene = Scene::new();
+        let (mut known, mut seen) = scene.list(watched);
+        for index in 1..3000 {
+            let suffix = ["", ".a", ".b"][usize::try_from(random(3)).unwrap()];
+            let key = format!("/s/n{}/80-tcp{suffix}", random(2));
+            match random(12) {
+                0 => scene.is_on_default_network ^= true,
+                1 => scene.write(index, "/s/n0", None),
+                2..=4 => scene.write(index, &key, None),
+                _ => scene.write(index, &key, Some(1 + random(9))),
+            }
+            if random(3) == 0 {
+                while let Some(Event { node, .. }) = scene.poll(watched, seen + 1).unwrap() {
+                    seen = node.modified_index;
+                    match node.value {
+                        Some(value) => drop(known.insert(node.key, value)),
+                        None => assert!(known.remove(&node.key).is_some(), "a hidden key was reported"),
+                    }
+                }
+                assert_eq!(known, scene.list(watched).0, "{watched} at {index}");
+                assert!(
+                    scene.is_on_default_network || known.values().all(|value| value.ends_with(['2', '4', '6', '8']))
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_watch_replays_the_stores_indexes_until_the_history_is_cleared() {
+    let mut scene = Scene::new();
+    scene.write(10, "/s/db/80-tcp", Some(2));
+    scene.write(20, "/s/db/80-tcp.a", Some(4));
+    scene.write(30, "/s/db/80-tcp", None);
+    let mut next = |key, since| {
+        let Event { action, node, .. } = scene.poll(key, since).unwrap().unwrap();
+        format!(
+            "{} {action} {} {}",
+            node.modified_index,
+            node.key,
+            node.value.unwrap_or_default()
+        )
+    };
+    assert_eq!(next("/s/db", 11), "20 set /s/db/80-tcp.a 192.0.2.1:4");
+    assert_eq!(next("/s/db", 21), "30 expire /s/db/80-tcp ");
+    assert_eq!(next("/s/db/80-tcp", 11), "30 set /s/db/80-tcp 192.0.2.1:4");
+    for index in 40..1100 {
+        scene.write(index, "/s/db/80-tcp", Some(2));
+        assert_eq!(scene.poll("/s/db", index).unwrap().unwrap().node.modified_index, index);
+    }
+    assert_eq!(scene.poll("/s/db", 50).unwrap_err().body.error_code, 401);
+}
