@@ -9,6 +9,7 @@ mod changes;
 mod compose;
 mod compose_more;
 mod compose_run;
+mod container_access;
 mod containers;
 mod dns;
 mod env_vars;
@@ -54,6 +55,7 @@ pub(crate) use compose_more::{
     ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, ScaleArgs,
 };
 pub(crate) use compose_run::{ComposeExecArgs, ComposeRunArgs};
+pub(crate) use container_access::ContainerAccessArgs;
 pub(crate) use containers::{
     ImagesArgs, ImportArgs, InspectArgs, KillArgs, PsArgs, RestartArgs, RmiArgs, RunArgs, StopArgs,
 };

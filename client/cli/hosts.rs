@@ -1,6 +1,7 @@
 //! `up`, `join`, `leave` and `hosts`: cluster commands sent to this host's daemon.
 
 mod access;
+mod container_access;
 mod drain;
 mod machine;
 

@@ -17,6 +17,7 @@ pub(crate) enum AccessCommand {
         #[arg(value_parser = parse_name)]
         name: String,
     },
+    Containers(super::ContainerAccessArgs),
 }
 
 /// Create a directory with which curl, etcdctl, docker, berth and a browser reach every host

@@ -27,6 +27,7 @@ pub(super) async fn run(global: &GlobalFlags, command: AccessCommand) -> Outcome
     let engine = engine_client(global)?;
     match command {
         AccessCommand::Grant(args) => grant(&engine, &args, global.output).await?,
+        AccessCommand::Containers(args) => super::container_access::run(&engine, &args, global.output).await?,
         AccessCommand::Ls => list(&engine, global.output).await?,
         AccessCommand::Revoke { name } => {
             engine.delete_value(&format!("{GRANTS_PATH}/{name}")).await?;
