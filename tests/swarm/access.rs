@@ -106,10 +106,10 @@ fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
 }
 
 #[test]
-fn gateway_enforces_host_whitelist_and_host_with_https_listener_cannot_join() {
+fn gateway_enforces_host_whitelist() {
     need_root();
     let whitelist = &["--host-whitelist", "test,localhost,127.0.0.1"][..];
-    let mut hosts = Hosts::start_with(&berth(), &[whitelist, &[], &[], &["--host-whitelist", "127.0.0.1"]]);
+    let hosts = Hosts::start_with(&berth(), &[whitelist, &[], &[], &["--host-whitelist", "127.0.0.1"]]);
     hosts.join_all();
     expect_voters(&hosts, 3);
     let status = |hosts: &Hosts, name: &str| {
@@ -127,22 +127,4 @@ fn gateway_enforces_host_whitelist_and_host_with_https_listener_cannot_join() {
         ["421", "200", "421"]
     );
     hosts.run_berth(1, &["cluster-health"]).ok();
-
-    hosts.run_berth(3, &["leave"]).ok();
-    assert!(hosts.process(3).stop().success());
-    hosts.start_host_with(
-        3,
-        "host3",
-        &[
-            "--auto-tls",
-            "--listen-client",
-            "http://127.0.0.1:2379,https://127.0.0.1:4001",
-        ],
-    );
-    let join_command = hosts.run_berth(0, &["up"]);
-    hosts
-        .run_berth(3, &["join", join_command.ok()])
-        .assert_fails("https addresses of --listen-client");
-    assert_eq!(status(&hosts, "127.0.0.1"), "200", "it still has its own store");
-    assert_eq!(crate::host_list(&hosts, 0).len(), 3);
 }

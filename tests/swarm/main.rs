@@ -8,6 +8,7 @@ mod ca_rotation;
 mod cert_renewal;
 mod commands;
 mod copied_disk;
+mod credentials;
 mod drain;
 mod failover;
 mod gateways;

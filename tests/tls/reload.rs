@@ -79,7 +79,7 @@ fn certificate_reloads_while_a_watch_stays_open() {
 }
 
 #[test]
-fn revoked_client_is_rejected_after_crl_reload() {
+fn revoked_client_is_rejected_and_disconnected_after_crl_reload() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
     let pair = test_ca.issue_valid("store", "m0");
@@ -98,7 +98,28 @@ fn revoked_client_is_rejected_after_crl_reload() {
     let status_with =
         |client_cert| curl_http_status(&curl(&test_ca.pem, Some(client_cert), &[&member.url("/version")])).to_owned();
     assert_eq!(status_with(&client), "200");
+    let [mut revoked, kept] = [&client, &other].map(|pair| {
+        let mut command = Command::new("curl");
+        command
+            .args(["-sSNi", "--cacert"])
+            .arg(&test_ca.pem)
+            .arg("--cert")
+            .arg(&pair.cert)
+            .arg("--key")
+            .arg(&pair.key);
+        command.arg(member.url("/v2/keys/watched?wait=true&stream=true&waitIndex=1"));
+        Process::start(&mut command, &pair.cert.with_extension("out"))
+    });
+    put_watched_key(&test_ca.pem, Some(&other), &member, "before");
+    until("the open watch", TIMEOUT, || {
+        revoked.output().contains("before").then_some(())
+    });
     test_ca.write_crl(&crl, &[&client]);
+    revoked.wait(TIMEOUT);
+    put_watched_key(&test_ca.pem, Some(&other), &member, "after");
+    until("the other watch", TIMEOUT, || {
+        kept.output().contains("after").then_some(())
+    });
     until("the revoked client to be rejected", TIMEOUT, || {
         (status_with(&client) == "000").then_some(())
     });

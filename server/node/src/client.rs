@@ -140,6 +140,8 @@ impl Client {
         };
         let advice = if is_reserved(key) {
             format!("{RESERVED_DIRECTORY} is reserved")
+        } else if key.len() <= 1 && !key.first().is_some_and(u8::is_ascii_alphanumeric) {
+            format!("name a directory, in the request and in the label berth.keys.{verb}")
         } else if is_tree && !text.ends_with('/') && self.may_access(key, access, true) {
             format!("end the prefix with a slash: {text}/")
         } else {

@@ -239,8 +239,11 @@ async fn serve_connection(socket: TcpStream, port: &PeerServer, probation: Pendi
         .as_ref()
         .zip(host.as_deref())
         .map(|(access, host)| access.wait_until_removed(host));
+    let chain = socket.certificates();
+    let revoked = port.tls.as_ref().map(|tls| tls.wait_for_revocation(&chain));
     tokio::select! {
         served = serve_member(socket, port, hello) => served,
+        Some(()) = OptionFuture::from(revoked) => Ok(()),
         Some(()) = OptionFuture::from(removed) => Err(InboundError::Refused(RejectReason::Removed)),
     }
 }

@@ -74,6 +74,14 @@ impl PeerStream {
         berth_tls::common_name(stream.get_ref().1.peer_certificates()?.first()?)
     }
 
+    /// The certificates that the other side has presented.
+    pub(crate) fn certificates(&self) -> Vec<rustls_pki_types::CertificateDer<'static>> {
+        match self {
+            PeerStream::Plain(_) => Vec::new(),
+            PeerStream::Secure(stream) => stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec(),
+        }
+    }
+
     /// Duplicates the socket for direct non-blocking writes. `None` with TLS, whose session state cannot be shared.
     pub(crate) fn duplicate(&self) -> io::Result<Option<std::net::TcpStream>> {
         match self {

@@ -1,6 +1,7 @@
 //! Test harness: a node in a temporary directory, and a raw HTTP/1.1 client.
 
 use berth_node::{Node, NodeConfig, NodeError};
+use berth_wire::access::ClientInfo;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -65,6 +66,18 @@ impl Server {
 
     pub(crate) fn client(&self) -> Client {
         Client::connect(self.address())
+    }
+
+    /// A connection that a host has accepted for this client.
+    pub(crate) fn client_as(&self, client: &ClientInfo) -> Client {
+        self.runtime.block_on(async {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let connection = Client::connect(listener.local_addr().unwrap());
+            let mut accepted = listener.accept().await.unwrap().0;
+            let mut store = self.node().connector().connect(client.clone()).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut accepted, &mut store).await });
+            connection
+        })
     }
 
     /// Sends one request on a new connection.

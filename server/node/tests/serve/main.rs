@@ -7,6 +7,7 @@ mod client;
 mod fast_path;
 mod fuzz;
 mod grpc;
+mod identities;
 mod keys;
 mod lifecycle;
 mod limits;

@@ -1,0 +1,294 @@
+//! What containers and read-only people may do. Authentication is disabled, so only their connection limits them.
+
+use crate::client::{Client, HttpResponse, Server};
+use berth_wire::access::{ClientInfo, Identity, KEYS_URL, KeyScope, Person, Role};
+
+fn container(project: &str) -> ClientInfo {
+    ClientInfo::container(KeyScope {
+        name: format!("{project}-web"),
+        read: vec![
+            "/config/".to_owned(),
+            "/flag".to_owned(),
+            "/tree".to_owned(),
+            "/_berth/".to_owned(),
+        ],
+        write: vec![format!("/projects/{project}/")],
+    })
+}
+
+fn person(role: Role) -> ClientInfo {
+    ClientInfo {
+        identity: Identity::Person(Person {
+            name: "ops".to_owned(),
+            role,
+        }),
+        url: "https://192.0.2.1:3379".to_owned(),
+        address: None,
+    }
+}
+
+fn post(mut client: Client, target: &str, headers: &str, body: &[u8]) -> HttpResponse {
+    let head = format!(
+        "POST {target} HTTP/1.1\r\nHost: test\r\n{headers}Content-Length: {}\r\n\r\n",
+        body.len()
+    );
+    client.send(&[head.as_bytes(), body].concat());
+    let mut response = client.read_headers();
+    if response.header("Transfer-Encoding").is_some() {
+        response.body = client.read_chunk().unwrap_or_default();
+    }
+    response
+}
+
+/// The quoted strings of a line of source code.
+fn quoted(line: &str) -> impl Iterator<Item = &str> {
+    line.split('"').skip(1).step_by(2)
+}
+
+#[test]
+fn every_route_is_denied_unless_listed() {
+    let both = "/v2/members /v2/members/ /v2/members/x /v2/machines /v2/stats/self /version /health /livez /livez/x /readyz /readyz/x";
+    let pages = "/v2/auth/enable /v2/stats/leader /v2/stats/store /berth/members /berth/hosts /berth/hosts/x /ui /ui/ /ui/x \
+                 /mod/v2/lock/x /mod/v2/leader/x /metrics /v2/keys/x";
+    let source = include_str!("../../src/clients.rs").lines();
+    let routes = source.filter(|line| line.contains(".route(")).flat_map(quoted);
+    let routes = routes.map(|route| {
+        route
+            .split_once('{')
+            .map_or(route.to_owned(), |(start, _)| format!("{start}x"))
+    });
+    let routes: Vec<String> = routes.chain(["/v2/keys/x".to_owned()]).collect();
+    assert!(routes.len() > 30, "{routes:?}");
+    let server = Server::start();
+    for (client, readable) in [
+        (container("shop"), both.to_owned()),
+        (person(Role::ReadOnly), format!("{both} {pages}")),
+    ] {
+        for route in &routes {
+            for method in ["GET", "PUT", "POST", "DELETE"] {
+                let response = server.client_as(&client).request(method, route, "");
+                let is_open = method == "GET" && readable.split(' ').any(|open| open == route);
+                assert_eq!(
+                    ![401, 405].contains(&response.status),
+                    is_open,
+                    "{method} {route}: {response:?}"
+                );
+            }
+        }
+        let (json, write) = (
+            "Content-Type: application/json\r\n",
+            br#"{"writes":[{"set":{"key":"/x","value":"1"}}]}"#,
+        );
+        assert_eq!(
+            post(server.client_as(&client), "/berth/transaction", json, write).status,
+            401
+        );
+    }
+    assert!(server.request("GET", "/v2/keys/", "").json()["node"]["nodes"].is_null());
+}
+
+#[test]
+fn every_v3_method_is_denied_for_a_foreign_key_unless_listed() {
+    let both = "LeaseTimeToLive MemberList Status Alarm AuthStatus";
+    let source = include_str!("../../src/v3/services.rs").lines();
+    let methods = source.filter_map(|line| line.split_once(" [\"").filter(|(start, _)| start.ends_with('"')));
+    let methods: Vec<_> = methods
+        .map(|(start, rest)| (quoted(start).last().unwrap(), rest.split('"').next().unwrap()))
+        .collect();
+    assert!(methods.len() > 45, "{methods:?}");
+    let server = Server::start();
+    for (client, open) in [
+        (
+            container("shop"),
+            format!("{both} LeaseGrant LeaseRevoke LeaseKeepAlive"),
+        ),
+        (
+            person(Role::ReadOnly),
+            format!("{both} Range Watch LeaseLeases Leader Observe"),
+        ),
+    ] {
+        // The key is `x`, and `x/1` leads its election.
+        post(server.client(), "/v3/kv/put", "", br#"{"key":"eC8x"}"#);
+        for (method, path) in &methods {
+            let body = match *method {
+                "Range" | "Put" | "DeleteRange" | "Unlock" => r#"{"key":"eA=="}"#,
+                "Txn" => r#"{"success":[{"request_put":{"key":"eA=="}}]}"#,
+                "Watch" => r#"{"create_request":{"key":"eA=="}}"#,
+                "Lock" | "Campaign" | "Leader" | "Observe" => r#"{"name":"eA=="}"#,
+                "Proclaim" | "Resign" => r#"{"leader":{"name":"eA==","key":"eC8x","rev":2}}"#,
+                _ => "{}",
+            };
+            let response = post(server.client_as(&client), &format!("/v3/{path}"), "", body.as_bytes());
+            let is_denied = response.status == 403 || response.body.contains("permission denied");
+            assert_eq!(
+                !is_denied,
+                open.split(' ').any(|open| open == *method),
+                "{method}: {response:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn container_reaches_only_its_scope_and_learns_the_missing_label() {
+    let server = Server::start();
+    for key in ["config/a", "flag", "tree/secret", "_berth/x"] {
+        server.request("PUT", &format!("/v2/keys/{key}"), "value=1");
+    }
+    for (method, target, status, text) in [
+        ("PUT", "/v2/keys/projects/shop/a?value=1", 201, ""),
+        ("GET", "/v2/keys/projects/shop?recursive=true", 200, ""),
+        ("GET", "/v2/keys/config/a", 200, ""),
+        ("GET", "/v2/keys/flag", 200, ""),
+        ("POST", "/mod/v2/lock/projects/shop/l?ttl=9", 200, ""),
+        ("GET", "/v2/machines", 200, KEYS_URL),
+        (
+            "PUT",
+            "/v2/keys/config/a?value=2",
+            401,
+            "cannot write /config/a: add the label berth.keys.write=/config/a",
+        ),
+        (
+            "PUT",
+            "/v2/keys/projects/shopping?value=2",
+            401,
+            "berth.keys.write=/projects/shopping",
+        ),
+        (
+            "DELETE",
+            "/v2/keys/projects?recursive=true",
+            401,
+            "berth.keys.write=/projects/",
+        ),
+        ("GET", "/v2/keys/tree", 401, "berth.keys.read=/tree/"),
+        (
+            "GET",
+            "/v2/keys/flag?wait=true&recursive=true",
+            401,
+            "berth.keys.read=/flag/",
+        ),
+        ("GET", "/v2/keys/_berth/x", 401, "/_berth is reserved"),
+    ] {
+        let response = server.client_as(&container("shop")).request(method, target, "");
+        assert!(
+            response.status == status && response.body.contains(text),
+            "{target}: {response:?}"
+        );
+    }
+    let password = "Authorization: Basic cm9vdDpwdw==\r\n";
+    assert_eq!(
+        post(
+            server.client_as(&container("shop")),
+            "/v2/keys/projects/shop",
+            password,
+            b""
+        )
+        .status,
+        401
+    );
+    assert_eq!(
+        server
+            .request("PUT", "/v2/keys/_berth/access/containers", "value=on")
+            .status,
+        401
+    );
+}
+
+fn call(server: &Server, project: &str, path: &str, body: &str) -> HttpResponse {
+    post(
+        server.client_as(&container(project)),
+        &format!("/v3/{path}"),
+        "",
+        body.as_bytes(),
+    )
+}
+
+/// `/projects/shop/a`.
+const SHOP_KEY: &str = "L3Byb2plY3RzL3Nob3AvYQ==";
+
+#[test]
+fn container_cannot_use_the_lease_of_another_project() {
+    let server = Server::start();
+    call(&server, "shop", "lease/grant", r#"{"ID":7,"TTL":600}"#);
+    assert_eq!(
+        call(
+            &server,
+            "shop",
+            "kv/put",
+            &format!(r#"{{"key":"{SHOP_KEY}","lease":7}}"#)
+        )
+        .status,
+        200
+    );
+    for path in ["lease/keepalive", "lease/timetolive", "lease/revoke"] {
+        let is_denied = |project| {
+            let response = call(&server, project, path, r#"{"ID":7,"keys":true}"#);
+            response.status != 200 || response.body.contains("permission denied")
+        };
+        assert_eq!(["blog", "shop"].map(is_denied), [true, false], "{path}");
+    }
+}
+
+#[test]
+fn containers_fill_only_half_of_the_quota() {
+    let server = Server::start_with_config(|config| config.clients.v3.quota_bytes = 1 << 20);
+    let put = format!(r#"{{"key":"{SHOP_KEY}","value":"{}"}}"#, "AAAA".repeat(50 << 10));
+    let statuses = [(); 5].map(|()| call(&server, "shop", "kv/put", &put).status);
+    assert_eq!(statuses, [200, 200, 200, 200, 429]);
+    assert_eq!(post(server.client(), "/v3/kv/put", "", put.as_bytes()).status, 200);
+    assert_eq!(
+        call(&server, "shop", "kv/deleterange", &format!(r#"{{"key":"{SHOP_KEY}"}}"#)).status,
+        200
+    );
+}
+
+#[test]
+fn watches_of_one_container_are_limited() {
+    let server = Server::start();
+    let watches = format!(r#"{{"create_request":{{"key":"{SHOP_KEY}"}}}}"#).repeat(1_024);
+    let mut flooding = server.client_as(&container("shop"));
+    let length = watches.len();
+    flooding
+        .send(format!("POST /v3/watch HTTP/1.1\r\nHost: test\r\nContent-Length: {length}\r\n\r\n{watches}").as_bytes());
+    flooding.read_headers();
+    while !flooding.read_chunk().unwrap().contains("too many requests") {}
+    assert_eq!(
+        ["shop", "blog"].map(|project| call(&server, project, "maintenance/status", "{}").status),
+        [429, 200]
+    );
+}
+
+#[test]
+fn another_site_cannot_use_the_certificate_of_a_browser() {
+    let server = Server::start_with_config(|config| config.cors = vec!["*".to_owned()]);
+    let from = |site| {
+        post(
+            server.client_as(&person(Role::Admin)),
+            "/v2/keys/a",
+            &format!("Origin: {site}\r\n"),
+            b"",
+        )
+        .status
+    };
+    assert_eq!(["https://test", "https://other.example"].map(from), [201, 403]);
+}
+
+#[test]
+fn remote_client_gets_its_own_url_unless_one_is_advertised() {
+    let machines = |server: &Server, headers: &str| {
+        let mut client = server.client();
+        client.send(format!("GET /v2/machines HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes());
+        client.read_response(false).body
+    };
+    let server = Server::start();
+    assert_eq!(
+        machines(&server, "Host: localhost:1"),
+        format!("http://{}", server.address())
+    );
+    assert_eq!(machines(&server, "Host: [2001:db8::1]:79"), "http://[2001:db8::1]:79");
+    let proxied = "Host: store\r\nX-Forwarded-For: 192.0.2.9\r\nX-Forwarded-Proto: https";
+    assert_eq!(machines(&server, proxied), "https://store:443");
+    let server =
+        Server::start_with_config(|config| config.advertise_client_urls = vec!["http://127.0.0.1:9".to_owned()]);
+    assert_eq!(machines(&server, "Host: store:79"), "http://127.0.0.1:9");
+}
