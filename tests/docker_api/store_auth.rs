@@ -26,9 +26,17 @@ fn engine_registers_containers_with_store_credentials() {
     ] {
         run(args).ok();
     }
-    let bench = TestBench::start(&["--store", &url, "--store-username", "engine:pw"], |clients| {
-        clients.into_iter().next().unwrap()
-    });
+    let bench = TestBench::start(
+        &[
+            "--store",
+            &url,
+            "--store-username",
+            "engine:pw",
+            "--listen-dns",
+            "127.0.0.1:8601",
+        ],
+        |clients| clients.into_iter().next().unwrap(),
+    );
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
@@ -38,5 +46,18 @@ fn engine_registers_containers_with_store_credentials() {
         (response.status == 200 && response.json()["node"]["value"] == *value).then_some(())
     });
     assert_eq!(run(&["set", "/services/web/80-tcp", "mine"]).code, 4);
+    run(&["-u", "root:pw", "user", "revoke", "engine", "--roles", "services"]).ok();
+    until(
+        "DNS to admit that it cannot follow the store",
+        Duration::from_secs(30),
+        || {
+            let mut dig = std::process::Command::new("dig");
+            dig.args(["@127.0.0.1", "-p", "8601", "+short", "_status.berth", "txt"]);
+            berth_harness::run(&mut dig, Duration::from_secs(30))
+                .stdout
+                .contains("stale")
+                .then_some(())
+        },
+    );
     bench.finish();
 }

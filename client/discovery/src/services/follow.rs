@@ -141,12 +141,12 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
     }
 }
 
-/// Marks the cache as stale while the store has no quorum.
+/// Marks the cache as stale while the store has no quorum or denies the reads.
 async fn monitor_quorum(store: &EtcdClient, services: &SharedServiceCache) {
     let key = format!("{}/majority", services.instances_directory());
     let mut last = SystemTime::now();
     loop {
-        match check_quorum(store, &key).await {
+        match check_readable(store, [&key, services.directory()]).await {
             Ok(()) => {
                 last = SystemTime::now();
                 if services.set_stale(None) {
@@ -158,7 +158,7 @@ async fn monitor_quorum(store: &EtcdClient, services: &SharedServiceCache) {
                 if services.set_stale(Some(last)) {
                     tracing::warn!(
                         error = error.chain(),
-                        "the store has no majority, DNS answers may be stale"
+                        "the store has no majority or denies access, DNS answers may be stale"
                     );
                 }
                 sleep(STALE_QUORUM_CHECK_INTERVAL).await;
@@ -199,6 +199,28 @@ async fn follow_network(services: &SharedServiceCache) {
 async fn look_up_routes(services: &SharedServiceCache) -> Option<ReachabilityMap> {
     let addresses = services.bridge_addresses();
     tokio::task::spawn_blocking(|| check_reachability(addresses)).await.ok()
+}
+
+/// Like [`check_quorum`], but also fails if each of the keys is denied.
+async fn check_readable(store: &EtcdClient, keys: [&str; 2]) -> Result<(), SdkError> {
+    let mut denial = Ok(());
+    for key in keys {
+        match store
+            .get(
+                key,
+                GetOptions {
+                    quorum: true,
+                    recursive: false,
+                },
+            )
+            .await
+        {
+            Err(error) if error.store_code() == Some(crate::error_codes::UNAUTHORIZED) => denial = Err(error),
+            Err(error) if !error.is_store_refusal() => return Err(error),
+            Ok(_) | Err(_) => return Ok(()),
+        }
+    }
+    denial
 }
 
 /// Checks that the store has quorum with a quorum read of a key, which need not exist.
