@@ -50,7 +50,7 @@ impl TlsEngine {
 }
 
 #[test]
-fn certificates_reload_without_closing_connections() {
+fn certificate_reload_closes_only_revoked_connections() {
     check_certificate_reload(false);
 }
 
@@ -76,9 +76,9 @@ fn check_certificate_reload(privilege_split: bool) {
         .args(["-sSN", "--cacert"])
         .arg(&old.pem)
         .arg("--cert")
-        .arg(&alice.cert)
+        .arg(&bob.cert)
         .arg("--key")
-        .arg(&alice.key)
+        .arg(&bob.key)
         .arg(format!("{}/events", fixture.url));
     let mut events = Process::start(&mut command, &scratch.join("events.out"));
     let mut count = 0;
@@ -115,14 +115,13 @@ fn check_certificate_reload(privilege_split: bool) {
     });
     assert_eq!(fixture.ping_status(&new, &alice), "000", "still revoked");
     assert_eq!(fixture.engine.log().matches("keeping the old ones").count(), 1);
-    // The CRL is reloaded once it is valid again.
+    expect_event("third");
+    // The CRL is reloaded once it is valid again, and ends the stream of events.
     old.write_crl(&crl, &[&bob]);
     until("the fixed CRL to take effect", TIMEOUT, || {
         (fixture.ping_status(&new, &bob) == "000" && fixture.ping_status(&new, &alice) == "200").then_some(())
     });
-    expect_event("third");
-    assert!(events.exit_status().is_none(), "the stream of events is open");
-    drop(events);
+    events.wait(TIMEOUT);
     fixture.engine.teardown();
     fixture.engine.leftovers().expect_none();
 }

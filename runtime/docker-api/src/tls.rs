@@ -1,20 +1,21 @@
 //! Mutual TLS for the API's TCP ports. A client certificate is mandatory.
 
 mod material;
+mod revocable;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_tls::{Reloadable, TlsAcceptError, accept_tls, reject_plain_http};
 use berth_wire::failure::chain;
-use rustls::ServerConfig;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
 use crate::config::TlsFiles;
 pub use material::TlsError;
-pub(crate) use material::{TlsMaterial, server_config};
+pub(crate) use material::{PortConfig, TlsMaterial, server_config};
+use revocable::Revocable;
 
 /// Time limit from accept to the end of the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,16 +32,16 @@ pub(crate) enum HandshakeError {
 }
 
 /// A TLS acceptor; cheap to clone. Certificates are reloaded when the files change, or are supplied by
-/// another process. A reload affects only new connections.
+/// another process. A reload ends only the connections of revoked certificates.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
     /// The certificate files to watch for changes; `None` if another process watches them.
     files: Option<TlsFiles>,
-    config: Arc<Reloadable<Arc<ServerConfig>>>,
+    config: Arc<Reloadable<PortConfig>>,
 }
 
-fn load_server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
-    server_config(&TlsMaterial::read(files)?).map(Arc::new)
+fn load_server_config(files: &TlsFiles) -> Result<PortConfig, TlsError> {
+    server_config(&TlsMaterial::read(files)?)
 }
 
 impl Tls {
@@ -54,27 +55,27 @@ impl Tls {
     }
 
     /// Uses certificates loaded by another process; updates arrive through [`Tls::replace`].
-    pub(crate) fn from_config(config: ServerConfig) -> Self {
+    pub(crate) fn from_config(config: PortConfig) -> Self {
         Self {
             files: None,
-            config: Arc::new(Reloadable::fixed(Arc::new(config))),
+            config: Arc::new(Reloadable::fixed(config)),
         }
     }
 
     /// Replaces the configuration for new connections.
-    pub(crate) fn replace(&self, config: ServerConfig) {
-        self.config.set(Arc::new(config));
+    pub(crate) fn replace(&self, config: PortConfig) {
+        self.config.set(config);
         tracing::info!("certificates of the TCP ports reloaded");
     }
 
     /// Returns the TLS configuration, periodically reloading it if the certificate files have changed.
-    async fn config(&self) -> Arc<ServerConfig> {
+    async fn config(&self) -> Arc<PortConfig> {
         if self.config.is_check_due() {
             let tls = self.clone();
             // Ignore a `JoinError`: it only means that the engine is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
-        Arc::clone(&self.config.get())
+        self.config.get()
     }
 
     /// Reloads the files if they changed. If they are invalid, logs once and keeps the old configuration.
@@ -91,10 +92,21 @@ impl Tls {
     }
 
     /// Performs the TLS handshake. A rejected client gets the reason as far as TLS allows.
-    pub(crate) async fn accept(&self, socket: TcpStream) -> Result<TlsStream<TcpStream>, HandshakeError> {
+    pub(crate) async fn accept(&self, socket: TcpStream) -> Result<Revocable<TlsStream<TcpStream>>, HandshakeError> {
         let accepted = async {
             let socket = reject_plain_http(socket).await?;
-            Ok(accept_tls(socket, self.config().await).await?)
+            let stream = accept_tls(socket, Arc::clone(&self.config().await.server)).await?;
+            let (tls, chain) = (
+                self.clone(),
+                stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec(),
+            );
+            Ok(Revocable::new(stream, async move {
+                let current = || async { tls.config().await.crl_verifier.clone() };
+                tokio::select! {
+                    () = berth_tls::wait_for_revocation(&chain, current) => {}
+                    () = berth_tls::wait_for_expiry(&chain) => {}
+                }
+            }))
         };
         let accepted = timeout(HANDSHAKE_TIMEOUT, accepted).await;
         accepted.unwrap_or(Err(HandshakeError::TimedOut))

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use berth_tls::{FileStamp, MAX_FILE_BYTES, read_file_stamps};
 use berth_wire::failure::chain;
-use rustls::ServerConfig;
 use tokio::io::{AsyncRead, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
@@ -17,7 +16,7 @@ use super::control::{self, ControlSocket, TLS_FILES_MESSAGE};
 use super::frame::{self, CHUNK_BYTES, Frame, FrameBuffer};
 use crate::config::TlsFiles;
 use crate::error::DaemonError;
-use crate::tls::{TlsError, TlsMaterial, server_config};
+use crate::tls::{PortConfig, TlsError, TlsMaterial, server_config};
 
 /// Poll interval for changes to the certificate files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +85,7 @@ async fn send_tls_files(control: &ControlSocket, material: &TlsMaterial) -> io::
 }
 
 /// Receives the certificate and key files sent by [`send_changes`] and builds a TLS server configuration.
-pub(super) async fn receive(descriptors: Vec<OwnedFd>, files: &TlsFiles) -> Result<ServerConfig, DaemonError> {
+pub(super) async fn receive(descriptors: Vec<OwnedFd>, files: &TlsFiles) -> Result<PortConfig, DaemonError> {
     let failed = DaemonError::Front;
     let stream = control::take_stream_socket(descriptors).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
     let stream = UnixStream::from_std(StdStream::from(stream)).map_err(failed)?;

@@ -10,6 +10,7 @@ use berth_tls::{
 };
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 
 use crate::config::TlsFiles;
 
@@ -77,8 +78,16 @@ impl TlsMaterial {
     }
 }
 
+/// What the TCP ports need of their files.
+#[derive(Debug)]
+pub(crate) struct PortConfig {
+    pub(super) server: Arc<ServerConfig>,
+    /// The verifier of `server`, if it has revocation lists.
+    pub(super) crl_verifier: Option<Arc<dyn ClientCertVerifier>>,
+}
+
 /// Builds the rustls server configuration.
-pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsError> {
+pub(crate) fn server_config(material: &TlsMaterial) -> Result<PortConfig, TlsError> {
     let provider = Arc::new(provider());
     let TlsMaterial { ca, cert, key, crl } = material;
     let ca_error = |error: FileError| error.with_option_name(CA_FLAG);
@@ -94,15 +103,19 @@ pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsE
         TlsIdentityError::Cert(error) => error.with_option_name(CERT_FLAG),
         TlsIdentityError::Key(error) => error.with_option_name(KEY_FLAG),
     })?;
+    let verifier: Arc<dyn ClientCertVerifier> = Arc::new(CaClientVerifier::new(Arc::new(cas)));
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(SUPPORTED_TLS_VERSIONS)
         .map_err(TlsError::Setup)?
-        .with_client_cert_verifier(Arc::new(CaClientVerifier::new(Arc::new(cas))))
+        .with_client_cert_verifier(Arc::clone(&verifier))
         .with_cert_resolver(identity.resolver());
     // Offer only HTTP/1.1, because attach and exec hijack the connection, which HTTP/2 does not allow.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     // Disable session resumption, so that every connection presents a certificate.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    Ok(PortConfig {
+        server: Arc::new(config),
+        crl_verifier: crl.as_ref().map(|_| verifier),
+    })
 }

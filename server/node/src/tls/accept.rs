@@ -8,14 +8,14 @@ use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, ClientConfig, OtherError, ServerConfig};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 /// Time allowed from TCP connect to a completed handshake.
@@ -26,10 +26,6 @@ const MAX_HANDSHAKES: usize = 1_024;
 /// Handshake failures logged as warnings per interval; the rest are logged at debug level.
 const MAX_WARNINGS_PER_INTERVAL: u32 = 10;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often an open connection checks for a new revocation list. Without one, it checks only the time of day.
-const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a TLS connection could not be established.
 #[derive(Debug, thiserror::Error)]
@@ -200,28 +196,17 @@ impl Tls {
             biased;
             () = serve(stream, identity) => {}
             () = self.wait_for_revocation(&chain) => tracing::info!(name, "closed the connection of a revoked certificate"),
-            () = wait_for_expiry(chain.first()) => tracing::info!(name, "closed the connection of an expired certificate"),
+            () = berth_tls::wait_for_expiry(&chain) => tracing::info!(name, "closed the connection of an expired certificate"),
         }
     }
 
     /// Resolves once the revocation lists name a certificate of this chain.
     pub(crate) async fn wait_for_revocation(self: &Arc<Self>, chain: &[CertificateDer<'_>]) {
-        let Some((leaf, intermediates)) = chain.split_first().filter(|_| self.settings.crl.is_some()) else {
-            return std::future::pending().await;
+        let current = || async {
+            self.settings.crl.as_ref()?;
+            self.current_configs().await.verifier.clone()
         };
-        let mut checked: Option<Arc<RustlsConfigs>> = None;
-        loop {
-            sleep(REVOCATION_CHECK_INTERVAL).await;
-            let configs = self.current_configs().await;
-            if !checked.is_some_and(|checked| Arc::ptr_eq(&checked, &configs))
-                && let Some(verifier) = &configs.verifier
-                && let Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) =
-                    verifier.verify_client_cert(leaf, intermediates, UnixTime::now())
-            {
-                return;
-            }
-            checked = Some(configs);
-        }
+        berth_tls::wait_for_revocation(chain, current).await;
     }
 
     /// Accepts a peer connection and checks its source address against its certificate.
@@ -282,15 +267,6 @@ impl Tls {
         } else {
             tracing::debug!(?port, client, error, "a TLS connection was refused");
         }
-    }
-}
-
-async fn wait_for_expiry(certificate: Option<&CertificateDer<'_>>) {
-    let Some(valid) = certificate.and_then(berth_tls::validity_period) else {
-        return std::future::pending().await;
-    };
-    while let Some(left) = valid.end.checked_sub(UnixTime::now().as_secs()) {
-        sleep(EXPIRY_CHECK_INTERVAL.min(Duration::from_secs(left.max(1)))).await;
     }
 }
 
