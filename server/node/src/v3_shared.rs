@@ -65,6 +65,8 @@ pub(crate) struct V3Shared {
     /// The effective quota: the configured one, or less if v2 keys leave too little memory.
     quota: AtomicU64,
     is_full: AtomicBool,
+    /// Set when a container writes while the history leaves it little space. The compactor clears it.
+    pub(crate) containers_need_space: AtomicBool,
 }
 
 impl V3Shared {
@@ -75,6 +77,7 @@ impl V3Shared {
             condition: watch::Sender::new(ServingState::Serving),
             counts: V3Counters::default(),
             quota: AtomicU64::new(quota),
+            containers_need_space: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
         }
     }

@@ -6,6 +6,7 @@ use crate::handle::Handle;
 use berth_mvcc::Keyspace;
 use berth_store::{Caller, Kind, V3Command, V3Write};
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The default retention, and the shorter one used once history exceeds half the quota.
@@ -32,9 +33,14 @@ pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) 
         let due = {
             let published = handle.latest_state();
             let keyspace = published.view.v3();
-            let due =
-                compactor.revision_to_compact(handle.clock.now(), keyspace, handle.shared.v3.is_out_of_space(keyspace));
-            due.filter(|_| published.status.leader == published.status.id)
+            // Only the member that a container writes to knows of it, so that one compacts even as a follower.
+            let is_needed = handle.shared.v3.containers_need_space.load(Ordering::Relaxed);
+            let is_full = handle.shared.v3.is_out_of_space(keyspace) || is_needed;
+            let due = compactor.revision_to_compact(handle.clock.now(), keyspace, is_full);
+            if due.is_some() {
+                handle.shared.v3.containers_need_space.store(false, Ordering::Relaxed);
+            }
+            due.filter(|_| is_needed || published.status.leader == published.status.id)
         };
         if let Some(revision) = due {
             tracing::debug!(revision, "compacting the history of v3");

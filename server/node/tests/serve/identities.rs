@@ -77,7 +77,7 @@ fn every_route_is_denied_unless_listed() {
         }
         let (json, write) = (
             "Content-Type: application/json\r\n",
-            br#"{"writes":[{"set":{"key":"/x","value":"1"}}]}"#,
+            br#"{"writes":[{"action":"set","key":"/x"}]}"#,
         );
         assert_eq!(
             post(server.client_as(&client), "/berth/transaction", json, write).status,
@@ -230,16 +230,30 @@ fn container_cannot_use_the_lease_of_another_project() {
 }
 
 #[test]
-fn containers_fill_only_half_of_the_quota() {
+fn containers_fill_only_half_of_the_quota_with_current_keys() {
     let server = Server::start_with_config(|config| config.clients.v3.quota_bytes = 1 << 20);
-    let put = format!(r#"{{"key":"{SHOP_KEY}","value":"{}"}}"#, "AAAA".repeat(50 << 10));
-    let statuses = [(); 5].map(|()| call(&server, "shop", "kv/put", &put).status);
-    assert_eq!(statuses, [200, 200, 200, 200, 429]);
-    assert_eq!(post(server.client(), "/v3/kv/put", "", put.as_bytes()).status, 200);
+    let value = "AAAA".repeat(40 << 10);
+    let put = |name| format!(r#"{{"key":"L3Byb2plY3RzL3Nob3Av{name}AAA","value":"{value}"}}"#);
+    let status = |name| call(&server, "shop", "kv/put", &put(name)).status;
     assert_eq!(
-        call(&server, "shop", "kv/deleterange", &format!(r#"{{"key":"{SHOP_KEY}"}}"#)).status,
-        200
+        ['a', 'a', 'a', 'b', 'c', 'd', 'e'].map(status),
+        [200; 7],
+        "history does not count"
     );
+    assert_eq!(status('f'), 429);
+    assert_eq!(post(server.client(), "/v3/kv/put", "", put('f').as_bytes()).status, 200);
+}
+
+#[test]
+fn history_of_a_container_is_compacted_before_it_fills_the_store() {
+    let server = Server::start_with_config(|config| config.clients.v3.quota_bytes = 1 << 20);
+    let put = format!(r#"{{"key":"{SHOP_KEY}","value":"{}"}}"#, "AAAA".repeat(20 << 10));
+    let is_written = || call(&server, "shop", "kv/put", &put).status == 200;
+    assert_eq!((0..20).filter(|_| is_written()).count(), 15);
+    assert_eq!(post(server.client(), "/v3/kv/put", "", put.as_bytes()).status, 200);
+    // The compactor needs two of its rounds.
+    std::thread::sleep(std::time::Duration::from_secs(20));
+    crate::client::wait_until("a compaction", || is_written().then_some(()));
 }
 
 #[test]
