@@ -19,7 +19,7 @@ fn engine_registers_containers_with_store_credentials() {
         &["user", "add", "root:pw"][..],
         &["user", "add", "engine:pw"],
         &["role", "add", "services"],
-        &["role", "grant", "services", "--path", "/services/*", "--readwrite"],
+        &["role", "grant", "services", "--path", "/services*", "--readwrite"],
         &["user", "grant", "engine", "--roles", "services"],
         &["auth", "enable"],
         &["-u", "root:pw", "role", "revoke", "guest", "--path", "/*", "--write"],
