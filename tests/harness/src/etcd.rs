@@ -38,9 +38,17 @@ impl Etcd {
     /// If etcd does not start.
     #[must_use]
     pub fn start_at(scratch: &Scratch, client: u16, peer: u16) -> Self {
+        Self::start_on(scratch, loopback(client), peer)
+    }
+
+    /// Like `start_at`, with any client address.
+    ///
+    /// # Panics
+    /// If etcd does not start.
+    #[must_use]
+    pub fn start_on(scratch: &Scratch, address: SocketAddr, peer: u16) -> Self {
         let initial_cluster = format!("m0=http://127.0.0.1:{peer}");
-        let mut process = spawn_etcd(scratch.path(), "m0", (client, peer), &initial_cluster);
-        let address = SocketAddr::from(([127, 0, 0, 1], client));
+        let mut process = spawn_etcd(scratch.path(), "m0", (address, peer), &initial_cluster);
         until("etcd's health", START_TIMEOUT, || {
             if let Some(status) = process.exit_status() {
                 panic!("etcd exited with {status}:\n{}", process.output());
@@ -70,8 +78,12 @@ impl Etcd {
     }
 }
 
-fn spawn_etcd(scratch: &Path, name: &str, (client, peer): (u16, u16), initial_cluster: &str) -> Process {
-    let client_url = format!("http://127.0.0.1:{client}");
+fn loopback(port: u16) -> SocketAddr {
+    ([127, 0, 0, 1], port).into()
+}
+
+fn spawn_etcd(scratch: &Path, name: &str, (client, peer): (SocketAddr, u16), initial_cluster: &str) -> Process {
+    let client_url = format!("http://{client}");
     let peer_url = format!("http://127.0.0.1:{peer}");
     let mut command = reference_programs::reference_command("/usr/bin/etcd");
     command
@@ -91,7 +103,7 @@ fn spawn_etcd(scratch: &Path, name: &str, (client, peer): (u16, u16), initial_cl
 pub struct EtcdCluster {
     scratch: PathBuf,
     initial_cluster: String,
-    ports: Vec<(u16, u16)>,
+    ports: Vec<(SocketAddr, u16)>,
     members: Vec<Option<Process>>,
 }
 
@@ -102,7 +114,7 @@ impl EtcdCluster {
     /// If no leader is elected before the timeout.
     #[must_use]
     pub fn start(scratch: &Scratch, size: usize) -> Self {
-        let ports: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
+        let ports: Vec<(SocketAddr, u16)> = (0..size).map(|_| (loopback(free_port()), free_port())).collect();
         let named = ports.iter().enumerate();
         let initial_cluster: Vec<String> = named
             .map(|(index, (_, peer))| format!("m{index}=http://127.0.0.1:{peer}"))
@@ -130,7 +142,7 @@ impl EtcdCluster {
     /// A member's client address.
     #[must_use]
     pub fn client(&self, index: usize) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.ports[index].0))
+        self.ports[index].0
     }
 
     /// The PIDs of the running members.

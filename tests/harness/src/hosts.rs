@@ -17,14 +17,29 @@ use crate::{
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// The flags without which the engine that cleans up would not find a host's containers.
+const CLEANUP_FLAGS: [&str; 2] = ["--subnet", "--userns-range"];
 
 /// A simulated host.
 #[derive(Debug)]
 struct Host {
     scratch: Scratch,
     process: Option<Process>,
-    /// The value of `--subnet`, which the engine that cleans up needs too.
-    subnet: Option<String>,
+    /// Those of [`CLEANUP_FLAGS`] that it was last started with, and their values.
+    cleanup_flags: Vec<String>,
+}
+
+/// Settings that all hosts share, and keep across restarts.
+#[derive(Debug, Clone, Default)]
+pub struct HostOptions {
+    /// Whether the data of each host is on a tmpfs that [`Hosts::set_free_space`] can shrink.
+    pub has_disks: bool,
+    /// Whether the LAN has IPv6 instead of IPv4.
+    pub is_ipv6: bool,
+    /// Extra flags of `berth dev`.
+    pub flags: Vec<String>,
+    /// Environment variables of client commands.
+    pub client_env: Vec<(&'static str, String)>,
 }
 
 /// A set of simulated hosts; all their resources are removed on drop.
@@ -32,6 +47,7 @@ struct Host {
 pub struct Hosts {
     berth: Berth,
     hosts: Vec<Host>,
+    options: HostOptions,
     /// The network that connects the hosts.
     pub lan: Lan,
     _scratch: Scratch,
@@ -54,7 +70,7 @@ impl Hosts {
     /// If a host does not start.
     #[must_use]
     pub fn start_with(berth: &Berth, flags: &[&[&str]]) -> Self {
-        Self::start_all(berth, flags, false)
+        Self::start_all(berth, flags, HostOptions::default())
     }
 
     /// Like [`Self::start`], with the data of each host on a tmpfs that [`Self::set_free_space`] can shrink.
@@ -63,7 +79,20 @@ impl Hosts {
     /// If a host does not start.
     #[must_use]
     pub fn start_with_disks(berth: &Berth, count: u8) -> Self {
-        Self::start_all(berth, &vec![&[][..]; usize::from(count)], true)
+        let options = HostOptions {
+            has_disks: true,
+            ..HostOptions::default()
+        };
+        Self::start_with_options(berth, count, options)
+    }
+
+    /// Like [`Self::start`], with other settings.
+    ///
+    /// # Panics
+    /// If a host does not start.
+    #[must_use]
+    pub fn start_with_options(berth: &Berth, count: u8, options: HostOptions) -> Self {
+        Self::start_all(berth, &vec![&[][..]; usize::from(count)], options)
     }
 
     /// Resizes a host's tmpfs to leave `mebibytes` MiB free.
@@ -100,13 +129,14 @@ impl Hosts {
         &self.berth
     }
 
-    fn start_all(berth: &Berth, flags: &[&[&str]], has_disks: bool) -> Self {
+    fn start_all(berth: &Berth, flags: &[&[&str]], options: HostOptions) -> Self {
         let count = u8::try_from(flags.len()).unwrap();
         let scratch = Scratch::new();
-        let lan = Lan::new(&scratch, count);
+        let lan = Lan::with_ip_version(&scratch, count, options.is_ipv6);
         let mut hosts = Self {
             berth: berth.clone(),
             hosts: Vec::new(),
+            options,
             lan,
             _scratch: scratch,
         };
@@ -114,9 +144,9 @@ impl Hosts {
             hosts.hosts.push(Host {
                 scratch: Scratch::new(),
                 process: None,
-                subnet: None,
+                cleanup_flags: Vec::new(),
             });
-            if has_disks {
+            if hosts.options.has_disks {
                 let disk = hosts.path(index, "data");
                 std::fs::create_dir(&disk).unwrap();
                 mount(
@@ -159,6 +189,8 @@ impl Hosts {
     pub fn start_host_with(&mut self, index: u8, name: &str, flags: &[&str]) {
         let scratch = &self.host(index).scratch;
         let resource_name = scratch.name();
+        let shared = self.options.flags.iter().cloned();
+        let flags: Vec<String> = shared.chain(flags.iter().map(ToString::to_string)).collect();
         let mut command = Command::new("unshare");
         let script = format!("hostname {name} && exec \"$@\"");
         command
@@ -179,14 +211,16 @@ impl Hosts {
             .arg(scratch.join("run"))
             .arg("--socket")
             .arg(scratch.join("berth.sock"))
-            .args(flags)
+            .args(&flags)
             .env("BERTH_TEST_PAUSE_DIR", scratch.join("pause"));
         let log = scratch.join("log");
         let log_offset = std::fs::read(&log).map_or(0, |log| log.len());
         let process = self.lan.on_host(index, || Process::start(&mut command, &log));
         self.hosts[usize::from(index)].process = Some(process);
-        let subnet = flags.iter().skip_while(|flag| **flag != "--subnet").nth(1);
-        self.hosts[usize::from(index)].subnet = subnet.map(ToString::to_string);
+        let for_cleanup = flags
+            .windows(2)
+            .filter(|pair| CLEANUP_FLAGS.contains(&pair[0].as_str()));
+        self.hosts[usize::from(index)].cleanup_flags = for_cleanup.flatten().cloned().collect();
         until(&format!("the engine of {name}"), START_TIMEOUT, || {
             let text = self.log(index);
             let ready = text.get(log_offset..).is_some_and(|text| text.contains("engine ready"));
@@ -264,7 +298,9 @@ impl Hosts {
     #[must_use]
     pub fn command(&self, index: u8, socket: &str, args: &[&str]) -> Command {
         let socket = format!("unix://{}", self.path(index, socket).display());
-        self.berth.command(&[&["--host", &socket], args].concat())
+        let mut command = self.berth.command(&[&["--host", &socket], args].concat());
+        command.envs(self.options.client_env.iter().cloned());
+        command
     }
 
     /// Runs `berth` on a host, against its own socket.
@@ -360,7 +396,7 @@ impl Drop for Hosts {
                 .arg(scratch.join("run"))
                 .arg("--socket")
                 .arg(scratch.join("berth.sock"))
-                .args(self.host(index).subnet.iter().flat_map(|subnet| ["--subnet", subnet]));
+                .args(&self.host(index).cleanup_flags);
             self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT));
             self.detach_secrets(index);
             // Ignore unmount errors: only some hosts keep their data directory on a tmpfs.

@@ -1,7 +1,7 @@
 //! A simulated LAN whose hosts are network namespaces. Supports partitions, including one-way ones, without
 //! touching the machine's own network.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,12 +14,15 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// A member's client and peer ports.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+/// The bridge has the address that a host with this number would have.
+const BRIDGE_NUMBER: u8 = 253;
 
 /// Hosts on one bridge, which has a namespace of its own. Dropping it removes them.
 #[derive(Debug)]
 pub struct Lan {
     name: String,
     hosts: u8,
+    is_ipv6: bool,
 }
 
 fn run_ok(program: &str, arguments: &str) {
@@ -61,16 +64,22 @@ impl Lan {
     /// If the setup fails. Requires root.
     #[must_use]
     pub fn new(scratch: &Scratch, hosts: u8) -> Self {
+        Self::with_ip_version(scratch, hosts, false)
+    }
+
+    /// With `is_ipv6`, the LAN has no IPv4 addresses.
+    pub(crate) fn with_ip_version(scratch: &Scratch, hosts: u8, is_ipv6: bool) -> Self {
         let lan = Self {
             name: scratch.name(),
             hosts,
+            is_ipv6,
         };
         let bridge = lan.bridge_namespace();
         let namespaces = (0..hosts).map(|host| lan.host_netns(host)).chain([bridge.clone()]);
         run_ip_batch(&[], namespaces.map(|name| format!("netns add {name}")));
         let setup = [
             "link add br0 up type bridge",
-            "addr add 192.0.2.254/24 dev br0",
+            &format!("addr add {} dev br0", lan.address_arguments(BRIDGE_NUMBER)),
             "link set lo up",
         ];
         let links = (0..hosts).map(|host| {
@@ -81,7 +90,7 @@ impl Lan {
         });
         run_ip_batch(&["-n", &bridge], setup.map(str::to_owned).into_iter().chain(links));
         for host in 0..hosts {
-            let address = format!("addr add {}/24 dev eth0", lan.address(host));
+            let address = format!("addr add {} dev eth0", lan.address_arguments(host));
             run_ip_batch(
                 &["-n", &lan.host_netns(host)],
                 [address, "link set eth0 up".into(), "link set lo up".into()],
@@ -103,7 +112,21 @@ impl Lan {
     /// The address of a host.
     #[must_use]
     pub fn address(&self, host: u8) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(192, 0, 2, host + 1))
+        if self.is_ipv6 {
+            Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, u16::from(host) + 1).into()
+        } else {
+            Ipv4Addr::new(192, 0, 2, host + 1).into()
+        }
+    }
+
+    /// The arguments of `ip addr add` that make [`Self::address`] usable at once.
+    #[must_use]
+    pub fn address_arguments(&self, host: u8) -> String {
+        format!(
+            "{}/{}",
+            self.address(host),
+            if self.is_ipv6 { "64 nodad" } else { "24" }
+        )
     }
 
     /// The (network namespace, client address, peer address) for a store member on a host.

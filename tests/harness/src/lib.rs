@@ -35,7 +35,7 @@ pub use dns::{TestDnsServer, Zone, srv_zone};
 pub use docker::{DockerCli, installed_docker_clis};
 pub use dockerd::{Dockerd, enter_new_netns, unmount_below};
 pub use etcd::{Etcd, EtcdCluster};
-pub use hosts::Hosts;
+pub use hosts::{HostOptions, Hosts};
 pub use http::{Connection, Response, StreamingResponse, request, request_unix, request_unix_within, request_within};
 pub use lan::Lan;
 pub use leftovers::LeakedResources;

@@ -45,15 +45,16 @@ pub fn import_postgres_image(hosts: &Hosts) {
     run(import.arg(&archive).arg("postgres"), TIMEOUT).ok();
 }
 
-/// Runs SQL once on the server at port 5432 of any of three hosts, and returns the first column of the rows.
+/// Runs SQL once on the primary at port 5432 of any of three hosts, and returns the first column of the rows.
 ///
 /// # Panics
 /// If no server becomes ready, or a statement fails.
 pub fn query_postgres(lan: &Lan, sql: &str) -> Vec<String> {
     let connect = || {
-        addresses(lan)
-            .into_iter()
-            .find_map(|address| Session::open(address, TIMEOUT).ok())
+        addresses(lan).into_iter().find_map(|address| {
+            let mut session = Session::open(address, TIMEOUT).ok()?;
+            (session.query("select pg_is_in_recovery()").ok()? == ["f"]).then_some(session)
+        })
     };
     let mut session = lan.run_in_bridge_netns(|| until("a connection to PostgreSQL", TIMEOUT, connect));
     session.query(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
