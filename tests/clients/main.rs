@@ -37,4 +37,5 @@ mod rust_crate;
 mod server;
 mod services;
 mod setup;
+mod stack;
 mod v3_commands;
