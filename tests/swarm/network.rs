@@ -128,11 +128,16 @@ pub(crate) fn stored_documents(hosts: &Hosts, directory: &str) -> Vec<Value> {
 /// `berth network check` sends its own probes.
 #[track_caller]
 pub(crate) fn expect_published_paths(hosts: &Hosts, count: usize) {
-    let reaches_all = |tunnel: &Value| tunnel["reachable"].as_array().map_or(0, Vec::len) + 1 == count;
     expect_that(
         || stored_documents(hosts, "tunnels"),
-        |tunnels| tunnels.len() == count && tunnels.iter().all(reaches_all),
+        |tunnels| are_paths_published(tunnels, count),
     );
+}
+
+/// Whether the stored tunnel documents say that `count` hosts reach each other.
+pub(crate) fn are_paths_published(tunnels: &[Value], count: usize) -> bool {
+    let reaches_all = |tunnel: &Value| tunnel["reachable"].as_array().map_or(0, Vec::len) + 1 == count;
+    tunnels.len() == count && tunnels.iter().all(reaches_all)
 }
 
 /// A host's entry in its own network report.

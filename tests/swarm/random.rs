@@ -4,13 +4,16 @@
 //! `BERTH_FAULT_SEED` repeats a run, as far as timing allows. `BERTH_RANDOM_BINARY` tests another build.
 
 mod faults;
+mod lookups;
 mod network;
 mod oracle;
 mod projects;
 mod services;
+mod settings;
 mod users;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::panic::catch_unwind;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,8 +21,10 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Berth, CommandOutput, Hosts, need_root, run, short_or_full, until};
 
+use self::settings::Settings;
+use crate::network::expect_eq;
 use crate::processes::host_cgroup_patterns;
-use crate::{TIMEOUT, berth, expect_voters};
+use crate::{TIMEOUT, berth};
 
 /// Cluster sizes to pick from at random. Sizes 2 and 3 are listed twice to make them more likely.
 const CLUSTER_SIZES: [u8; 7] = [1, 2, 2, 3, 3, 4, 5];
@@ -57,6 +62,7 @@ struct Container {
 #[derive(Debug)]
 struct RandomClusterTest {
     hosts: Hosts,
+    settings: Settings,
     count: u8,
     cgroups: Vec<String>,
     random: fastrand::Rng,
@@ -72,7 +78,7 @@ struct RandomClusterTest {
     disconnected: BTreeSet<u8>,
     /// Whether the cluster network is on, as it is for odd seeds.
     has_network: bool,
-    /// The last byte of each host's address.
+    /// For each host, the number on the LAN whose address it has now.
     addresses: Vec<u8>,
     containers: Vec<Container>,
     services: Vec<services::Service>,
@@ -91,14 +97,17 @@ impl RandomClusterTest {
         let mut random = fastrand::Rng::with_seed(seed);
         let count = CLUSTER_SIZES[random.usize(..CLUSTER_SIZES.len())];
         let binary = std::env::var_os("BERTH_RANDOM_BINARY").map_or_else(berth, Berth::new);
-        let hosts = Hosts::start_with_disks(&binary, count);
+        let settings = Settings::new(seed, &binary);
+        let hosts = Hosts::start_with_options(&binary, count, settings.host_options());
         let has_network = seed % 2 == 1;
         let mode = if has_network { "encrypted" } else { "off" };
-        hosts.join_all_with_network(mode);
-        expect_voters(&hosts, if count < 3 { 1 } else { 3 });
+        hosts.run_berth(0, &["up", "--network", mode]).ok();
+        settings.set_up_authentication(&hosts);
+        hosts.join_all();
         Self {
             cgroups: host_cgroup_patterns(&hosts, count),
             hosts,
+            settings,
             count,
             random,
             service_random: fastrand::Rng::with_seed(!seed),
@@ -108,7 +117,7 @@ impl RandomClusterTest {
             departed: BTreeSet::new(),
             disconnected: BTreeSet::new(),
             has_network,
-            addresses: (1..=count).collect(),
+            addresses: (0..count).collect(),
             containers: Vec::new(),
             services: Vec::new(),
             project: None,
@@ -137,7 +146,8 @@ impl RandomClusterTest {
                 "--host=unix://{}",
                 self.hosts.path(host_index, socket).display()
             ))
-            .args(arguments);
+            .args(arguments)
+            .envs(self.settings.client_env());
         self.hosts
             .lan
             .on_host(host_index, || run(command.stdin(std::process::Stdio::null()), TIMEOUT))
@@ -157,6 +167,25 @@ impl RandomClusterTest {
             finished.stderr.trim()
         ));
         finished
+    }
+
+    /// A host's current address.
+    fn address(&self, host_index: u8) -> IpAddr {
+        self.hosts.lan.address(self.addresses[usize::from(host_index)])
+    }
+
+    fn expect_voters(&self) {
+        let count_voters = || {
+            let list = self.read_store(0, "/berth/members", &[]);
+            Some(
+                list["members"]
+                    .as_array()?
+                    .iter()
+                    .filter(|member| member["isLearner"] == false)
+                    .count(),
+            )
+        };
+        expect_eq(count_voters, Some(if self.count < 3 { 1 } else { 3 }));
     }
 
     fn run_random_step(&mut self) {
@@ -199,7 +228,12 @@ impl Drop for SetOnDrop<'_> {
 
 fn run_seed(seed: u64) {
     let mut world = RandomClusterTest::new(seed);
-    world.log(&format!("seed {seed}, {} hosts", world.count));
+    world.log(&format!(
+        "seed {seed}, {} hosts, {:?}",
+        world.count, world.settings.enabled
+    ));
+    world.expect_voters();
+    world.assert_keys_are_protected();
     let (cgroups, is_done) = (world.cgroups.clone(), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| oracle::watch_singletons(&cgroups, &is_done));
@@ -215,6 +249,8 @@ fn run_seed(seed: u64) {
         if world.has_network {
             world.assert_full_reachability();
         }
+        world.assert_lookups_from_containers();
+        world.assert_keys_are_protected();
     });
 }
 

@@ -60,7 +60,7 @@ impl Namespace {
         Some(namespace)
     }
 
-    pub(super) fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
                 setns(&self.file, CloneFlags::CLONE_NEWNET).unwrap();
@@ -83,7 +83,7 @@ impl Namespace {
     }
 
     /// Responds to each line and datagram at port 80 with `NAME CLIENT_ADDRESS`, padded to the request's size.
-    pub(super) fn serving(mut self) -> Self {
+    pub(crate) fn serving(mut self) -> Self {
         let (tcp, udp) = self.enter(|| (TcpListener::bind("0.0.0.0:80"), UdpSocket::bind("0.0.0.0:80")));
         let (tcp, udp, name) = (tcp.unwrap(), udp.unwrap(), self.name.clone());
         let (server, stop) = UnixStream::pair().unwrap();
@@ -103,7 +103,7 @@ impl Namespace {
     }
 
     /// The response on a new connection, or the kind of error.
-    pub(super) fn tcp(&self, address: Ipv4Addr, port: u16) -> String {
+    pub(crate) fn tcp(&self, address: Ipv4Addr, port: u16) -> String {
         // Long enough for a second SYN, which is when a local sender learns of a rejection.
         let stream = self.connect_within(address, port, ATTEMPT_TIMEOUT * 3 / 2);
         describe(stream.map(|stream| exchange(&stream, "")))

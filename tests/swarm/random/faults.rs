@@ -15,6 +15,7 @@ impl RandomClusterTest {
         if self.powered_off.contains(&host_index) {
             return self.clear_host_faults(host_index);
         }
+        let iptables = self.settings.iptables();
         match self.random.u8(..100) {
             0..20 => self.power_off(host_index),
             20..35 => {
@@ -36,25 +37,26 @@ impl RandomClusterTest {
                 let new = (old + 100) % 200;
                 self.addresses[usize::from(host_index)] = new;
                 self.disconnected.insert(host_index);
+                let [old, new] = [old, new].map(|number| self.hosts.lan.address_arguments(number));
                 self.run_network_command(
                     host_index,
-                    &format!("ip addr del 192.0.2.{old}/24 dev eth0; ip addr add 192.0.2.{new}/24 dev eth0"),
+                    &format!("ip addr del {old} dev eth0; ip addr add {new} dev eth0"),
                 );
             }
             52..62 => {
                 let port = self.random.choice([2377, 2380]).unwrap();
                 self.run_network_command(
                     host_index,
-                    &format!("iptables -A INPUT -i eth0 -p tcp -m multiport --ports {port} -j DROP"),
+                    &format!("{iptables} -A INPUT -i eth0 -p tcp -m multiport --ports {port} -j DROP"),
                 );
             }
             62..72 => {
                 self.disconnected.insert(host_index);
-                let from = self.addresses[self.random.usize(..self.addresses.len())];
-                self.run_network_command(
-                    host_index,
-                    &format!("iptables -A INPUT -i eth0 -s 192.0.2.{from} -j DROP"),
-                );
+                let from = self
+                    .hosts
+                    .lan
+                    .address(self.addresses[self.random.usize(..self.addresses.len())]);
+                self.run_network_command(host_index, &format!("{iptables} -A INPUT -i eth0 -s {from} -j DROP"));
             }
             _ => {
                 (0..self.count).for_each(|host_index| self.clear_host_faults(host_index));
@@ -72,11 +74,8 @@ impl RandomClusterTest {
         let is_member =
             |row: &&Value| row["host"]["is_member"] == true && row["host"]["name"] != format!("host{host_index}");
         let members: Vec<&Value> = rows.iter().filter(is_member).collect();
-        let is_current = |row: &&Value| {
-            self.addresses
-                .iter()
-                .any(|last| row["host"]["address"] == format!("192.0.2.{last}"))
-        };
+        let is_current =
+            |row: &&Value| (0..self.count).any(|host| row["host"]["address"] == self.address(host).to_string());
         members.is_empty() || members.iter().any(is_current)
     }
 
@@ -90,7 +89,10 @@ impl RandomClusterTest {
         run_shell_on_host(
             &self.hosts,
             host_index,
-            "iptables -A INPUT -i eth0 -j DROP; iptables -A OUTPUT -o eth0 -j DROP",
+            &format!(
+                "{0} -A INPUT -i eth0 -j DROP; {0} -A OUTPUT -o eth0 -j DROP",
+                self.settings.iptables()
+            ),
         );
         self.hosts.process(host_index).kill();
         self.hosts.kill_tunnel(host_index);
@@ -110,7 +112,11 @@ impl RandomClusterTest {
     fn clear_host_faults(&mut self, host_index: u8) {
         self.log(&format!("host{host_index} recovers"));
         self.disconnected.remove(&host_index);
-        run_shell_on_host(&self.hosts, host_index, "iptables -F INPUT; iptables -F OUTPUT");
+        run_shell_on_host(
+            &self.hosts,
+            host_index,
+            &format!("{0} -F INPUT; {0} -F OUTPUT", self.settings.iptables()),
+        );
         self.hosts.set_free_space(host_index, 4_096);
         if self.powered_off.remove(&host_index) {
             self.hosts.start_host(host_index, &format!("host{host_index}"));

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::RandomClusterTest;
+use super::lookups::children;
 use super::services::is_task;
 use crate::network::sockets::{Namespace, Pairs, deliveries, pairs};
-use crate::network::{expect_published_paths, expect_that, host_report, is_in};
+use crate::network::{are_paths_published, expect_that, host_report, is_in};
 use crate::processes::{SleepProcess, sleep_processes};
 
 const NETWORKS: [&str; 3] = ["bridge", "red", "blue"];
@@ -24,12 +27,25 @@ impl RandomClusterTest {
         for name in &NETWORKS[1..] {
             self.hosts.docker(0)[0].ok(&["network", "create", "-d", "overlay", name]);
         }
-        expect_published_paths(&self.hosts, self.count.into());
+        expect_that(
+            || self.stored_tunnels(),
+            |tunnels| are_paths_published(tunnels, self.count.into()),
+        );
         for _ in 0..2 * NETWORKS.len() {
             self.serial += 1;
             self.run_container(0);
         }
         self.assert_full_reachability();
+    }
+
+    fn stored_tunnels(&self) -> Vec<Value> {
+        let config = std::fs::read(self.hosts.path(0, "data/cluster/host.json")).unwrap();
+        let config: Value = serde_json::from_slice(&config).unwrap();
+        let header = format!("Berth-Hosts-Key: {}", config["key"].as_str().unwrap());
+        let listing = self.read_store(0, "/v2/keys/_berth/cluster/tunnels", &["-H", &header]);
+        children(&listing["node"])
+            .map(|node| serde_json::from_str(node["value"].as_str().unwrap()).unwrap())
+            .collect()
     }
 
     /// Consecutive containers share a network, as they tend to land on different hosts.

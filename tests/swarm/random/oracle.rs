@@ -4,16 +4,17 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_harness::until;
 use serde_json::Value;
 
+use super::lookups::registrations;
 use super::users::{CLUSTER_SOCKET, LOCAL_SOCKET};
 use super::{Container, ExpectedState, RandomClusterTest};
 use crate::processes::{SleepProcess, sleep_processes};
-use crate::store_request;
 
 /// Time allowed for the cluster to converge after the last fault.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -162,26 +163,18 @@ impl RandomClusterTest {
             .iter()
             .map(format_row)
             .collect();
-        let address = |host: u8| format!("192.0.2.{}", self.addresses[usize::from(host)]);
         let real: Vec<String> = (0..self.count)
-            .map(|host| format!(r#""host{host}" "{}" null {}"#, address(host), count_on(host)))
+            .map(|host| format!(r#""host{host}" "{}" null {}"#, self.address(host), count_on(host)))
             .collect();
         check_invariant(rows == real, || {
             format!("host{host_index} lists {rows:?} instead of {real:?}")
         })?;
-        let services =
-            store_request(&self.hosts, host_index, "GET", "/v2/keys/services?recursive=true", "").unwrap_or_default();
-        let children = |node: &Value| node["nodes"].as_array().cloned().unwrap_or_default();
-        let ports = children(&services["node"])
-            .into_iter()
-            .flat_map(|service| children(&service));
-        let registered: BTreeSet<String> = ports
-            .filter_map(|port| port["value"].as_str().map(str::to_owned))
-            .collect();
+        let services = self.read_store(host_index, &self.settings.lookup_target(), &[]);
+        let registered: BTreeSet<SocketAddr> = registrations(&services).map(|(_, address)| address).collect();
         let counts_match = (0..self.count).all(|host| {
             registered
                 .iter()
-                .filter(|value| value.starts_with(&format!("{}:", address(host))))
+                .filter(|address| address.ip() == self.address(host))
                 .count()
                 == count_on(host)
         });
