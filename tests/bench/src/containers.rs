@@ -25,7 +25,7 @@ pub(crate) fn configured_rounds() -> usize {
 
 /// The pause before each container start when measuring starts in isolation. Without it, the previous start's
 /// kernel locks and warm caches would make the timing unrealistic.
-const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(150);
+pub(crate) const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(150);
 
 /// The container subnet, large enough for all rounds: an address is reusable only after the kernel has torn
 /// down the exited container's network, which takes longer than the next burst of starts.
@@ -91,7 +91,7 @@ impl Daemon {
 }
 
 /// Interleaves the daemons' rounds, so that drift in machine speed affects them equally.
-fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
+pub(crate) fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
     let mut samples: Vec<Vec<[f64; 5]>> = daemons.iter().map(|_| Vec::new()).collect();
     for round in 0..=configured_rounds() {
         for (daemon, samples) in daemons.iter().zip(&mut samples) {

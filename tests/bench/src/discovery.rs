@@ -35,6 +35,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     measure_dns_propagation(&berth)?;
     measure_name_lookups(&berth)?;
+    crate::container_keys::run()?;
+    crate::older::compare_client_port()?;
     cluster::measure_leader_failover(configured_rounds(LEADER_KILL_COUNT))
 }
 
@@ -47,7 +49,7 @@ fn dns_address(log: impl Fn() -> String) -> SocketAddr {
 }
 
 /// The given percentile of the durations, in milliseconds.
-fn quantile(times: &mut [Duration], percent: usize) -> f64 {
+pub(crate) fn quantile(times: &mut [Duration], percent: usize) -> f64 {
     times.sort_unstable();
     let at = (times.len() * percent / 100).min(times.len() - 1);
     times[at].as_secs_f64() * 1e3

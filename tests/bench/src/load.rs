@@ -59,6 +59,19 @@ pub(crate) fn run_wrk_with_value_size(
     connections: u32,
     directory: &Path,
 ) -> anyhow::Result<LoadResult> {
+    let url = format!("http://{address}/v2/keys/bench{query}");
+    run_wrk_at_url(&url, processes, method, value_bytes, connections, directory)
+}
+
+/// Runs wrk against any URL. `value_bytes` matters only for PUT.
+pub(crate) fn run_wrk_at_url(
+    url: &str,
+    processes: &[u32],
+    method: &str,
+    value_bytes: usize,
+    connections: u32,
+    directory: &Path,
+) -> anyhow::Result<LoadResult> {
     let script = directory.join("request.lua");
     let body = if method == "PUT" {
         format!("wrk.body = \"value={}\"\n", "x".repeat(value_bytes))
@@ -84,7 +97,7 @@ pub(crate) fn run_wrk_with_value_size(
             "-s",
         ])
         .arg(&script)
-        .arg(format!("http://{address}/v2/keys/bench{query}"))
+        .arg(url)
         .output()
         .context("the benchmark needs Debian's wrk")?;
     let cpu = used() - before;

@@ -7,6 +7,7 @@ mod clients;
 mod cluster;
 mod cluster_run;
 mod compose;
+mod container_keys;
 mod containers;
 mod containers_commands;
 mod containers_flushes;
@@ -21,6 +22,7 @@ mod images_pull;
 mod load;
 mod million;
 mod network;
+mod older;
 mod plot;
 mod projects;
 mod registered;
@@ -39,8 +41,8 @@ use containers::BenchSelection;
 use stats::configured_rounds;
 
 const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|projects|kills|\
- soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including \
- watches, and containers)";
+ soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|port]|growth [PART]|--plot FOLDER] (default: \
+ store, including watches, and containers)";
 
 fn main() -> ExitCode {
     let peers_dir = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
@@ -60,12 +62,15 @@ fn main() -> ExitCode {
         ["projects"] => projects::run(),
         ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
+        ["discovery", "keys"] => container_keys::run(),
+        ["discovery", "port"] => older::compare_client_port(),
         ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),
         ["growth", part] => sizes::run(&[part]),
         ["soak", minutes] => soak::run(minutes),
         ["--plot"] => growth::run(Path::new("docs/plots")),
         ["--plot", directory] => growth::run(Path::new(directory)),
-        ["containers"] => containers::run(BenchSelection::All),
+        ["containers"] => containers::run(BenchSelection::All).and_then(|()| older::compare_starts()),
+        ["containers", "start"] => older::compare_starts(),
         ["images"] => images::run(),
         ["builds"] => builds::run(),
         ["containers", "bytes"] => containers::run(BenchSelection::Throughput),

@@ -3,7 +3,7 @@
 mod addresses;
 mod baselines;
 mod names;
-mod traffic;
+pub(crate) mod traffic;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::stats::{configured_rounds, median, print_table};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The client address of the store on each host.
-const STORE: ([u8; 4], u16) = ([127, 0, 0, 1], 2379);
+pub(crate) const STORE: ([u8; 4], u16) = ([127, 0, 0, 1], 2379);
 /// The name of the overlay network.
 const OVERLAY: &str = "across";
 
@@ -113,7 +113,7 @@ fn inspect(socket: &Path, name: &str) -> anyhow::Result<Value> {
     api_request(socket, "GET", &format!("/containers/{name}/json"), &Value::Null)
 }
 
-fn start_endpoint(socket: &Path, name: &str, network: &str) -> anyhow::Result<Endpoint> {
+pub(crate) fn start_endpoint(socket: &Path, name: &str, network: &str) -> anyhow::Result<Endpoint> {
     start_container(socket, name, network)?;
     let container = inspect(socket, name)?;
     let address = container["NetworkSettings"]["Networks"][network]["IPAddress"].as_str();

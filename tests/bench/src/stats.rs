@@ -4,6 +4,8 @@ use std::path::Path;
 
 /// Kernel clock ticks per second in `/proc/PID/stat`; 100 on every Linux that Berth runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
+/// The default rounds of [`compare_in_turns`]: the median then survives two outliers.
+const COMPARISON_ROUNDS: usize = 5;
 
 /// The number of rounds: `BERTH_BENCH_ROUNDS`, or a default that is large enough for stable results.
 pub(crate) fn configured_rounds(default: usize) -> usize {
@@ -67,6 +69,29 @@ fn proc_status_mebibytes(process: u32, field: &str) -> f64 {
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(0.0)
+}
+
+/// Measures sides 0 and 1 in each round, taking turns to go first. Returns a row with both medians, and the median
+/// and range of the rounds' ratios, which drift in machine speed affects least.
+pub(crate) fn compare_in_turns(
+    label: &str,
+    mut measure: impl FnMut(usize) -> anyhow::Result<f64>,
+) -> anyhow::Result<Vec<String>> {
+    let mut samples = [Vec::new(), Vec::new()];
+    for round in 0..configured_rounds(COMPARISON_ROUNDS) {
+        for side in [round % 2, 1 - round % 2] {
+            samples[side].push(measure(side)?);
+        }
+    }
+    let [ours, theirs] = samples;
+    let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect();
+    let [min, max] = [f64::min, f64::max].map(|choose| ratios.iter().copied().fold(f64::NAN, choose));
+    Ok(vec![
+        label.to_owned(),
+        format!("{:.0}", median(ours)),
+        format!("{:.0}", median(theirs)),
+        format!("{:.2} ({min:.2} to {max:.2})", median(ratios)),
+    ])
 }
 
 /// Prints rows as a Markdown table.

@@ -40,11 +40,23 @@ const MEASUREMENT_LABELS: [&str; 9] = [
 ];
 
 /// A single-member server, stopped on drop.
-struct SingleMember {
+pub(crate) struct SingleMember {
     address: SocketAddr,
     process: u32,
     _member: Box<dyn std::any::Any>,
     scratch: Scratch,
+}
+
+impl SingleMember {
+    /// A server that the caller keeps running.
+    pub(crate) fn running_at(address: SocketAddr, process: u32) -> Self {
+        Self {
+            address,
+            process,
+            _member: Box::new(()),
+            scratch: Scratch::new(),
+        }
+    }
 }
 
 /// A server being benchmarked: Berth or a release of etcd.
@@ -148,7 +160,7 @@ fn format_result(value: f64) -> String {
     format!("{value:.*}", usize::from(value < 100.0))
 }
 
-fn measure_range_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
+pub(crate) fn measure_range_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     let written = V3JsonClient::new(member.address).put("key", str::from_utf8(&PUT_VALUE)?);
     written.map_err(anyhow::Error::msg)?;
     let range = RangeRequest {
@@ -158,7 +170,7 @@ fn measure_range_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     measure_requests(member, "Range", &range)
 }
 
-fn measure_put_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
+pub(crate) fn measure_put_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     measure_requests(member, "Put", &put_request("key".to_owned()))
 }
 

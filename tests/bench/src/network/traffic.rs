@@ -18,12 +18,12 @@ const STREAM_DURATION: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// A network namespace, which exists at least as long as this value.
-pub(super) struct Namespace(File);
+pub(crate) struct Namespace(File);
 
 /// An address in a network namespace.
-pub(super) struct Endpoint {
-    pub(super) namespace: Namespace,
-    pub(super) address: Ipv4Addr,
+pub(crate) struct Endpoint {
+    pub(crate) namespace: Namespace,
+    pub(crate) address: Ipv4Addr,
 }
 
 fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
@@ -46,7 +46,7 @@ impl Namespace {
     }
 
     /// Runs `work` on a thread in the namespace.
-    pub(super) fn enter<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+    pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
         scope(|scope| {
             join(scope.spawn(|| {
                 setns(&self.0, CloneFlags::CLONE_NEWNET)?;

@@ -1,0 +1,116 @@
+//! Compares `berth dev` with an older build of it, both with default settings: container starts and the client port.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use berth_harness::{Berth, Hosts};
+use serde_json::json;
+
+use crate::cluster_run::api_request;
+use crate::containers::{Daemon, PAUSE_BETWEEN_STARTS, measure_interleaved};
+use crate::load::{create_benchmark_key, measurement_seconds, run_wrk};
+use crate::network::STORE;
+use crate::stats::{compare_in_turns, print_table};
+use crate::v3::{SingleMember, measure_put_requests, measure_range_requests};
+
+/// Names the older binary. `BERTH_TEST_OLDER` would also put it into the clusters of the other benchmarks.
+const OLDER_BINARY_ENV: &str = "BERTH_BENCH_OLDER";
+/// As many as the v3 load uses.
+const CONNECTION_COUNT: u32 = 64;
+
+/// Starts `count` hosts of this build and as many of the older one, unless there is none.
+fn start_both_builds(work: &str, count: u8) -> anyhow::Result<Option<[Hosts; 2]>> {
+    let Some(older) = std::env::var_os(OLDER_BINARY_ENV) else {
+        println!("\nskipped: {work} beside an older build, without {OLDER_BINARY_ENV}=PATH");
+        return Ok(None);
+    };
+    let older = std::fs::canonicalize(older).context(OLDER_BINARY_ENV)?;
+    println!("\n# {work} beside {}", older.display());
+    Ok(Some(
+        [crate::berth_program()?, older].map(|program| Hosts::start(&Berth::new(program), count)),
+    ))
+}
+
+pub(crate) fn compare_starts() -> anyhow::Result<()> {
+    let Some(builds) = start_both_builds("container starts", 1)? else {
+        return Ok(());
+    };
+    let sockets = builds.each_ref().map(|hosts| hosts.path(0, "berth.sock"));
+    for socket in &sockets {
+        api_request(socket, "POST", "/networks/create", &json!({"Name": "custom"}))?;
+    }
+    let mut rows = Vec::new();
+    for (name, network) in [("default network", "bridge"), ("user-defined network", "custom")] {
+        let daemons = sockets.clone().map(|socket| Daemon { socket, name, network });
+        for (pace, pause) in [
+            ("after a pause", PAUSE_BETWEEN_STARTS),
+            ("back to back", Duration::ZERO),
+        ] {
+            let medians = measure_interleaved(&daemons, pause)?;
+            let ([_, start, .., total], [_, older_start, .., older_total]) = (medians[0], medians[1]);
+            let mut row = vec![format!("{name}, {pace}")];
+            row.extend(
+                [start, older_start, start / older_start, total / older_total].map(|number| format!("{number:.2}")),
+            );
+            rows.push(row);
+        }
+    }
+    print_table(
+        &[
+            "start, median ms",
+            "this build",
+            "older build",
+            "ratio",
+            "ratio from create to remove",
+        ],
+        &rows,
+    );
+    Ok(())
+}
+
+#[derive(Clone, Copy)]
+enum Workload {
+    V2(&'static str),
+    V3(fn(&SingleMember) -> anyhow::Result<Vec<f64>>),
+}
+
+const WORKLOADS: [(&str, Workload); 4] = [
+    ("v2 GET", Workload::V2("GET")),
+    ("v2 PUT", Workload::V2("PUT")),
+    ("v3 Range", Workload::V3(measure_range_requests)),
+    ("v3 Put", Workload::V3(measure_put_requests)),
+];
+
+impl Workload {
+    fn requests_per_second(self, hosts: &mut Hosts, host: u8) -> anyhow::Result<f64> {
+        let (process, directory) = (hosts.process(host).id(), hosts.path(host, ""));
+        hosts.lan.on_host(host, || match self {
+            Self::V2(method) => Ok(run_wrk(STORE.into(), &[], (method, ""), CONNECTION_COUNT, &directory)?.per_second),
+            Self::V3(measure) => Ok(measure(&SingleMember::running_at(STORE.into(), process))?[0]),
+        })
+    }
+}
+
+/// Of two hosts, the first is the only member and the second a gateway.
+pub(crate) fn compare_client_port() -> anyhow::Result<()> {
+    let Some(mut builds) = start_both_builds("port 2379", 2)? else {
+        return Ok(());
+    };
+    for hosts in &builds {
+        hosts.join_all();
+        hosts.lan.on_host(0, || create_benchmark_key(STORE.into()))?;
+    }
+    let mut rows = Vec::new();
+    for (name, workload) in WORKLOADS {
+        for (host, role) in [(0, "member"), (1, "gateway")] {
+            let measure = |side: usize| workload.requests_per_second(&mut builds[side], host);
+            rows.push(compare_in_turns(&format!("{name} at a {role}"), measure)?);
+        }
+    }
+    let title = format!(
+        "requests per second, {CONNECTION_COUNT} connections, {} s each",
+        measurement_seconds()
+    );
+    print_table(&[&title, "this build", "older build", "ratio"], &rows);
+    Ok(())
+}
