@@ -187,7 +187,7 @@ fn admin_changes_everything(admin: &Laptop<'_>) {
     admin.expect("berth set /a two >&2; ETCDCTL_API=2 etcdctl get /a", "two");
     admin.expect("etcdctl put /b three; etcdctl get /b", "three");
     admin.expect("head -c 3000000 /dev/zero | docker exec -i web cat | wc -c", "3000000");
-    admin.expect("berth access ls", "read-only");
+    admin.expect("docker tag app team/app; berth access ls", "read-only");
     admin.run("berth up --new-authority").assert_fails("on the host itself");
     for header in ["Origin: https://example.com", "Sec-Fetch-Site: same-site"] {
         admin.expect(&format!("c -H '{header}' -XPOST $D/containers/web/kill"), "other sites");
@@ -203,6 +203,8 @@ fn admin_changes_everything(admin: &Laptop<'_>) {
 fn reader_changes_nothing(reader: &Laptop<'_>) {
     reader.expect("berth get /a; etcdctl get /b", "two\n/b\nthree");
     reader.ok("docker ps; docker logs web; docker image inspect app:latest; docker service ps web; docker node ls");
+    reader.ok("docker inspect team/app; berth inspect team/app");
+    reader.run("docker inspect nothing").assert_fails("such object");
     reader.ok("berth ps; berth hosts; berth compose ls; c -f --tls-max 1.2 $K/ui");
     reader.run("etcdctl put /b four").assert_fails("permission denied");
     reader.run("c -f -XDELETE $K/v2/keys/a").assert_fails("401");

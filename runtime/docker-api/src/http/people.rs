@@ -109,14 +109,16 @@ fn authorize(caller: &FromPerson, method: &str, path: &str) -> Result<Role, Stri
 fn is_read(method: &str, path: &str) -> bool {
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     let is_plain = |segment: &&str| !matches!(*segment, "" | "." | "..") && !segment.contains(['?', '#', '%']);
+    // `docker inspect` tries a name, which may have slashes, as each kind of object, and gives up at a 403.
     let is_listed = matches!(
         segments[..],
         ["_ping" | "version" | "info" | "events" | "metrics" | "plugins"]
             | ["system", "df"]
             | ["containers" | "images", "json"]
-            | ["containers", _, "json" | "logs" | "stats" | "top" | "changes"]
+            | ["containers", _, "logs" | "stats" | "top" | "changes"]
             | ["exec", _, "json"]
-            | ["images", _, .., "json" | "history"]
+            | ["containers" | "images" | "plugins", _, .., "json"]
+            | ["images", _, .., "history"]
             | ["networks" | "volumes" | "nodes" | "services" | "tasks" | "secrets" | "configs"]
             | [
                 "networks" | "volumes" | "nodes" | "services" | "tasks" | "secrets" | "configs",
