@@ -30,7 +30,7 @@ const DENIED: &str = "
     /swarm /swarm/init /swarm/join /swarm/leave /swarm/update
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans
-    /berth/grants /berth/grants/* /berth/certificates/*/warnings";
+    /berth/access/containers /berth/grants /berth/grants/* /berth/certificates/*/warnings";
 
 /// Other spellings of denied paths.
 const DISGUISED: &str = "
