@@ -53,7 +53,7 @@ impl<'a> Request<'a> {
     /// Logs an authorized change with its result, such as `ok`, and the index or revision that it got.
     pub fn log_change(&self, result: &str, index: Option<u64>) {
         let index = index.map(|index| format!(" index={index}")).unwrap_or_default();
-        tracing::info!(target: "audit", "{self} result={}{index}", Token(result));
+        tracing::info!(target: "audit", "audit {self} result={}{index}", Token(result));
     }
 
     /// Logs a denial, unless the caller has had too many.
@@ -66,7 +66,7 @@ impl<'a> Request<'a> {
             Some(count) => format!(" omitted={count}"),
         };
         drop(limits);
-        tracing::info!(target: "audit", "{self} result=denied cause={:?}{omitted}", cut(cause));
+        tracing::info!(target: "audit", "audit {self} result=denied cause={:?}{omitted}", cut(cause));
     }
 }
 
