@@ -146,7 +146,10 @@ fn members_and_gateways_give_each_credential_the_same_result_on_every_path() {
             assert_eq!(fixture.reads(host, &curl), expected, "{curl} on host {host}");
         }
         let machines = fixture.shell(host, &format!("{}/v2/machines -s", certificate("ops", "")));
-        assert_eq!(machines, format!("https://{address}:4001"));
+        assert_eq!(
+            machines,
+            "https://192.0.2.1:4001, https://192.0.2.2:4001, https://192.0.2.3:4001"
+        );
         until("DNS to follow a container without a password", TIMEOUT, || {
             let answer = fixture.shell(host, &format!("dig @127.0.0.1 -p 8600 +short web{host}.berth"));
             answer.starts_with("10.").then_some(())

@@ -4,11 +4,16 @@
 use crate::budget::ConnectionClass;
 use berth_access::audit;
 use berth_etcd3::auth::{Permission, PermissionType};
+use berth_etcd3::kv::prefix_end;
+use berth_mvcc::Span;
 use berth_store::{Access, CallerPermissions};
 use berth_wire::access::{ClientInfo, Identity, Person, RESERVED_DIRECTORY, Role, is_within};
+use berth_wire::keys_labels::{KEYS_LABEL, KeysLabels};
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, TryAcquireError};
 
 /// Open v3 calls and watches of one container. Further ones fail with "too many requests".
@@ -16,6 +21,11 @@ const MAX_CONTAINER_CALLS: usize = 1_024;
 
 /// v3 writes of one container in the queue that all clients share. Further ones wait outside it.
 const MAX_CONTAINER_WRITES: usize = 16;
+
+/// The pace of a container's renewals and watch creations, and how far it may be ahead. Its socket cannot count the
+/// messages in a stream.
+const STREAMED_REQUEST_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_BURST: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Client {
@@ -37,6 +47,8 @@ pub(crate) enum Restricted {
 struct ContainerLimits {
     calls: Arc<Semaphore>,
     writes: Semaphore,
+    /// When the streamed requests so far are paid for.
+    paid_at: Mutex<Instant>,
 }
 
 /// A container's name, and the address of its host if that is a gateway.
@@ -53,6 +65,7 @@ impl ConnectedContainers {
             let limits = Arc::new(ContainerLimits {
                 calls: Arc::new(Semaphore::new(MAX_CONTAINER_CALLS)),
                 writes: Semaphore::new(MAX_CONTAINER_WRITES),
+                paid_at: Mutex::new(Instant::now()),
             });
             known.retain(|_, limits| limits.strong_count() > 0);
             known.insert(key, Arc::downgrade(&limits));
@@ -131,22 +144,20 @@ impl Client {
         }
     }
 
-    /// Says why a key was denied, and what would allow it.
-    pub(crate) fn explain_denied_key(&self, key: &[u8], access: Access, is_tree: bool) -> String {
+    /// Says why a key was denied, and what would allow it: for a container, a label with `entry`.
+    pub(crate) fn explain_denied_key(&self, key: &[u8], access: Access, entry: &[u8]) -> String {
         let verb = if access == Access::Read { "read" } else { "write" };
         let text = String::from_utf8_lossy(key);
         let Identity::Container(scope) = &self.info.identity else {
             return self.explain_denied(&format!("{verb} {text}"));
         };
-        let advice = if is_reserved(key) {
-            format!("{RESERVED_DIRECTORY} is reserved")
-        } else if key.len() <= 1 && !key.first().is_some_and(u8::is_ascii_alphanumeric) {
-            format!("name a directory, in the request and in the label berth.keys.{verb}")
-        } else if is_tree && !text.ends_with('/') && self.may_access(key, access, true) {
-            format!("end the prefix with a slash: {text}/")
-        } else {
-            let slash = if is_tree && !text.ends_with('/') { "/" } else { "" };
-            format!("add the label berth.keys.{verb}={text}{slash}")
+        let (label, entry) = (format!("{KEYS_LABEL}.{verb}"), String::from_utf8_lossy(entry));
+        let is_valid = !entry.is_empty() && !entry.contains(',') && KeysLabels::parse([(&label, &entry)], "").is_ok();
+        let advice = match scope.write.first() {
+            _ if is_reserved(key) => format!("{RESERVED_DIRECTORY} is reserved"),
+            None => "an older version created it: recreate it".to_owned(),
+            Some(own) if is_valid => format!("add the label {label}={entry} (its own keys are in {own})"),
+            Some(own) => format!("add the label {label}=/DIRECTORY/ (its own keys are in {own})"),
         };
         format!("container {:?}: cannot {verb} {text}: {advice}", scope.name)
     }
@@ -159,7 +170,7 @@ impl Client {
                 scope.name
             ),
             Identity::Person(Person { name, role }) => {
-                format!("person {name:?}: the role {role} cannot {what}: run berth access grant {name} --role admin")
+                format!("person {name:?}: the role {role} cannot {what}: that needs berth access grant --role admin")
             }
             Identity::Anonymous | Identity::Host | Identity::Certified(_) => format!("no role may {what}"),
         }
@@ -176,6 +187,39 @@ impl Client {
     /// Waits until a container may queue another write.
     pub(crate) async fn wait_to_write(&self) -> Option<SemaphorePermit<'_>> {
         Box::pin(self.limits.as_ref()?.writes.acquire()).await.ok()
+    }
+
+    /// Waits until a container may make another request within a stream.
+    pub(crate) async fn pace_streamed_request(&self) {
+        let Some(limits) = &self.limits else { return };
+        let delay = {
+            let (mut paid_at, now) = (
+                limits.paid_at.lock().unwrap_or_else(PoisonError::into_inner),
+                Instant::now(),
+            );
+            *paid_at = now.max(*paid_at) + STREAMED_REQUEST_INTERVAL;
+            (*paid_at - now).checked_sub(MAX_BURST)
+        };
+        if let Some(delay) = delay {
+            Box::pin(tokio::time::sleep(delay)).await;
+        }
+    }
+
+    /// Narrows a container's read of the prefix `/a` to `/a/` if it may read only that. Clients such as Traefik drop
+    /// the final slash.
+    pub(crate) fn narrow_prefix(&self, key: &mut Bytes, end: &mut Bytes) {
+        let Some(permissions) = self.v3_permissions().filter(|_| *end == prefix_end(key)) else {
+            return;
+        };
+        let may_read = |key: &[u8]| {
+            permissions
+                .check(Span::new(key, &prefix_end(key)), Access::Read)
+                .is_ok()
+        };
+        let directory = [&key[..], b"/"].concat();
+        if !may_read(key) && may_read(&directory) {
+            (*end, *key) = (prefix_end(&directory), directory.into());
+        }
     }
 
     /// Logs a denial. `user` is the one that the request named, if any.
@@ -224,12 +268,12 @@ fn is_reserved(path: &[u8]) -> bool {
     is_within(path, RESERVED_DIRECTORY.as_bytes())
 }
 
-/// The v3 range of a scope's entry. `0` is the byte after `/`.
+/// The v3 range of a scope's entry.
 fn entry_range(entry: &str, kind: PermissionType) -> Permission {
-    let end = entry.strip_suffix('/').map(|directory| format!("{directory}0"));
+    let end = entry.ends_with('/').then(|| prefix_end(entry.as_bytes()));
     Permission {
         perm_type: kind as i32,
         key: entry.to_owned().into(),
-        range_end: end.unwrap_or_default().into(),
+        range_end: end.unwrap_or_default(),
     }
 }

@@ -1,6 +1,7 @@
 //! The HTTP layer's handle to the event loop: a bounded request queue and the last published state.
 
 mod changes;
+mod container_share;
 mod writes;
 
 use crate::budget::MEMORY_WAIT_TIMEOUT;

@@ -2,8 +2,8 @@
 
 use crate::config::AcceptedHostKeys;
 use crate::requests::SharedNodeState;
-use berth_store::Key;
-use berth_wire::cluster::DIRECTORY;
+use berth_store::{Key, View};
+use berth_wire::cluster::{DIRECTORY, HostDocument};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -55,4 +55,13 @@ impl HostAccess {
             self.shared.budget.close_host_connections();
         }
     }
+}
+
+pub(crate) fn list_hosts(view: &View) -> Vec<HostDocument> {
+    let key = Key::parse(format!("{DIRECTORY}/hosts")).ok();
+    let directory = key.and_then(|key| view.get(&key, false).ok());
+    let nodes = directory.into_iter().flat_map(|directory| directory.nodes);
+    nodes
+        .filter_map(|node| serde_json::from_slice(&node.value?).ok())
+        .collect()
 }

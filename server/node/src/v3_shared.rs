@@ -67,6 +67,8 @@ pub(crate) struct V3Shared {
     is_full: AtomicBool,
     /// Set when a container writes while the history leaves it little space. The compactor clears it.
     pub(crate) containers_need_space: AtomicBool,
+    /// Limits the warning about their failed writes to one a minute.
+    pub(crate) half_full_warning_minute: AtomicU64,
 }
 
 impl V3Shared {
@@ -77,6 +79,7 @@ impl V3Shared {
             condition: watch::Sender::new(ServingState::Serving),
             counts: V3Counters::default(),
             quota: AtomicU64::new(quota),
+            half_full_warning_minute: AtomicU64::new(0),
             containers_need_space: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
         }

@@ -2,8 +2,9 @@
 
 use crate::api::AppState;
 use crate::api::auth::RequestCredentials;
+use crate::host_access::list_hosts;
 use berth_replica::Member;
-use berth_wire::access::{ClientInfo, Identity};
+use berth_wire::access::{ClientInfo, Identity, KEYS_URL};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, header};
 use std::net::IpAddr;
@@ -16,13 +17,23 @@ pub(crate) fn members_for(app: &AppState, request: RequestCredentials<'_>) -> Ve
     let (cluster, client) = (&app.handle.cluster, &request.client.info);
     let (mut members, links) = (cluster.members_for_clients(), cluster.links());
     let used = used_url(client, request.headers);
+    let reaches_peers = used == client.url && used != KEYS_URL && is_cluster_address(app, &members, &used);
     for member in &mut members {
         // Health checks of a member that is down must not reach one that is up.
         let is_down = links.get(&member.id).is_some_and(|link| !link.is_up());
-        let own_host = member.peer_urls.first().filter(|_| is_down);
-        let replacement = own_host
-            .and_then(|peer_url| with_host_of(&used, peer_url))
-            .unwrap_or_else(|| used.clone());
+        let on_own_host = |url: &str| with_host_of(url, member.peer_urls.first()?);
+        let wildcard = member
+            .client_urls
+            .iter()
+            .find(|url| is_wildcard(url) && split(url).zip(split(&used)).is_some_and(|(own, used)| own.0 == used.0));
+        // Every host serves people, at the same port.
+        let served = if request.client.is_person() {
+            Some(&used)
+        } else {
+            wildcard
+        };
+        let served = served.filter(|_| reaches_peers).or(is_down.then_some(&used));
+        let replacement = served.and_then(|url| on_own_host(url)).unwrap_or_else(|| used.clone());
         // Among hosts, another member's local URL is right only if this host listens there too.
         let is_elsewhere = app.host_pages.is_some() && !member.client_urls.contains(&client.url);
         match client.identity {
@@ -41,17 +52,37 @@ pub(crate) fn members_for(app: &AppState, request: RequestCredentials<'_>) -> Ve
     members
 }
 
+/// Whether the URL has an address that hosts or members use among themselves, so its client is in their network.
+fn is_cluster_address(app: &AppState, members: &[Member], url: &str) -> bool {
+    let Some((_, used, _)) = split(url).filter(|_| !is_local(url)) else {
+        return false;
+    };
+    let mut peers = members
+        .iter()
+        .flat_map(|member| &member.peer_urls)
+        .filter_map(|url| split(url));
+    peers.any(|(_, host, _)| host == used)
+        || list_hosts(&app.handle.latest_state().view)
+            .iter()
+            .any(|host| host.address == used.trim_matches(['[', ']']))
+}
+
+fn is_wildcard(url: &str) -> bool {
+    matches!(split(url), Some((_, "0.0.0.0" | "[::]", _)))
+}
+
 /// The URL that the client used: by its `Host` header, or else by its connection.
 fn used_url(client: &ClientInfo, headers: &HeaderMap) -> String {
     let named = headers.get(header::HOST).and_then(|host| {
         // etcd's Go client 3.4 sends a whole URL.
         let authority: Authority = host.to_str().ok()?.rsplit("://").next()?.parse().ok()?;
+        let is_proxied = headers.contains_key("x-forwarded-for");
         let is_https = match headers.get(FORWARDED_PROTO) {
-            Some(scheme) => scheme == "https",
-            None => client.url.starts_with("https:"),
+            // gRPC's C library says `http` even with TLS.
+            Some(scheme) if is_proxied || scheme == "https" => scheme == "https",
+            Some(_) | None => client.url.starts_with("https:"),
         };
         let (scheme, default_port) = if is_https { ("https", 443) } else { ("http", 80) };
-        let is_proxied = headers.contains_key("x-forwarded-for");
         let port = authority.port_u16().or(is_proxied.then_some(default_port))?;
         Some(format!("{scheme}://{}:{port}", authority.host()))
     });

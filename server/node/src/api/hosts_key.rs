@@ -2,8 +2,8 @@
 //! ordinary keys API clients cannot change which hosts belong to the cluster.
 
 use crate::config::AcceptedHostKeys;
-use berth_store::Access;
-use berth_wire::access::is_within;
+use berth_store::{Access, Key, View};
+use berth_wire::access::{CONTAINER_ACCESS_KEY, RESERVED_DIRECTORY, is_within};
 use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
@@ -50,8 +50,13 @@ pub(crate) fn deny_cluster_dir_access(path: &[u8], access: Access, recursive: bo
 }
 
 /// Rejects a change of the access settings by a client that is not a host.
-pub(crate) fn deny_access_settings_change(path: &[u8], access: Access) -> Result<(), &'static str> {
-    if access == Access::Write && is_within(path, b"/_berth/access") {
+pub(crate) fn deny_access_settings_change(view: &View, path: &[u8], access: Access) -> Result<(), &'static str> {
+    // Deleting the parent, or giving it a TTL, would turn access off.
+    let is_parent = || {
+        path.strip_suffix(b"/").unwrap_or(path) == RESERVED_DIRECTORY.as_bytes()
+            && Key::parse(CONTAINER_ACCESS_KEY).is_ok_and(|key| view.contains(&key))
+    };
+    if access == Access::Write && (is_within(path, b"/_berth/access") || is_parent()) {
         return Err("these keys belong to Berth: see berth access");
     }
     Ok(())

@@ -188,7 +188,7 @@ fn check_members_are_hosts(store: &Store, options: &RestoreOptions) -> Result<()
     if !store.view().contains(&cluster_directory()) {
         return Err(RestoreError::NoHosts);
     }
-    let hosts = secrets::list_hosts(store);
+    let hosts = crate::host_access::list_hosts(&store.view());
     if options
         .host_id
         .as_ref()

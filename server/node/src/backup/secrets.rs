@@ -2,9 +2,9 @@
 //! variables, and any client can take a backup while auth is disabled. Each value is encrypted with a key
 //! derived from the CA's private key (`docs/adr/0027-secrets-of-a-cluster.md`).
 
-use crate::host_access::cluster_directory;
+use crate::host_access::{cluster_directory, list_hosts};
 use berth_store::{Key, Store, Value};
-use berth_wire::cluster::{DIRECTORY, HostDocument, SECRETS_FACT};
+use berth_wire::cluster::{DIRECTORY, SECRETS_FACT};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
 use ring::{hkdf, rand};
 use rustls_pki_types::PrivateKeyDer;
@@ -45,19 +45,10 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
 
 /// Returns the name of a host whose Berth version is too old to create or restore an encrypted backup, if there is one.
 pub(crate) fn find_host_lacking_encryption(store: &Store) -> Option<String> {
-    list_hosts(store)
+    list_hosts(&store.view())
         .into_iter()
-        .find(|host| !host.facts.contains_key(SECRETS_FACT))
+        .find(|host| !host.supports(SECRETS_FACT))
         .map(|host| host.name)
-}
-
-pub(super) fn list_hosts(store: &Store) -> Vec<HostDocument> {
-    let key = Key::parse(format!("{DIRECTORY}/hosts")).ok();
-    let directory = key.and_then(|key| store.view().get(&key, false).ok());
-    let nodes = directory.into_iter().flat_map(|directory| directory.nodes);
-    nodes
-        .filter_map(|node| serde_json::from_slice(&node.value?).ok())
-        .collect()
 }
 
 /// Derives a backup-specific encryption key from each private key in the file.

@@ -5,7 +5,7 @@ use crate::budget::{ConnectionClass, MEMORY_WAIT_TIMEOUT, Permit, Pool};
 use crate::metrics::Metrics;
 use crate::requests::{PendingReply, Request};
 use berth_replica::Reply;
-use berth_store::{Kind, MAX_HISTORY_EVENTS, View};
+use berth_store::{Kind, MAX_HISTORY_EVENTS};
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -95,27 +95,9 @@ impl Handle {
             return Err(AdmissionError::MemoryFull);
         }
         if class == ConnectionClass::Container && view.may_grow_state(kind) {
-            self.check_container_share(view, view.memory_bytes() + bytes as u64, budget.shares.keys)?;
-            if matches!(kind, Kind::V3(_)) {
-                self.check_container_share(view, view.v3().bytes(), self.shared.v3.quota())?;
-            }
+            self.check_container_share(view, kind)?;
         }
         Ok(permit)
-    }
-
-    /// Containers may fill half of a limit with current keys, and seven eighths with history. Before that the history is
-    /// compacted, so steady writes to the same keys never fail.
-    fn check_container_share(&self, view: &View, used: u64, limit: u64) -> Result<(), AdmissionError> {
-        if used.saturating_sub(view.v3().history_bytes()) > limit / 2 {
-            return Err(AdmissionError::HalfFull);
-        }
-        if used > limit / 4 * 3 {
-            self.shared.v3.containers_need_space.store(true, Ordering::Relaxed);
-        }
-        if used > limit / 8 * 7 {
-            return Err(AdmissionError::HalfFull);
-        }
-        Ok(())
     }
 
     async fn wait_for_capacity(&self, pool: &Pool, bytes: usize, max_backlog: u64) -> Permit {

@@ -243,7 +243,7 @@ impl Authorizer<'_> {
             ..
         } = key;
         if self.principal != Principal::Host {
-            hosts_key::deny_access_settings_change(path, access)?;
+            hosts_key::deny_access_settings_change(self.view, path, access)?;
             if self.app.hosts_key.is_some() {
                 hosts_key::deny_cluster_dir_access(path, access, recursive)?;
             }
@@ -274,7 +274,13 @@ impl Authorizer<'_> {
         if may(is_tree) {
             return Ok(());
         }
-        let is_tree = is_tree || wanted.path.ends_with(b"/");
-        Err(self.client.explain_denied_key(key.as_bytes(), wanted.access, is_tree))
+        let slash: &[u8] = if is_tree || wanted.path.ends_with(b"/") {
+            b"/"
+        } else {
+            b""
+        };
+        Err(self
+            .client
+            .explain_denied_key(key.as_bytes(), wanted.access, &[key.as_bytes(), slash].concat()))
     }
 }

@@ -17,6 +17,7 @@ use crate::v2::keys_parse::{self, KeysRequest};
 use crate::v2::watch;
 use berth_replica::{Reply, ReplyError};
 use berth_store::{Key, Kind, NodeView, StoreError, code};
+use berth_wire::access::KEYS_HOST;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, header};
@@ -83,11 +84,34 @@ async fn try_respond(
     let query = parts.uri.query().unwrap_or_default().as_bytes();
     let request = keys_parse::parse(&parts.method, key, query, form.as_deref())?;
     drop(form);
+    if state.client.restricted().is_none() {
+        reject_registration_without_address(&parts, &request)?;
+    }
     let credentials = RequestCredentials::new(&parts.headers, &parts.extensions);
     let authorized = auth::authorize(app, credentials, key, request).await?;
     let success = execute(app, state, authorized).await;
     drop(reserved);
     success
+}
+
+/// In the host's network, the containers' name for the store leads here, where nothing fills in their address.
+fn reject_registration_without_address(parts: &Parts, request: &KeysRequest) -> Result<(), StoreError> {
+    if let KeysRequest::Write { kind, .. } = request
+        && let Some(put) = kind
+            .single_put()
+            .filter(|put| put.value.is_empty() && !put.refresh && !put.dir)
+        && [b"-tcp", b"-udp"].iter().any(|end| put.key.as_bytes().ends_with(*end))
+        && parts
+            .headers
+            .get(header::HOST)
+            .is_some_and(|host| host.as_bytes().starts_with(KEYS_HOST.as_bytes()))
+    {
+        return Err(request_error(
+            code::INVALID_FIELD,
+            "with --network host, a registration needs value=IP:PORT",
+        ));
+    }
+    Ok(())
 }
 
 /// Reads a form or JSON request body.

@@ -4,8 +4,11 @@ use super::failure::RpcFailure;
 use crate::api::auth::MISPLACED_CREDENTIAL;
 use crate::client::Client;
 use berth_etcd3::Error;
-use berth_etcd3::kv::Operation;
+use berth_etcd3::kv::{Operation, prefix_end};
 use berth_store::{Caller, Denied, UserChange, V3Write};
+
+/// No label has a longer entry.
+const MAX_ADVISED_BYTES: usize = 255;
 
 /// Why a call is not authorized. It is logged only once it is final.
 pub(super) enum Rejection {
@@ -32,7 +35,23 @@ impl Rejection {
             Rejection::Denied(denied) => *denied,
         };
         let (cause, object) = match what {
-            Some(Denied::Keys(access, key, is_range)) => (client.explain_denied_key(&key, access, is_range), key),
+            Some(Denied::Keys(access, key, end)) => {
+                let entry = if end.is_empty() {
+                    &key[..]
+                } else {
+                    enclosing_directory(&key, &end)
+                };
+                let entry = if end == prefix_end(&key) && entry.len() <= 1 && key.len() > 1 {
+                    [&key[..], b"/"].concat()
+                } else {
+                    entry.to_vec()
+                };
+                let mut cause = client.explain_denied_key(&key, access, &entry);
+                if key.starts_with(b"/services") {
+                    cause += "; registrations are v2 keys, which need ETCDCTL_API=2 and no label";
+                }
+                (cause, key)
+            }
             Some(Denied::Lease(id)) => (
                 "the lease has keys that the caller cannot write".to_owned(),
                 lease(id).into_bytes(),
@@ -43,6 +62,16 @@ impl Rejection {
         client.audit_denial(user.as_deref(), &action(method), &object, &cause);
         error.into()
     }
+}
+
+/// The longest prefix with a final slash that covers a range; empty if there is none.
+fn enclosing_directory<'a>(key: &'a [u8], end: &[u8]) -> &'a [u8] {
+    let mut prefixes = (1..=key.len().min(MAX_ADVISED_BYTES))
+        .rev()
+        .map(|length| &key[..length]);
+    prefixes
+        .find(|prefix| prefix.ends_with(b"/") && end != b"\0" && *end <= *prefix_end(prefix))
+        .unwrap_or_default()
 }
 
 pub(super) fn action(method: &str) -> String {

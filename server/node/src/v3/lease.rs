@@ -72,6 +72,7 @@ pub(super) fn keep_alive(call: Call, inbound: RpcRequestBody) -> Reply {
 /// Renews a lease. A missing lease is reported as TTL 0, not as an error.
 async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
     let _renewal = call.connection_memory().track_memory(RENEWAL_OVERHEAD_BYTES);
+    call.client.pace_streamed_request().await;
     // etcd lets any user renew any lease.
     let is_user = call.client.restricted().is_none();
     let may_renew = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| {

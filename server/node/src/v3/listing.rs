@@ -26,8 +26,9 @@ const ENCODED_OVERHEAD_BYTES: usize = 24;
 /// The largest message that gRPC clients can accept.
 const MAX_MESSAGE_BYTES: usize = (2 << 30) - 1;
 
-pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, RpcFailure> {
+pub(super) async fn range(call: Call, mut request: RangeRequest) -> Result<Reply, RpcFailure> {
     check_range(&request)?;
+    call.client.narrow_prefix(&mut request.key, &mut request.range_end);
     let consistency = if request.serializable {
         ReadConsistency::Serializable
     } else {

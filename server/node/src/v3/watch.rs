@@ -240,6 +240,8 @@ impl WatchStream {
             no_puts: request.filters.contains(&(Filter::NoPut as i32)),
             no_deletes: request.filters.contains(&(Filter::NoDelete as i32)),
         };
+        self.call.client.pace_streamed_request().await;
+        self.call.client.narrow_prefix(&mut interest.key, &mut interest.end);
         let may_read =
             |permissions: &CallerPermissions<'_>, _: &Keyspace| permissions.check(interest.span(), Access::Read);
         let (caller, published) = self

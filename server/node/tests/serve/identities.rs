@@ -160,6 +160,12 @@ fn container_reaches_only_its_scope_and_learns_the_missing_label() {
             401,
             "berth.keys.write=/projects/",
         ),
+        (
+            "GET",
+            "/v2/keys/",
+            401,
+            "=/DIRECTORY/ (its own keys are in /projects/shop/)",
+        ),
         ("GET", "/v2/keys/tree", 401, "berth.keys.read=/tree/"),
         (
             "GET",
@@ -192,6 +198,39 @@ fn container_reaches_only_its_scope_and_learns_the_missing_label() {
             .status,
         401
     );
+}
+
+#[test]
+fn client_port_neither_removes_the_setting_nor_stores_an_empty_registration() {
+    let server = Server::start();
+    server
+        .client_as(&ClientInfo::host())
+        .request("PUT", "/v2/keys/_berth/access/containers", "value=on");
+    assert_eq!(
+        server.request("DELETE", "/v2/keys/_berth?recursive=true", "").status,
+        401
+    );
+    let mut client = server.client();
+    client.send(b"PUT /v2/keys/services/a/80-tcp?ttl=9 HTTP/1.1\r\nHost: keys.berth.internal:2379\r\n\r\n");
+    assert!(client.read_response(false).body.contains("needs value=IP:PORT"));
+}
+
+#[test]
+fn prefix_without_its_slash_shows_only_the_containers_directory() {
+    let server = Server::start();
+    // The second is `/projects/shopx`.
+    for key in [SHOP_KEY, "L3Byb2plY3RzL3Nob3B4"] {
+        post(
+            server.client(),
+            "/v3/kv/put",
+            "",
+            format!(r#"{{"key":"{key}"}}"#).as_bytes(),
+        );
+    }
+    let range = r#"{"key":"L3Byb2plY3RzL3Nob3A=","range_end":"L3Byb2plY3RzL3Nob3E="}"#;
+    let mut client = server.client_as(&container("shop"));
+    assert_eq!(client.request("POST", "/v3/kv/range", range).json()["count"], "1");
+    assert_eq!(call(&server, "blog", "kv/range", range).status, 403);
 }
 
 fn call(server: &Server, project: &str, path: &str, body: &str) -> HttpResponse {
@@ -241,6 +280,8 @@ fn containers_fill_only_half_of_the_quota_with_current_keys() {
         "history does not count"
     );
     assert_eq!(status('f'), 429);
+    let small = format!(r#"{{"key":"{SHOP_KEY}"}}"#);
+    assert_eq!(call(&server, "shop", "kv/put", &small).status, 200);
     assert_eq!(post(server.client(), "/v3/kv/put", "", put('f').as_bytes()).status, 200);
 }
 

@@ -62,8 +62,8 @@ pub struct CallerPermissions<'a> {
 /// What a permission check has denied.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Denied {
-    /// Access to the key, or to a range that starts at it if the flag is set.
-    Keys(Access, Vec<u8>, bool),
+    /// Access to a key, with the end of the range if it starts one.
+    Keys(Access, Vec<u8>, Vec<u8>),
     /// A lease with keys that the caller may not write.
     Lease(i64),
 }
@@ -122,7 +122,7 @@ impl<'a> CallerPermissions<'a> {
         let is_granted = self.granted.as_ref().is_none_or(|granted| granted.covers(span, access));
         is_granted
             .then_some(())
-            .ok_or_else(|| self.deny(Denied::Keys(access, span.key.to_vec(), !span.end.is_empty())))
+            .ok_or_else(|| self.deny(Denied::Keys(access, span.key.to_vec(), span.end.to_vec())))
     }
 
     /// Checks access to a lease: revoking it or attaching a key requires write access to all its keys.

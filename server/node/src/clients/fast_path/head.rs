@@ -144,6 +144,7 @@ fn parse_header<'a>(
     let is = |expected: &[u8]| name.eq_ignore_ascii_case(expected);
     match name.len() {
         4 if is(b"host") && std::mem::replace(&mut seen.host, true) => return Err(NotFastPath),
+        4 if is(b"host") && value.starts_with(berth_wire::access::KEYS_HOST.as_bytes()) => return Err(NotFastPath),
         2 if is(b"te") => return Err(NotFastPath),
         // Leave requests with `Expect` or `Origin` (CORS) to hyper.
         6 if is(b"expect") || is(b"origin") => return Err(NotFastPath),
