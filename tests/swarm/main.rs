@@ -15,6 +15,7 @@ mod gateways;
 mod handover;
 mod host_loss;
 mod join;
+mod keys_socket;
 mod leave;
 mod machines;
 mod monitoring;
