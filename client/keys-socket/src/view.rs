@@ -144,7 +144,7 @@ impl View {
         let has_moved = std::mem::replace(&mut self.attachment, attachment) != attachment;
         let mut names = BTreeSet::new();
         if let Some(changed) = journal.names_since(position).filter(|_| !has_moved) {
-            names.extend(changed.flat_map(|name| source.names_for(name)));
+            names.extend(changed.cloned());
         } else {
             names.extend(self.services.keys().cloned());
             if self.complete_since.is_some() {
@@ -164,7 +164,7 @@ impl View {
         let Some(service) = self.services.get(name) else {
             return Vec::new();
         };
-        let (changes, deadline) = service.compare(&self.directory, name, source);
+        let (changes, deadline) = service.compare(name, source);
         self.deadlines
             .extend(deadline.map(|deadline| (name.to_owned(), deadline)));
         changes
@@ -187,7 +187,7 @@ impl View {
             return;
         }
         let mut service = ServiceView::new(self.report_index(source));
-        let (mut changes, deadline) = service.compare(&self.directory, &name, source);
+        let (mut changes, deadline) = service.compare(&name, source);
         changes.sort_by_key(service::Change::store_index);
         for change in changes {
             let index = change.store_index().min(self.index);
@@ -295,14 +295,8 @@ impl View {
             .journal()
             .deletions()
             .iter()
-            .filter(|deletion| deletion.written.modified >= watch.since);
-        let deletions = deletions.flat_map(|deletion| {
-            let keys = [
-                Some(deletion.key.clone()),
-                source.short_key(&self.directory, &deletion.key),
-            ];
-            keys.into_iter().flatten().map(|key| deletion_event(key, deletion))
-        });
+            .filter(|deletion| deletion.written.modified >= watch.since)
+            .map(deletion_event);
         let mut deletions = deletions.filter(|event| event.node.modified_index <= self.tracked_since(&event.node.key));
         let name = self.name_in(&watch.key);
         let services = self

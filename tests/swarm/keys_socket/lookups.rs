@@ -179,7 +179,6 @@ fn a_project_finds_its_own_service(hosts: &Hosts) {
     docker_ok(&cluster_docker_cli(hosts, 0), service);
     apps[1].expect_reachable("services/cache/80-tcp");
     apps[0].expect_reachable("services/shop_cache/80-tcp");
-    assert_eq!(apps[0].get("services/cache/80-tcp"), None);
 }
 
 fn registrations_and_watches_span_an_engine_restart(hosts: &mut Hosts, client: &App) {

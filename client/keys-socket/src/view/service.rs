@@ -14,50 +14,10 @@ pub(crate) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Strips `PROJECT_`: within a stack, a service is also found by its name in the Compose file.
-    fn short_name<'n>(&self, name: &'n str) -> Option<&'n str> {
-        let project = self.client.project?;
-        let (start, rest) = name.split_at_checked(project.len())?;
-        rest.strip_prefix('_').filter(|_| start.eq_ignore_ascii_case(project))
-    }
-
-    pub(super) fn short_key(&self, directory: &str, key: &str) -> Option<String> {
-        let rest = self.short_name(key.strip_prefix(directory)?.strip_prefix('/')?)?;
-        Some(format!("{directory}/{rest}"))
-    }
-
-    /// The names under which a stored service may appear.
-    pub(super) fn names_for(&self, name: &str) -> impl Iterator<Item = String> + use<> {
-        [Some(name.to_owned()), self.short_name(name).map(str::to_owned)]
-            .into_iter()
-            .flatten()
-    }
-
     pub(super) fn all_names(&self) -> impl Iterator<Item = String> {
         self.services
             .all()
-            .flat_map(|(name, _)| self.names_for(&String::from_utf8_lossy(name)))
-    }
-
-    /// The registrations that appear under a name, by their key in the view.
-    fn look_up(&self, directory: &str, name: &str) -> BTreeMap<String, FoundKey<'_>> {
-        let mut keys = BTreeMap::new();
-        if let Some(project) = self.client.project {
-            let long_name = format!("{project}_{name}").to_ascii_lowercase();
-            for found in self.services.look_up(&long_name, &self.client) {
-                if found.is_of_project || matches!(found.visibility, Visibility::Undecided(_)) {
-                    keys.extend(self.short_key(directory, found.key).map(|key| (key, found)));
-                }
-            }
-        }
-        let mut plain = self.services.look_up(name, &self.client);
-        plain.retain(|found| {
-            !keys.iter().any(|(key, own): (&String, &FoundKey<'_>)| {
-                key == found.key || own.visibility == found.visibility && primary_key(key) == primary_key(found.key)
-            })
-        });
-        keys.extend(plain.into_iter().map(|found| (found.key.to_owned(), found)));
-        keys
+            .map(|(name, _)| String::from_utf8_lossy(name).into_owned())
     }
 }
 
@@ -82,8 +42,8 @@ fn event(key: String, value: Option<String>, written: &LastWrite) -> Event {
     }
 }
 
-pub(super) fn deletion_event(key: String, deletion: &Deletion) -> Event {
-    let mut event = event(key, None, &deletion.written);
+pub(super) fn deletion_event(deletion: &Deletion) -> Event {
+    let mut event = event(deletion.key.clone(), None, &deletion.written);
     event.node.dir = deletion.is_directory;
     event
 }
@@ -92,7 +52,6 @@ pub(super) fn deletion_event(key: String, deletion: &Deletion) -> Event {
 #[derive(Debug)]
 pub(super) struct Change {
     event: Event,
-    stored_key: String,
     store_index: u64,
     is_of_project: bool,
 }
@@ -107,7 +66,7 @@ impl Change {
         let later = services.journal().deletions().iter().rev();
         let deletion = later
             .take_while(|deletion| deletion.written.modified > self.store_index)
-            .find(|deletion| is_within(self.stored_key.as_bytes(), deletion.key.as_bytes()));
+            .find(|deletion| is_within(self.event.node.key.as_bytes(), deletion.key.as_bytes()));
         let written = LastWrite {
             action: deletion
                 .map_or("delete", |deletion| &deletion.written.action)
@@ -117,7 +76,6 @@ impl Change {
         };
         Self {
             event: event(self.event.node.key.clone(), None, &written),
-            stored_key: self.stored_key.clone(),
             store_index: written.modified,
             is_of_project: self.is_of_project,
         }
@@ -147,8 +105,9 @@ impl ServiceView {
     }
 
     /// How the cache differs from this view, and when to compare again at the latest.
-    pub(super) fn compare(&self, directory: &str, name: &str, source: &Source<'_>) -> (Vec<Change>, Option<Instant>) {
-        let current = source.look_up(directory, name);
+    pub(super) fn compare(&self, name: &str, source: &Source<'_>) -> (Vec<Change>, Option<Instant>) {
+        let found = source.services.look_up(name, &source.client).into_iter();
+        let current: BTreeMap<String, FoundKey<'_>> = found.map(|found| (found.key.to_owned(), found)).collect();
         let (mut changes, mut deadlines) = (Vec::new(), Vec::new());
         for (key, found) in &current {
             match (&found.visibility, self.keys.get(key)) {
@@ -160,7 +119,6 @@ impl ServiceView {
                             == (found.written.modified, found.is_of_project) => {}
                 (Visibility::At(address), _) => changes.push(Change {
                     event: event(key.clone(), Some(address.clone()), found.written),
-                    stored_key: found.key.to_owned(),
                     store_index: found.written.modified,
                     is_of_project: found.is_of_project,
                 }),
