@@ -3,6 +3,7 @@
 //! The store and engine run as child processes so that the demo can kill one. A third process, the janitor,
 //! cleans up after the demo exits, even by SIGKILL. With `--cluster`, the children are three hosts.
 
+pub(crate) mod apps;
 mod cluster;
 mod environment;
 mod janitor;

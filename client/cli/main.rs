@@ -57,6 +57,8 @@ fn main() {
         Some("--library-path") if std::env::args_os().nth(4).is_some_and(|arg| arg == "__init") => {
             berth_exec::init::run(std::env::args_os())
         }
+        Some(demo::apps::SERVER_SUBCOMMAND) => demo::apps::run_server(),
+        Some(demo::apps::CLIENT_SUBCOMMAND) => demo::apps::run_client(),
         Some(demo::JANITOR_SUBCOMMAND) => demo::janitor(),
         Some(child::GUARD_SUBCOMMAND) => child::guard(),
         Some(help::manual::MANUAL_SUBCOMMAND) => help::manual::run(),

@@ -43,7 +43,15 @@ fn demo_shows_every_step_and_cleans_up() {
     let finished = run(&mut demo_command(&scratch, &["--ttl", "3"]), TIMEOUT);
     let text = format!("{}{}", finished.stdout, finished.stderr);
     assert_eq!(finished.code, 0, "{text}");
-    for fragment in ["curl ", "/v2/keys/services/", "kill -9"] {
+    for fragment in [
+        "curl ",
+        "/v2/keys/services/",
+        "kill -9",
+        "api$ curl -s -X PUT http://keys.berth.internal:2379/",
+        "client found api at",
+        "?wait=true",
+        "client followed api to",
+    ] {
         assert!(text.contains(fragment), "{fragment:?} is missing in\n{text}");
     }
     wait_for_demo_cleanup(&scratch);

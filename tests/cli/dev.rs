@@ -1,4 +1,4 @@
-//! Tests `berth dev` with its defaults: the README workflow, a stop, and a restart on the same data.
+//! Tests `berth dev` with its defaults: the README's first example, a stop, and a restart on the same data.
 //!
 //! The default port, socket and directory are host-wide, so the test isolates `dev` in its own network
 //! namespace, mount namespace and cgroup.
@@ -95,7 +95,7 @@ impl Sandbox {
 }
 
 #[test]
-fn readme_workflow_with_default_settings() {
+fn keys_and_registrations_with_default_settings() {
     need_root();
     let scratch = Scratch::new();
     let sandbox = Sandbox::new(&scratch);
@@ -156,6 +156,47 @@ fn readme_workflow_with_default_settings() {
         let parent = hierarchy.unwrap().path().join(scratch.name());
         assert!(!parent.exists(), "{} is left", parent.display());
     }
+}
+
+/// Runs the README's lines, and between them waits for what a reader would have given time to happen.
+#[test]
+fn first_example_of_the_readme_works() {
+    const IMPORT_CURL: &str = r#"{ echo /usr/bin/curl; ldd /usr/bin/curl | grep -o '/[^ ]*'; } | tar -rhf "$0" -T - &&
+        docker -H unix:///run/berth/berth.sock import "$0" curlimages/curl"#;
+    need_root();
+    let scratch = Scratch::new();
+    let sandbox = Sandbox::new(&scratch);
+    let mut dev = sandbox.start_berth_dev(&scratch, "dev.log", &["--stop-containers"]);
+    sandbox.run_ok(&[
+        "sh",
+        "-c",
+        IMPORT_CURL,
+        write_busybox_rootfs(scratch.path()).to_str().unwrap(),
+    ]);
+
+    let readme = include_str!("../../README.md").lines();
+    let example = readme.skip_while(|line| !line.starts_with("berth dev &")).skip(1);
+    let example: Vec<&str> = example.take_while(|line| *line != "```").collect();
+    let [variables @ .., register, follow, restart, show] = example.as_slice() else {
+        panic!("{example:?}")
+    };
+    let run_line = |line: &str| sandbox.run_ok(&["sh", "-ec", &format!("{}\n{line}", variables.join("\n"))]);
+    let wait_for_address = |line: &str| {
+        let value = sandbox.docker(&["inspect", "-f", r#""{{.NetworkSettings.IPAddress}}:8080""#, "api"]);
+        until(&value, TIMEOUT, || {
+            Some(run_line(line)).filter(|log| log.contains(&value))
+        })
+    };
+    run_line(register);
+    wait_for_address("docker logs api");
+    run_line(follow);
+    wait_for_address(show);
+    run_line(restart);
+    let log = wait_for_address(show);
+    let actions: Vec<&str> = log.lines().filter_map(|line| line.split('"').nth(3)).collect();
+    assert!(actions.starts_with(&["get"]) && actions.ends_with(&["set"]), "{log}");
+    sandbox.docker(&["rm", "-f", "api", "app"]);
+    assert!(dev.stop().success(), "{}", dev.output());
 }
 
 /// The PID of the unprivileged front-end process that handles client connections for `berth dev`.

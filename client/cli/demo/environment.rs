@@ -209,7 +209,7 @@ impl DemoEnvironment {
     pub(super) async fn start_engine(&mut self) -> anyhow::Result<()> {
         let mut command = self.names.engine_command(&self.executable);
         command
-            .args(["--store", &self.store_url()])
+            .args(["--store", &self.store_url(), "--container-keys"])
             .args(["--ttl", &self.ttl.to_string()]);
         let from = fs::metadata(self.log_path("engine")).map_or(0, |log| log.len());
         self.dirty = true;

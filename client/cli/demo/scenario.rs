@@ -1,11 +1,13 @@
 //! The demo's steps. Every response is checked, and the first unexpected one aborts the demo.
 
+mod self_registration;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use berth_sdk::{Call, Endpoint, EngineClient, EtcdClient, GetOptions, KeyAnswer, Method, StatusCode, Transport};
 use berth_wire::docker::CreateRequest;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::environment::{DemoEnvironment, POLL_INTERVAL};
@@ -45,22 +47,22 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
     show::print_success(&format!("unix://{}", demo.socket().display()))?;
     let engine = demo.engine_client();
     create_demo_container(demo, &engine).await?;
-    change_container_state(demo, &engine, "start").await?;
+    change_container_state(demo, &engine, CONTAINER_NAME, "start").await?;
     let first = wait_until_registered(demo, &store, &engine, None).await?;
     check_responds(&first).await?;
     check_published_port(&engine).await?;
 
     show::heading("a restart: a new address, the same key")?;
-    change_container_state(demo, &engine, "restart").await?;
+    change_container_state(demo, &engine, CONTAINER_NAME, "restart").await?;
     let second = wait_until_registered(demo, &store, &engine, Some(&first)).await?;
     check_responds(&second).await?;
 
     show::heading("a stop: no key")?;
-    change_container_state(demo, &engine, "stop").await?;
+    change_container_state(demo, &engine, CONTAINER_NAME, "stop").await?;
     wait_until_deregistered(demo, &store, STEP_TIMEOUT).await?;
 
     show::heading("kill -9 of the whole engine: the key expires, the container keeps running")?;
-    change_container_state(demo, &engine, "start").await?;
+    change_container_state(demo, &engine, CONTAINER_NAME, "start").await?;
     let third = wait_until_registered(demo, &store, &engine, None).await?;
     let id = demo.engine_pid().context("the engine is gone")?;
     show::print_command(&["kill", "-9", &id.to_string()])?;
@@ -77,8 +79,10 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
     );
     check_responds(&again).await?;
 
+    self_registration::run(demo, &engine).await?;
+
     if keep {
-        show::heading("everything stays up until Ctrl-C; paste any line from above")?;
+        show::heading("everything stays up until Ctrl-C; paste any line that begins with $")?;
     }
     Ok(())
 }
@@ -108,6 +112,15 @@ async fn create_demo_container(demo: &DemoEnvironment, engine: &EngineClient) ->
         "ExposedPorts": { CONTAINER_PORT: {} },
         "HostConfig": { "PortBindings": { CONTAINER_PORT: [{ "HostIp": "127.0.0.1", "HostPort": "" }] } },
     });
+    create_container(demo, engine, CONTAINER_NAME, document).await
+}
+
+async fn create_container(
+    demo: &DemoEnvironment,
+    engine: &EngineClient,
+    name: &str,
+    document: Value,
+) -> anyhow::Result<()> {
     let socket = demo.socket();
     show::print_command(&[
         "curl",
@@ -116,22 +129,27 @@ async fn create_demo_container(demo: &DemoEnvironment, engine: &EngineClient) ->
         &socket.to_string_lossy(),
         "-X",
         "POST",
-        &format!("http://localhost/containers/create?name={CONTAINER_NAME}"),
+        &format!("http://localhost/containers/create?name={name}"),
         "-H",
         "Content-Type: application/json",
         "-d",
         &document.to_string(),
     ])?;
     let request: CreateRequest = serde_json::from_value(document)?;
-    let created = engine.create(Some(CONTAINER_NAME), &request).await?;
+    let created = engine.create(Some(name), &request).await?;
     show::print_response(&serde_json::to_string(&created)?)?;
     ensure!(created.id.len() == 64, "an id has 64 digits, not {:?}", created.id);
     show::print_success(&format!("a container from the built-in image {IMAGE}"))?;
     Ok(())
 }
 
-/// Starts, restarts or stops the container, depending on `verb`.
-async fn change_container_state(demo: &DemoEnvironment, engine: &EngineClient, verb: &str) -> anyhow::Result<()> {
+/// Starts, restarts or stops a container, depending on `verb`.
+async fn change_container_state(
+    demo: &DemoEnvironment,
+    engine: &EngineClient,
+    name: &str,
+    verb: &str,
+) -> anyhow::Result<()> {
     let socket = demo.socket();
     show::print_command(&[
         "curl",
@@ -140,14 +158,25 @@ async fn change_container_state(demo: &DemoEnvironment, engine: &EngineClient, v
         &socket.to_string_lossy(),
         "-X",
         "POST",
-        &format!("http://localhost/containers/{CONTAINER_NAME}/{verb}"),
+        &format!("http://localhost/containers/{name}/{verb}"),
     ])?;
     match verb {
-        "start" => engine.start(CONTAINER_NAME).await?,
-        "restart" => engine.restart(CONTAINER_NAME, None).await?,
-        _ => engine.stop(CONTAINER_NAME, None).await?,
+        "start" => engine.start(name).await?,
+        "restart" => engine.restart(name, None).await?,
+        _ => engine.stop(name, None).await?,
     }
     Ok(())
+}
+
+/// The `ip:port` of the HTTP server in a running container.
+async fn server_address(engine: &EngineClient, name: &str) -> anyhow::Result<String> {
+    let inspected = engine.inspect(name).await?;
+    let networks = inspected.network_settings.networks.values();
+    let address = networks
+        .map(|network| network.ip_address.clone())
+        .find(|address| !address.is_empty());
+    let address = address.context("the running container should have an address")?;
+    Ok(format!("{address}:80"))
 }
 
 /// Waits until the demo container is registered in the store with an address other than `old`. Returns `ip:port`.
@@ -157,13 +186,7 @@ async fn wait_until_registered(
     engine: &EngineClient,
     old: Option<&str>,
 ) -> anyhow::Result<String> {
-    let inspected = engine.inspect(CONTAINER_NAME).await?;
-    let networks = inspected.network_settings.networks.values();
-    let address = networks
-        .map(|network| network.ip_address.clone())
-        .find(|address| !address.is_empty());
-    let address = address.context("the running container should have an address")?;
-    let expected = format!("{address}:80");
+    let expected = server_address(engine, CONTAINER_NAME).await?;
     ensure!(
         old != Some(expected.as_str()),
         "a restart should change the address from {expected}"

@@ -29,7 +29,7 @@ pub(super) fn print_command(args: &[&str]) -> io::Result<()> {
     print_line(&format!("  $ {}", shell_line(args)))
 }
 
-/// Prints a command line with the prompt of the host that runs it.
+/// Prints a command line with the prompt of the host or container that runs it.
 pub(super) fn print_host_command(host: &str, line: &str) -> io::Result<()> {
     print_line(&format!("  {host}$ {line}"))
 }
@@ -57,7 +57,7 @@ pub(super) fn print_log_tails(world: &DemoEnvironment) -> io::Result<()> {
 }
 
 /// Joins arguments into a shell-quoted command line.
-fn shell_line(args: &[&str]) -> String {
+pub(super) fn shell_line(args: &[&str]) -> String {
     let quoted: Vec<String> = args.iter().map(|arg| quote(arg)).collect();
     quoted.join(" ")
 }

@@ -25,6 +25,11 @@ pub(crate) fn run() -> ! {
     if std::env::args_os().nth(2).is_some_and(|arg| arg == "check") {
         exit(i32::from(TcpStream::connect(("127.0.0.1", PORT)).is_err()));
     }
+    run_with(|| ())
+}
+
+/// Like [`run`], and runs `background` on a thread once the server listens.
+pub(crate) fn run_with(background: fn()) -> ! {
     let mut stop_signals = SigSet::empty();
     stop_signals.add(Signal::SIGTERM);
     stop_signals.add(Signal::SIGINT);
@@ -41,6 +46,7 @@ pub(crate) fn run() -> ! {
     };
     log(&format!("{} responds on port {PORT}", host_name()));
     thread::spawn(move || serve(&listener));
+    thread::spawn(background);
     let received = stop_signals.wait();
     log(&format!("ended by {}", received.map_or("an error", Signal::as_str)));
     exit(i32::from(received.is_err()));
