@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Scratch, installed_docker_clis, run};
+use berth_harness::{DockerCli, Scratch, Store, installed_docker_clis, run, until};
 
 use crate::reference::Daemon;
 use crate::skip_on_reference;
@@ -21,7 +21,9 @@ fn data_directory_of_older_engine_loads_intact() {
     let mut tar = Command::new("tar");
     tar.args(["--xattrs", "--xattrs-include=*", "--numeric-owner", "-xzpf"]);
     run(tar.arg(archive).arg("-C").arg(scratch.path()), TIMEOUT).ok();
-    let mut engine = Daemon::start(&scratch, &[]);
+    let store_scratch = Scratch::new();
+    let store = Store::start(&crate::berth(), &store_scratch);
+    let mut engine = Daemon::start(&scratch, &["--store", &store.url(), "--container-keys"]);
     let docker = installed_docker_clis(&engine.socket(), &scratch.join("docker-config")).remove(0);
     let format = "{{.Names}} {{.Image}} {{.Status}} {{.Labels}}";
     let listed = docker.ok(&["ps", "-a", "--format", format]);
@@ -50,8 +52,28 @@ fn data_directory_of_older_engine_loads_intact() {
     assert_eq!(docker.ok(&["logs", "ended"]), "said");
     let again = docker.run(&["start", "-a", "ended"]);
     assert_eq!((again.code, again.stdout.as_str()), (3, "said\n"));
-    docker.ok(&["rm", "kept", "ended"]);
+    expect_only_lookups(&docker, "kept");
+    docker.ok(&["rm", "-f", "kept", "ended"]);
     docker.ok(&["network", "rm", "net1"]);
     docker.ok(&["rmi", "old:1", "old:2"]);
     engine.finish();
+}
+
+/// An older record does not say which labels came from the image, so its container has no identity.
+fn expect_only_lookups(docker: &DockerCli, name: &str) {
+    // The archive has only a placeholder for the program.
+    docker.ok(&["cp", "-L", "/bin/busybox", &format!("{name}:/bin/busybox")]);
+    docker.ok(&["start", name]);
+    let pid = docker.ok(&["inspect", "-f", "{{.State.Pid}}", name]);
+    let curl = |request: &str| {
+        let line = format!("-n -t {pid} curl -sS --noproxy * http://127.0.0.12:2379/v2/keys/services/{name}/{request}");
+        run(Command::new("nsenter").args(line.split(' ')), TIMEOUT)
+            .ok()
+            .to_owned()
+    };
+    until("the lookup", TIMEOUT, || {
+        curl("80-tcp").contains(r#""value":"#).then_some(())
+    });
+    let denied = curl("81-tcp -XPUT -d ttl=30");
+    assert!(denied.contains(r#""errorCode":110"#), "{denied}");
 }

@@ -7,6 +7,7 @@ mod access;
 mod ca_rotation;
 mod cert_renewal;
 mod commands;
+mod container_identity;
 mod copied_disk;
 mod credentials;
 mod drain;

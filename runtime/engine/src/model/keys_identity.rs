@@ -71,3 +71,54 @@ impl KeysIdentity {
         names
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(labels: &str, network_mode: &str) -> Result<KeysIdentity, InvalidKeysLabel> {
+        let mut request = CreateRequest::default();
+        let pairs = labels.split(';').filter_map(|label| label.split_once('='));
+        request.config.labels = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        request.host_config.network_mode = network_mode.to_owned();
+        KeysIdentity::from_request(&request, "web", &mut Vec::new())
+    }
+
+    #[test]
+    fn labels_determine_the_writable_keys() {
+        for (labels, expected) in [
+            ("berth.keys=on;berth.keystore=x", "/containers/web/"),
+            ("berth.keys.write=/a, v3/,", "/containers/web/ /a v3/"),
+            ("com.docker.stack.namespace=shop", "/projects/shop/"),
+            ("com.docker.stack.namespace=..", "/containers/web/"),
+            ("com.docker.compose.project=a/b", "/containers/web/"),
+            ("com.docker.swarm.service.name=api", "/containers/web/"),
+        ] {
+            assert_eq!(parse(labels, "").unwrap().scope("web").write.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn invalid_labels_are_rejected() {
+        let too_many = format!("berth.keys.read={}", "/a,".repeat(17));
+        let too_long = format!("berth.keys.read={}", "/a".repeat(128));
+        for (labels, network_mode, expected) in [
+            (too_many.as_str(), "", "more than 16 entries"),
+            (&too_long, "", "longer than 255 bytes"),
+            ("berth.keys=false", "", "expected on or off"),
+            ("berth.keys.reed=/a", "", "label berth.keys.reed: unknown"),
+            ("berth.keys.read=/", "", "reserved"),
+            ("berth.keys.read=/_berth", "", "reserved"),
+            ("berth.keys.read=//_berth/", "", "not a clean path"),
+            ("berth.keys.read=/a/../_berth/", "", "not a clean path"),
+            ("berth.keys.read=/a/*", "", "a final slash makes a prefix"),
+            ("berth.keys.register=_instances", "", "not a service name"),
+            ("berth.keys=off;berth.keys.read=/a", "", "excludes"),
+            ("berth.keys=off", "container:db", "own network namespace"),
+            ("berth.keys.read=/a", "none", "other than none"),
+        ] {
+            let error = parse(labels, network_mode).unwrap_err().to_string();
+            assert!(error.contains(expected), "{labels}: {error}");
+        }
+    }
+}
