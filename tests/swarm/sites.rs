@@ -27,7 +27,11 @@ fn cluster_works_without_ipv4_and_with_other_peer_ports() {
     let hosts = Hosts::start_with(&berth(), &flags);
     let _taken = [0, 1, 3].map(|host| hosts.lan.on_host(host, || TcpListener::bind("[::]:2380").unwrap()));
     for host in 0..4 {
-        let script = format!("ip -4 addr flush dev eth0; ip addr add 2001:db8::1{host}/64 dev eth0 nodad");
+        // The kernel adds a temporary address, and prefers it as a source.
+        let script = format!(
+            "cd /proc/sys/net/ipv6/conf/eth0; echo 2 >use_tempaddr; echo 0 >accept_dad; ip -4 addr flush dev eth0
+             ip addr add 2001:db8::1{host}/64 dev eth0 nodad mngtmpaddr"
+        );
         run_shell_on_host(&hosts, host, &script);
     }
     hosts.join_all();

@@ -468,7 +468,15 @@ async fn request_admission(
     let bind_ip = listener.local_addr().map(|address| address.ip());
     let bind_ip = bind_ip.map_err(|error| ClusterError::internal("listening", &error))?;
     let mut peers = TcpListener::bind((bind_ip, applicant.peer_port)).await.ok();
-    if let Some(Ok(towards)) = other.filter(|_| peers.is_none()).map(source_address_for) {
+    // Behind NAT, the advertised address is not this host's own.
+    let advertised = applicant
+        .host
+        .address
+        .parse()
+        .ok()
+        .filter(|_| is_local_address(&applicant.host.address));
+    let reached_at = advertised.or_else(|| source_address_for(other?).ok());
+    if let Some(towards) = reached_at.filter(|_| peers.is_none()) {
         // Listen on the Raft peer port for the reachability check. If binding fails because the local store
         // listens on all addresses, the store's listener passes the check instead.
         peers = TcpListener::bind((towards, applicant.peer_port)).await.ok();
