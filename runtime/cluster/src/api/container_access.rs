@@ -19,11 +19,9 @@ use serde_json::json;
 use super::{ApiResult, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
+use crate::membership::protection::DEFAULT_DIRECTORIES;
 use crate::state::commit::{is_conflict, write_error};
 use crate::state::view::QuorumView;
-
-/// The directories in which containers get keys without a label.
-const DEFAULT_DIRECTORIES: [&str; 2] = ["/projects", "/containers"];
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

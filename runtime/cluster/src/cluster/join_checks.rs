@@ -12,7 +12,7 @@ use super::Cluster;
 use super::local_keys::LocalKeys;
 use crate::error::ClusterError;
 use crate::membership::join::AdmissionResponse;
-use crate::membership::protection::{JoiningStore, Protection};
+use crate::membership::protection::{DEFAULT_DIRECTORIES, JoiningStore, Protection};
 use crate::membership::rotation::encode_secret_header;
 use crate::state::view::QuorumView;
 use crate::transport::tls::{PeerService, PeerTransport};
@@ -32,7 +32,7 @@ impl Cluster {
         Ok(JoiningStore {
             protection: Protection::read(&self.store, false).await?,
             keys: keys.names().count(),
-            container_keys: keys.count_within("/projects") + keys.count_within("/containers"),
+            container_keys: DEFAULT_DIRECTORIES.iter().map(|one| keys.count_within(one)).sum(),
         })
     }
 

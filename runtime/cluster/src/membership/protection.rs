@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::store_flags::{ClientPorts, host_prefix, known_prefix};
 use crate::error::ClusterError;
 
+/// The directories in which containers get keys without a label.
+pub(crate) const DEFAULT_DIRECTORIES: [&str; 2] = ["/projects", "/containers"];
 /// The v2 error for a key below a file.
 const NOT_A_DIRECTORY: u16 = 104;
 
