@@ -57,6 +57,14 @@ pub struct HostDocument {
     pub takes_containers: bool,
 }
 
+impl HostDocument {
+    /// Whether the host advertises the feature with this attribute.
+    #[must_use]
+    pub fn supports(&self, attribute: &str) -> bool {
+        self.facts.contains_key(attribute)
+    }
+}
+
 /// Whether containers are scheduled on a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

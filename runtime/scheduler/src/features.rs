@@ -98,7 +98,7 @@ impl Feature {
     /// Whether the host's version has the feature.
     #[must_use]
     pub fn is_supported_by(self, host: &HostDocument) -> bool {
-        host.facts.contains_key(self.attribute())
+        host.supports(self.attribute())
     }
 
     /// The hosts whose version lacks the feature.

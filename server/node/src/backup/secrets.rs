@@ -47,7 +47,7 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
 pub(crate) fn find_host_lacking_encryption(store: &Store) -> Option<String> {
     list_hosts(store)
         .into_iter()
-        .find(|host| !host.facts.contains_key(SECRETS_FACT))
+        .find(|host| !host.supports(SECRETS_FACT))
         .map(|host| host.name)
 }
 
