@@ -354,12 +354,3 @@ pub struct SshAccess {
     /// Path of an SSH config file on the host that created the machine.
     pub config: String,
 }
-
-impl HostDocument {
-    /// Whether the host reports the attribute of a cluster feature.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn supports(&self, attribute: &str) -> bool {
-        self.facts.contains_key(attribute)
-    }
-}
