@@ -115,7 +115,7 @@ fn keys_and_registrations_with_default_settings() {
     let message = "http://127.0.0.1:4001/v2/keys/message";
     let set = sandbox.run_ok(&["curl", "-s", "-L", "-X", "PUT", message, "-d", "value=Hello"]);
     assert!(
-        set.starts_with(r#"{"action":"set","node":{"key":"/message","value":"Hello","modifiedIndex":4"#),
+        set.starts_with(r#"{"action":"set","node":{"key":"/message","value":"Hello","modifiedIndex":5"#),
         "{set}"
     );
     let rootfs = write_busybox_rootfs(scratch.path()).to_string_lossy().into_owned();

@@ -182,3 +182,30 @@ fn host_that_serves_only_https_registers_containers_and_admits_hosts() {
         crate::registered_addresses(&hosts, 1, "web").pop()
     });
 }
+
+#[test]
+fn gateway_stays_protected_and_current_while_it_becomes_a_member() {
+    let fixture = Fixture::start();
+    let poll = format!(
+        "until [ -e stop ]; do curl -s -m 9 -XPUT {PLAIN}/v2/keys/anonymous; curl -s -m 9 -u ops:pw {PLAIN}/v2/keys/k; done"
+    );
+    let responses = std::thread::scope(|scope| {
+        let polling = scope.spawn(|| fixture.shell(GATEWAY, &poll));
+        fixture.hosts.run_berth(2, &["leave"]).ok();
+        until("the new member", TIMEOUT, || {
+            let script = format!("curl -s {PLAIN}/v2/stats/self; curl -s -u ops:pw {PLAIN}/v2/keys/k?quorum=true");
+            let state = fixture.shell(GATEWAY, &script);
+            (state.contains("host3") && state.contains(r#""value":"1""#)).then_some(())
+        });
+        std::fs::write(fixture.files.join("stop"), "").unwrap();
+        polling.join().unwrap()
+    });
+    assert!(
+        responses.contains(r#""value":"1""#) && responses.contains("Insufficient"),
+        "{responses}"
+    );
+    assert!(
+        !responses.contains("/anonymous") && !responses.contains("Key not found"),
+        "{responses}"
+    );
+}

@@ -90,10 +90,15 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
 #[test]
 fn up_ignores_internal_keys_planted_by_a_user() {
     need_root();
-    let hosts = Hosts::start(&berth(), 2);
+    let mut hosts = Hosts::start(&berth(), 2);
     put_key(&hosts, 0, "_berth/cluster/tokens/join", "chosen");
     assert_ne!(join_secret(&hosts), "chosen");
     assert_eq!(host_list(&hosts, 0).len(), 1);
+    // Only a store without the setting for containers, such as an upgraded one, accepts this TTL.
+    assert!(hosts.process(1).stop().success());
+    std::fs::remove_dir_all(hosts.path(1, "data/store")).unwrap();
+    Store::start_in(&berth(), &hosts.path(1, "data/store"), &[]).stop();
+    hosts.start_host(1, "host1");
     store_request(&hosts, 1, "PUT", "/v2/keys/_berth", "dir=true&ttl=600").unwrap();
     hosts.run_berth(1, &["up"]).ok();
     assert!(store_request(&hosts, 1, "GET", "/v2/keys/_berth", "").unwrap()["node"]["ttl"].is_null());

@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 pub(crate) mod body;
 
+mod catch_up;
 pub(crate) mod client_urls;
 pub(crate) mod error;
 pub(crate) mod hosts_key;
@@ -38,6 +39,7 @@ const MAX_CONCURRENT_REPLAYS: usize = 8;
 #[derive(Debug)]
 pub(crate) struct AppState {
     pub(crate) handle: Handle,
+    pub(crate) catch_up: catch_up::CatchUp,
     pub(crate) name: String,
     pub(crate) member_id: String,
     pub(crate) cluster_id: HeaderValue,
@@ -79,9 +81,11 @@ pub(crate) async fn wait_for_slot(pool: &Pool) -> Result<Permit, AdmissionError>
 }
 
 impl AppState {
-    pub(crate) fn new(handle: Handle, config: &NodeConfig, has_cluster_records: bool) -> AppState {
+    pub(crate) fn new(handle: Handle, config: &NodeConfig, has_cluster_records: bool, is_restart: bool) -> AppState {
         let cluster_id = format!("{:x}", handle.identity.cluster);
+        let joins = config.initial_cluster.as_ref().is_some_and(|initial| initial.existing);
         AppState {
+            catch_up: catch_up::CatchUp::new(joins && !is_restart),
             name: config.name.clone(),
             member_id: format!("{:x}", handle.identity.member),
             // Hexadecimal digits are always a valid header value, so the fallback is never used.

@@ -105,7 +105,7 @@ impl Node {
         .await?;
         let state = handle.snapshot().await.map_err(|_| NodeError::EventLoopExited)?.store;
         let has_cluster_keys = state.is_in_tree_or_history(&cluster_directory());
-        let app = Arc::new(AppState::new(handle.clone(), &config, has_cluster_keys));
+        let app = Arc::new(AppState::new(handle.clone(), &config, has_cluster_keys, is_restart));
         let access = config.hosts.as_ref().map(|hosts| HostAccess {
             shared: Arc::clone(&handle.shared),
             keys: hosts.keys.clone(),
@@ -115,6 +115,8 @@ impl Node {
             .map(HostAccess::close_revoked_clients)
             .into_iter()
             .collect();
+        let starting = Arc::clone(&app);
+        tasks.spawn(async move { starting.catch_up.run(&starting.handle).await });
         tasks.spawn(v3::run_auto_compaction(handle.clone(), config.auto_compaction));
         let metrics =
             metrics_listeners.map(|listeners| clients::serve_metrics(listeners, loaded.clients.as_ref(), &app));

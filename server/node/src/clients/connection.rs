@@ -143,6 +143,12 @@ impl PortService {
         {
             return Box::pin(gateway::respond(app, state, method, request)).await;
         }
+        if !app.catch_up.is_done()
+            && let ParsedPath::Clean(path) = &path
+            && let Err(failure) = Box::pin(wait_for_catch_up(app, state, request.method().is_safe(), path)).await
+        {
+            return failure.into_api_response(&app.cluster_id);
+        }
         match path {
             ParsedPath::Malformed => error::malformed_path_response(),
             ParsedPath::Redirect(clean) => error::redirect(&clean, uri.query(), request.method()),
@@ -199,6 +205,24 @@ fn track_body_memory(body: Incoming, charge: Arc<Mutex<MemoryGuard>>) -> axum::b
         // Copy the chunk, which would otherwise keep its whole read buffer alive.
         frame.map_data(|chunk| bytes::Bytes::copy_from_slice(&chunk))
     }))
+}
+
+/// Holds back the requests that read keys or need authorization.
+async fn wait_for_catch_up(
+    app: &AppState,
+    state: &ConnectionState,
+    is_read: bool,
+    path: &[u8],
+) -> Result<(), KeysError> {
+    let is_in = |routes: &[&str]| routes.iter().any(|route| path.starts_with(route.as_bytes()));
+    let has_keys = is_in(&["/v2/keys", "/v2/auth", "/mod/", "/berth/transaction"]);
+    let is_held = has_keys || is_in(&["/berth/"]) || !is_read && is_in(&["/v2/members"]);
+    if !is_held || app.handle.check_serves_clients().is_err() {
+        return Ok(());
+    }
+    app.catch_up
+        .admit(&app.handle, &state.client, is_read || !has_keys)
+        .await
 }
 
 /// Whether the path serves replicated state rather than process-local information.

@@ -171,7 +171,8 @@ impl<S: Socket> Connection<'_, S> {
                     return BufferedRequest::Other;
                 };
                 let key = path.strip_prefix(b"/v2/keys").unwrap_or_default();
-                if !app.enable_v2 || length > MAX_REQUEST_BYTES || !(key.is_empty() || key.starts_with(b"/")) {
+                let is_ready = app.enable_v2 && app.catch_up.is_done();
+                if !is_ready || length > MAX_REQUEST_BYTES || !(key.is_empty() || key.starts_with(b"/")) {
                     return BufferedRequest::Other;
                 }
                 if ahead.len() < length {

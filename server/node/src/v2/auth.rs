@@ -22,11 +22,14 @@ use berth_store::{Access, Key, Kind, ROOT, View};
 use berth_wire::access::is_within;
 use http::{HeaderMap, Method};
 
+/// The key prefix of all locks.
+pub(crate) const LOCKS_PREFIX: &[u8] = b"/_etcd/mod/lock/";
+
 /// A keys request that has passed authorization.
 #[derive(Debug)]
 pub(crate) struct AuthorizedRequest {
     pub(crate) request: KeysRequest,
-    /// Set for a watch request, to recheck the client's read permission while the watch is open.
+    /// Set for a watch or quorum read, to recheck the client's read permission against later states.
     pub(crate) guard: Option<Box<WatchPermissionCheck>>,
 }
 
@@ -217,7 +220,12 @@ impl Authorizer<'_> {
     fn check_request(&self, path: &[u8], request: KeysRequest) -> Result<AuthorizedRequest, KeysError> {
         let mut guard = None;
         match &request {
-            KeysRequest::Get { recursive, .. } => self.check("v2.get", KeyAccess::read(path, *recursive))?,
+            KeysRequest::Get { recursive, quorum, .. } => {
+                self.check("v2.get", KeyAccess::read(path, *recursive))?;
+                if *quorum {
+                    guard = WatchPermissionCheck::new(self.view.auth(), &self.principal, path, *recursive);
+                }
+            }
             KeysRequest::Write { kind, .. } => self.check(write_action(kind), KeyAccess::write(path, kind))?,
             KeysRequest::Watch { recursive, .. } => {
                 self.check("v2.watch", KeyAccess::read(path, *recursive))?;
@@ -259,7 +267,13 @@ impl Authorizer<'_> {
 
     fn decide_by_connection(&self, wanted: KeyAccess<'_>) -> Result<(), String> {
         let key = Key::parse(wanted.path).map_err(|error| error.to_string())?;
-        let may = |is_tree| self.client.may_access(key.as_bytes(), wanted.access, is_tree);
+        // A container's locks and elections are named like its keys.
+        let lock = key
+            .as_bytes()
+            .starts_with(LOCKS_PREFIX)
+            .then(|| &key.as_bytes()[LOCKS_PREFIX.len() - 1..]);
+        let name = lock.unwrap_or(key.as_bytes());
+        let may = |is_tree| self.client.may_access(name, wanted.access, is_tree);
         if may(true) {
             return Ok(());
         }
@@ -281,6 +295,6 @@ impl Authorizer<'_> {
         };
         Err(self
             .client
-            .explain_denied_key(key.as_bytes(), wanted.access, &[key.as_bytes(), slash].concat()))
+            .explain_denied_key(name, wanted.access, &[name, slash].concat()))
     }
 }

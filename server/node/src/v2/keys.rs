@@ -1,6 +1,6 @@
 //! The `/v2/keys` handler: parses, executes and renders requests.
 
-use crate::api::auth::RequestCredentials;
+use crate::api::auth::{RequestCredentials, unauthorized};
 use crate::api::body::{self, Body};
 use crate::api::error::{self, KeysError, request_error};
 use crate::api::{ApiResponse, AppState, X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
@@ -138,7 +138,15 @@ pub(crate) async fn execute(
 ) -> Result<KeysResponse, KeysError> {
     let AuthorizedRequest { request, guard } = authorized;
     match request {
-        KeysRequest::Get { key, recursive, quorum } => execute_get(app, &state.account, &key, recursive, quorum).await,
+        KeysRequest::Get { key, recursive, quorum } => {
+            if quorum {
+                app.handle.quorum_read().await??;
+            }
+            if guard.is_some_and(|mut guard| !guard.is_still_allowed(&app.handle.shared)) {
+                return Err(unauthorized());
+            }
+            execute_get(app, &state.account, &key, recursive).await
+        }
         KeysRequest::Write { kind, brief } => write(app, state, kind, brief).await,
         KeysRequest::Watch {
             key,
@@ -172,11 +180,7 @@ async fn execute_get(
     account: &Arc<ConnectionMemory>,
     key: &Key,
     recursive: bool,
-    quorum: bool,
 ) -> Result<KeysResponse, KeysError> {
-    if quorum {
-        app.handle.quorum_read().await??;
-    }
     let read = read_key(app, account, key, recursive).await?;
     let metrics = &app.handle.shared.metrics;
     Metrics::add(

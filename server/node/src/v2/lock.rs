@@ -81,10 +81,8 @@ pub(crate) async fn authorize(
     credentials: RequestCredentials<'_>,
     method: &Method,
 ) -> Result<(), LockError> {
-    // A container's lock is named like one of its keys.
-    let is_restricted = credentials.client.restricted().is_some();
     let key = auth::KeyAccess {
-        path: if is_restricted { queue.name() } else { queue.path() },
+        path: queue.path(),
         access: if *method == Method::GET {
             Access::Read
         } else {

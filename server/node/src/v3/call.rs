@@ -222,6 +222,12 @@ impl Call {
         if self.needs_leader() {
             self.check_has_leader()?;
         }
+        // Writes and linearizable reads are authorized after their quorum anyway.
+        if uses_keyspace && !self.app.catch_up.is_done() {
+            Box::pin(self.app.catch_up.admit(handle, &self.client, true))
+                .await
+                .map_err(|_| Error::Timeout)?;
+        }
         for _ in 0..MAX_VERSION_POLLS {
             let confirmed_level = self.shared().published.load().level;
             if !uses_keyspace

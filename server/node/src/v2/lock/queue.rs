@@ -5,13 +5,11 @@ use crate::api::error::{KeysError, LockError};
 use crate::budget::{ConnectionClass, Permit};
 use crate::handle::{AdmissionError, Handle};
 use crate::requests::{WatchReceiver, WatchRequest, WatchResponse};
+use crate::v2::auth::LOCKS_PREFIX;
 use berth_replica::ReplyError;
 use berth_store::{Key, Kind, Put, StoreError, Value, View, code};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The key prefix of all locks.
-const LOCKS_PREFIX: &[u8] = b"/_etcd/mod/lock/";
 
 /// Placeholder stored when a lock is acquired without a value.
 const NO_VALUE: &[u8] = b"-";
@@ -133,13 +131,6 @@ impl<'a> Queue<'a> {
             handle,
             directory,
         })
-    }
-
-    /// The lock's name, with a leading slash.
-    pub(crate) fn name(&self) -> &[u8] {
-        let path = self.path();
-        path.strip_prefix(&LOCKS_PREFIX[..LOCKS_PREFIX.len() - 1])
-            .unwrap_or(path)
     }
 
     /// The path of the v2 directory that holds the lock's queue.

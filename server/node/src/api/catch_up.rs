@@ -1,0 +1,68 @@
+//! Holds requests back until a member that has just started has caught up. Until then it would show old keys, and
+//! authorize against old users, or none.
+
+use crate::api::error::KeysError;
+use crate::client::Client;
+use crate::handle::Handle;
+use berth_wire::access::Identity;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A restarted member that finds no leader in this time serves reads from its own copy.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(crate) struct CatchUp {
+    is_done: AtomicBool,
+    /// When reads stop waiting for a leader; never for a member that has joined with an empty store.
+    deadline: Option<Instant>,
+}
+
+impl CatchUp {
+    pub(crate) fn new(has_just_joined: bool) -> CatchUp {
+        CatchUp {
+            is_done: AtomicBool::new(false),
+            deadline: (!has_just_joined).then(|| Instant::now() + LEADER_TIMEOUT),
+        }
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.is_done.load(Ordering::Acquire)
+    }
+
+    /// Runs until the first quorum read succeeds.
+    pub(crate) async fn run(&self, handle: &Handle) {
+        while !has_leader(handle) || self.confirm(handle).await.is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn confirm(&self, handle: &Handle) -> Result<(), KeysError> {
+        handle.quorum_read().await??;
+        self.is_done.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Waits until a request may be served. A local read is one that works without a quorum.
+    pub(crate) async fn admit(&self, handle: &Handle, client: &Client, is_local_read: bool) -> Result<(), KeysError> {
+        // A host needs no authorization, and its caches were restarted with the member.
+        if client.info.identity == Identity::Host && (self.deadline.is_some() || !is_local_read) {
+            return Ok(());
+        }
+        if let Some(deadline) = self.deadline.filter(|_| is_local_read) {
+            while !has_leader(handle) {
+                if Instant::now() >= deadline {
+                    return Ok(());
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+        self.confirm(handle).await
+    }
+}
+
+fn has_leader(handle: &Handle) -> bool {
+    handle.latest_state().status.leader != 0
+}
