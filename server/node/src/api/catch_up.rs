@@ -47,16 +47,23 @@ impl CatchUp {
 
     /// Waits until a request may be served. A local read is one that works without a quorum.
     pub(crate) async fn admit(&self, handle: &Handle, client: &Client, is_local_read: bool) -> Result<(), KeysError> {
-        // A host needs no authorization, and its caches were restarted with the member.
-        if client.info.identity == Identity::Host && (self.deadline.is_some() || !is_local_read) {
-            return Ok(());
-        }
-        if let Some(deadline) = self.deadline.filter(|_| is_local_read) {
-            while !has_leader(handle) {
-                if Instant::now() >= deadline {
+        let has_applied = || {
+            let status = handle.latest_state().status;
+            status.applied >= status.commit
+        };
+        match (&client.info.identity, self.deadline.filter(|_| is_local_read)) {
+            // A host needs no authorization, and its caches were restarted with the member.
+            (Identity::Host, _) if !is_local_read => return Ok(()),
+            (Identity::Host, Some(deadline)) => {
+                poll_until(deadline, has_applied).await;
+                return Ok(());
+            }
+            // Containers start with their host, and would take a missing key for a first start.
+            (Identity::Container(_), _) | (_, None) => {}
+            (_, Some(deadline)) => {
+                if !poll_until(deadline, || has_leader(handle)).await && has_applied() {
                     return Ok(());
                 }
-                sleep(RETRY_INTERVAL).await;
             }
         }
         self.confirm(handle).await
@@ -65,4 +72,11 @@ impl CatchUp {
 
 fn has_leader(handle: &Handle) -> bool {
     handle.latest_state().status.leader != 0
+}
+
+async fn poll_until(deadline: Instant, holds: impl Fn() -> bool) -> bool {
+    while !holds() && Instant::now() < deadline {
+        sleep(RETRY_INTERVAL).await;
+    }
+    holds()
 }
