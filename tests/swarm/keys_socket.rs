@@ -2,6 +2,8 @@
 
 mod flood;
 mod lookups;
+mod names;
+mod registration;
 mod setting;
 
 use std::net::{IpAddr, SocketAddr};

@@ -49,7 +49,7 @@ pub(crate) enum Client<'a> {
 }
 
 /// The container behind an endpoint, according to its instance document.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     /// The short container ID.
     pub(crate) id: String,

@@ -15,4 +15,4 @@ pub use claims::{ContainerByAddress, LocalContainers};
 pub use follow::{check_quorum, load_earlier_deletions, load_services_once, sync_service_cache};
 pub use instances::Instance;
 pub use journal::{Deletion, Journal, LastWrite};
-pub use lookup::{FoundKey, LookupClient, Visibility};
+pub use lookup::{FoundKey, InstanceInfo, LookupClient, Visibility, is_registration};

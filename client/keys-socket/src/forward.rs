@@ -49,12 +49,12 @@ impl Upstream {
         &self,
         caller: &Arc<Caller>,
         mut head: Parts,
-        body: Incoming,
+        body: Body,
     ) -> Result<Response, KeysError> {
         let mut connection = self.take_or_connect(caller).await?;
         // This server has already handled it.
         head.headers.remove(EXPECT);
-        let request = http::Request::from_parts(head, metered(Arc::clone(caller), body));
+        let request = http::Request::from_parts(head, body);
         let response = connection
             .sender
             .send_request(request)
@@ -62,7 +62,7 @@ impl Upstream {
             .map_err(KeysError::unavailable)?;
         connection.last_used = Instant::now();
         *lock(&self.0) = Some(connection);
-        Ok(response.map(|body| Either::Right(body.boxed_unsync())))
+        Ok(response.map(|body| metered(caller, body)))
     }
 
     async fn take_or_connect(&self, caller: &Caller) -> Result<Connection, KeysError> {
@@ -86,11 +86,12 @@ impl Upstream {
     }
 }
 
-/// Streams a body at the container's rate. The store limits its size and duration.
-fn metered(caller: Arc<Caller>, body: Incoming) -> Body {
+/// Streams a body at the container's rate. The store limits a request's size and duration.
+pub(crate) fn metered(caller: &Arc<Caller>, body: Incoming) -> Body {
     if body.is_end_stream() {
         return full(Bytes::new());
     }
+    let caller = Arc::clone(caller);
     let frames = BodyStream::new(body).and_then(move |frame| {
         let caller = Arc::clone(&caller);
         async move {

@@ -31,9 +31,17 @@ pub(crate) async fn pipe(rate: &RateLimit, client: impl AsyncRead + AsyncWrite, 
         }
         io::Result::Ok(())
     };
+    let responses = async {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        while let count @ 1.. = from_store.read(&mut buffer).await? {
+            rate.pay(cost_of_bytes(count)).await;
+            to_client.write_all(&buffer[..count]).await?;
+        }
+        io::Result::Ok(())
+    };
     tokio::select! {
         _ = requests => {}
-        _ = tokio::io::copy(&mut from_store, &mut to_client) => {}
+        _ = responses => {}
     }
 }
 

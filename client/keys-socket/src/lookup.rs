@@ -4,30 +4,34 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_discovery::error_codes::HISTORY_CLEARED;
 use berth_discovery::follow::{KeyValueMap, collect_values, index_from_not_found_error};
-use berth_discovery::services::{LookupClient, Services, load_earlier_deletions};
+use berth_discovery::services::{LookupClient, Services, is_registration, is_service_name, load_earlier_deletions};
 use berth_dns::QueryingContainer;
-use berth_sdk::KeysCall;
+use berth_sdk::{GetOptions, KeysCall};
 use berth_wire::etcd::{Event, Node};
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Frame;
+use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
 use crate::caller::Caller;
 use crate::lock;
 use crate::rate::{KEYS_PER_REQUEST, REGISTRATION_COST, REQUEST_COST};
+use crate::register::{add_ttls, own_node};
 use crate::request::Parameters;
 use crate::response::{KeysError, Response, full, json_line, keys_response};
-use crate::view::{Source, View, Watch, service_in};
+use crate::view::{Source, View, Watch, described_key, is_primary, service_in, splits};
 
 /// How long a request waits for the service cache to catch up with the store.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long after a lookup each change is recorded. A later watch gets only the last change of each key.
 const RECORDING_TIMEOUT: Duration = Duration::from_secs(60);
+/// After a longer update of a view, the runtime first polls its timers and sockets, which carry Raft too.
+const MAX_BUSY_TIME: Duration = Duration::from_micros(200);
 
 /// Runs `read` on the up-to-date view; `None` until the cache is loaded.
 fn with_view<T>(caller: &Caller, read: impl FnOnce(&mut View, &Source<'_>) -> T) -> Option<T> {
@@ -59,8 +63,12 @@ fn with_view<T>(caller: &Caller, read: impl FnOnce(&mut View, &Source<'_>) -> T)
 async fn wait_for<T>(caller: &Caller, mut check: impl FnMut(&mut View, &Source<'_>) -> Option<T>) -> T {
     let (mut updates, mut container) = (caller.host.services.updates(), caller.container.clone());
     loop {
+        let start = Instant::now();
         if let Some(found) = with_view(caller, &mut check).flatten() {
             return found;
+        }
+        if start.elapsed() > MAX_BUSY_TIME {
+            tokio::task::yield_now().await;
         }
         let deadline = lock(&caller.view).next_deadline();
         tokio::select! {
@@ -109,6 +117,41 @@ fn cache_is_behind() -> KeysError {
     KeysError::unavailable("this host has not read the services yet")
 }
 
+/// For a key that a label lets the container read: whether the store has more to show than a lookup.
+pub(crate) async fn is_for_store(caller: &Caller, key: &str) -> Result<bool, KeysError> {
+    let directory = caller.host.services.directory();
+    if !service_in(directory, key).is_some_and(is_service_name) {
+        return Ok(true);
+    }
+    if own_node(caller, key).is_some() {
+        return Ok(false);
+    }
+    let is_primary = is_primary(directory, key);
+    match with_view(caller, |view, source| view.get(key, false, source).0).flatten() {
+        Some(node) if !node.dir => return Ok(false),
+        None if !is_primary => return Ok(own_node(caller, key).is_none()),
+        Some(_) | None => caller.admit(REQUEST_COST).await?,
+    }
+    match caller.host.store.get(key, GetOptions::default()).await {
+        Ok(stored) => Ok(!is_registration(directory, &stored.event.node)),
+        Err(error) if error.is_store_refusal() || is_primary => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn hint_for_missing(caller: &Caller, key: &str) -> String {
+    let directory = caller.host.services.directory();
+    let name = service_in(directory, key).unwrap_or_default();
+    let mut hint = format!(
+        "lookups show only the {directory}/NAME/PORT-PROTOCOL keys whose address this container reaches; \
+         other keys need the label berth.keys.read={directory}/{name}/"
+    );
+    if caller.container().project.is_some() {
+        hint.extend(["; another project's service is PROJECT_", name]);
+    }
+    hint
+}
+
 pub(crate) async fn respond(
     caller: &Arc<Caller>,
     key: String,
@@ -116,16 +159,14 @@ pub(crate) async fn respond(
     parameters: &Parameters<'_>,
 ) -> Result<Response, KeysError> {
     caller.looked_up.notify_one();
-    let since = parameters.index("waitIndex")?;
+    let described = described_key(caller.host.services.directory(), &key);
+    let (wants_documents, key) = (described.is_some(), described.unwrap_or(key));
     if parameters.flag("quorum")? {
         Box::pin(catch_up_with_quorum(caller, &key)).await?;
     } else if parameters.flag("wait")? {
-        let watch = Watch {
-            key,
-            recursive,
-            since: since.unwrap_or(u64::MAX),
-        };
-        return Box::pin(open_watch(caller, watch, parameters.flag("stream")?)).await;
+        let mut watch = Watch::new(key, recursive, parameters.index("waitIndex")?);
+        watch.wants_documents = wants_documents;
+        return Box::pin(serve_watch(caller, watch, parameters)).await;
     }
     let _turn = if key == caller.host.services.directory() {
         let turn = caller.listing.lock().await;
@@ -135,15 +176,29 @@ pub(crate) async fn respond(
     } else {
         None
     };
-    let read = || with_view(caller, |view, source| view.get(&key, recursive, source));
-    let (node, index) = match read() {
-        Some((Some(node), index)) => (Some(node), index),
-        Some((None, _)) | None => {
+    let read = || {
+        with_view(caller, |view, source| match view.get(&key, recursive, source) {
+            (Some(mut node), index) => {
+                if wants_documents {
+                    view.describe(&mut node);
+                }
+                (Ok((node, index)), true)
+            }
+            (None, index) => match own_node(caller, &key).filter(|_| !wants_documents) {
+                Some(node) => (Ok((node, index)), true),
+                None => (Err(view.not_found(&key)), view.deadline_of(&key).is_none()),
+            },
+        })
+    };
+    let found = match read().filter(|(_, is_final)| *is_final) {
+        Some((found, _)) => found,
+        None => {
             Box::pin(catch_up(caller, &key, |_| true)).await?;
-            read().ok_or_else(cache_is_behind)?
+            read().ok_or_else(cache_is_behind)?.0
         }
     };
-    let node = node.ok_or_else(|| KeysError::not_found(&key, index))?;
+    let (mut node, index) = found.map_err(|error| error.with_hint(hint_for_missing(caller, &key)))?;
+    add_ttls(caller, &mut node);
     let requests = u32::try_from(count_keys(&node) / KEYS_PER_REQUEST).unwrap_or(u32::MAX);
     let body = full(json_line(&Event {
         action: "get".to_owned(),
@@ -168,8 +223,23 @@ fn count_keys(node: &Node) -> usize {
 
 /// Waits until the cache has what a quorum read of the key's service returns.
 async fn catch_up_with_quorum(caller: &Caller, key: &str) -> Result<(), KeysError> {
+    let name = service_in(caller.host.services.directory(), key);
+    if let Some(name) = name.filter(|name| is_service_name(name) && caller.container().project.is_some()) {
+        let stored_names: Vec<&str> = splits(name)
+            .map(|(_, stored)| stored)
+            .filter(|stored| is_service_name(stored))
+            .collect();
+        for stored in stored_names {
+            catch_up_with_service(caller, Some(stored)).await?;
+        }
+    }
+    catch_up_with_service(caller, name).await
+}
+
+/// `None` stands for all services.
+async fn catch_up_with_service(caller: &Caller, name: Option<&str>) -> Result<(), KeysError> {
     let directory = caller.host.services.directory();
-    let (path, cost) = match service_in(directory, key) {
+    let (path, cost) = match name {
         Some(name) => (format!("{directory}/{name}"), REQUEST_COST),
         None => (directory.to_owned(), REGISTRATION_COST),
     };
@@ -183,36 +253,75 @@ async fn catch_up_with_quorum(caller: &Caller, key: &str) -> Result<(), KeysErro
         Err(failures) => index_from_not_found_error(&failures).ok_or_else(|| failures.into_error())?,
     };
     // The cache's index does not move with refreshes, nor with other keys.
-    catch_up(caller, key, |services| {
+    catch_up(caller, &path, |services| {
         services.journal().index() >= index || services.agrees_with(directory, &path, &listing)
     })
     .await
 }
 
-async fn open_watch(caller: &Arc<Caller>, mut watch: Watch, is_stream: bool) -> Result<Response, KeysError> {
-    let open = async |watch: &mut Watch| {
-        let opened = timeout(
-            CACHE_TIMEOUT,
-            wait_for(caller, |view, source| Some(view.open(watch, source))),
-        );
-        opened.await.map_err(|_| cache_is_behind())?
-    };
-    let index = match open(&mut watch).await {
-        Err(error) if error.body.error_code == HISTORY_CLEARED => {
-            caller.admit(REGISTRATION_COST).await?;
-            let loaded = load_earlier_deletions(&caller.host.store, &caller.host.services, watch.since);
-            timeout(CACHE_TIMEOUT, loaded).await.ok().flatten().ok_or(error)?;
-            open(&mut watch).await?
+/// Whether this store can have given out the index before `since`.
+async fn store_has_reached(caller: &Caller, since: u64) -> Result<bool, KeysError> {
+    caller.admit(REQUEST_COST).await?;
+    let key = format!("{}/_index", caller.host.services.directory());
+    // The first read works without quorum, but its member may be behind.
+    for quorum in [false, true] {
+        let index = match caller.host.store.send(&KeysCall::get(&key, false, false, quorum)).await {
+            Ok(response) => Some(response.index),
+            Err(failures) => index_from_not_found_error(&failures),
+        };
+        if index.is_some_and(|index| since <= index + 1) {
+            return Ok(true);
         }
-        opened => opened?,
-    };
-    // A watch that falls behind the history ends. Its client then gets the error when it resumes.
-    let events = stream::unfold((Arc::clone(caller), watch), |(caller, mut watch)| async move {
-        let event = wait_for(&caller, |view, source| view.next_event(&mut watch, source).transpose())
+    }
+    Ok(false)
+}
+
+/// Returns the current index. `since` is the client's `waitIndex`.
+async fn open_watch(caller: &Caller, watch: &mut Watch, since: Option<u64>) -> Result<u64, KeysError> {
+    let loaded = wait_for(caller, |view, source| Some(view.needs_earlier_deletions(watch, source)));
+    if timeout(CACHE_TIMEOUT, loaded).await.map_err(|_| cache_is_behind())? {
+        caller.admit(REGISTRATION_COST).await?;
+        let loaded = load_earlier_deletions(&caller.host.store, &caller.host.services, watch.since);
+        drop(timeout(CACHE_TIMEOUT, loaded).await);
+    }
+    let index = with_view(caller, |view, source| view.open(watch, source)).ok_or_else(cache_is_behind)??;
+    if let Some(since) = since.filter(|since| *since > index + 1)
+        && !timeout(CACHE_TIMEOUT, store_has_reached(caller, since))
             .await
-            .ok()?;
-        caller.looked_up.notify_one();
-        Some((Ok(Frame::data(json_line(&event))), (caller, watch)))
+            .unwrap_or(Ok(false))?
+    {
+        return Err(KeysError::history_cleared(index + 1, since, index));
+    }
+    Ok(index)
+}
+
+/// `None` ends a watch that has lost its history. Its client then gets the error when it resumes.
+async fn next_message(caller: &Caller, watch: &mut Watch, progress: Option<Duration>) -> Option<Bytes> {
+    let event = wait_for(caller, |view, source| view.next_event(watch, source).transpose());
+    let event = match progress {
+        Some(interval) => timeout(interval, event).await.ok(),
+        None => Some(event.await),
+    };
+    caller.looked_up.notify_one();
+    Some(match event {
+        Some(event) => json_line(&event.ok()?),
+        None => json_line(&json!({"action": "progress", "node": {"modifiedIndex": watch.since - 1}})),
+    })
+}
+
+async fn serve_watch(
+    caller: &Arc<Caller>,
+    mut watch: Watch,
+    parameters: &Parameters<'_>,
+) -> Result<Response, KeysError> {
+    let (since, is_stream) = (parameters.index("waitIndex")?, parameters.flag("stream")?);
+    let progress = parameters
+        .index("progress")
+        .map_err(|_| KeysError::invalid_field("progress"))?;
+    let index = open_watch(caller, &mut watch, since).await?;
+    let events = stream::unfold((Arc::clone(caller), watch), move |(caller, mut watch)| async move {
+        let message = next_message(&caller, &mut watch, progress.map(Duration::from_secs)).await?;
+        Some((Ok(Frame::data(message)), (caller, watch)))
     });
     let body = StreamBody::new(events.take(if is_stream { usize::MAX } else { 1 }));
     let headers = caller.host.setting.store_headers();

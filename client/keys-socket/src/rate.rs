@@ -11,7 +11,7 @@ use crate::lock;
 const MAX_REQUESTS_PER_SECOND: u64 = 1000;
 /// Lower, because every host processes each registration.
 const MAX_REGISTRATIONS_PER_SECOND: u64 = 100;
-/// Bounds how fast a container fills the log.
+/// Bounds how fast a container fills the log, and how much the store renders for it.
 const MAX_BYTES_PER_SECOND: u64 = 8 << 20;
 /// A listing of this many keys costs as much as a request. Smaller ones are free.
 pub(crate) const KEYS_PER_REQUEST: usize = 250;

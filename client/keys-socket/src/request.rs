@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use http::Method;
 use percent_encoding::percent_decode_str;
 
 use crate::response::KeysError;
@@ -33,6 +34,49 @@ impl<'a> Parameters<'a> {
                 .chain(form_urlencoded::parse(query))
                 .collect(),
         )
+    }
+
+    /// Checks all parameters for every method, as etcd does.
+    pub(crate) fn validate(&self, method: &Method) -> Result<(), KeysError> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        self.index("prevIndex").and(self.index("waitIndex"))?;
+        for name in [
+            "recursive",
+            "sorted",
+            "wait",
+            "dir",
+            "quorum",
+            "stream",
+            "noValueOnSuccess",
+            "prevExist",
+        ] {
+            self.boolean(name)?;
+        }
+        let given = |name| self.text(name).filter(|text| !text.is_empty());
+        let (code, message, cause) = if self.flag("wait")? && method != Method::GET {
+            (209, "Invalid field", r#""wait" can only be used with GET requests"#)
+        } else if self.text("prevValue") == Some("") {
+            (
+                201,
+                "PrevValue is Required in POST form",
+                r#""prevValue" cannot be empty"#,
+            )
+        } else if given("ttl").is_some_and(|ttl| ttl.parse::<u64>().is_err()) {
+            (
+                202,
+                "The given TTL in POST form is not a number",
+                r#"invalid value for "ttl""#,
+            )
+        } else if self.flag("refresh")? && given("value").is_some() {
+            (211, "Value provided on refresh", "A value was provided on a refresh")
+        } else if self.flag("refresh")? && given("ttl").is_none() {
+            (212, "A TTL must be provided on refresh", "No TTL value set")
+        } else {
+            return Ok(());
+        };
+        Err(KeysError::bad_request(code, message, cause))
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&str> {

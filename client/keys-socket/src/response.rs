@@ -43,21 +43,30 @@ pub(crate) fn index_in(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// Why a request failed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct KeysError {
+    #[serde(skip)]
     pub(crate) status: StatusCode,
+    #[serde(flatten)]
     pub(crate) body: ErrorBody,
+    /// A field of its own, because clients parse `message` and `cause`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<String>,
 }
 
 impl KeysError {
-    fn new(status: StatusCode, error_code: u16, message: &str, cause: String) -> Self {
+    pub(crate) fn new(status: StatusCode, error_code: u16, message: &str, cause: String) -> Self {
         let body = ErrorBody {
             error_code,
             message: message.to_owned(),
             cause,
             index: 0,
         };
-        Self { status, body }
+        Self {
+            status,
+            body,
+            hint: None,
+        }
     }
 
     fn at(mut self, index: u64) -> Self {
@@ -67,6 +76,19 @@ impl KeysError {
 
     pub(crate) fn not_found(key: &str, index: u64) -> Self {
         Self::new(StatusCode::NOT_FOUND, KEY_NOT_FOUND, "Key not found", key.to_owned()).at(index)
+    }
+
+    pub(crate) fn not_a_directory(key: &str, index: u64) -> Self {
+        Self::bad_request(104, "Not a directory", key).at(index)
+    }
+
+    pub(crate) fn bad_request(code: u16, message: &str, cause: &str) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, code, message, cause.to_owned())
+    }
+
+    pub(crate) fn with_hint(mut self, hint: String) -> Self {
+        self.hint = Some(hint);
+        self
     }
 
     pub(crate) fn history_cleared(oldest: u64, requested: u64, index: u64) -> Self {
@@ -137,7 +159,7 @@ impl KeysError {
         ) {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        keys_response(self.status, headers, self.body.index, full(json_line(&self.body)))
+        keys_response(self.status, headers, self.body.index, full(json_line(self)))
     }
 }
 

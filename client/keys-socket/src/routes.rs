@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_wire::access::{KEYS_HOST, KEYS_URL, is_within};
+use berth_wire::access::{KEYS_HOST, KEYS_URL, KeyScope, is_within};
 use berth_wire::etcd::{Member, MembersBody};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -10,12 +10,16 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use crate::caller::Caller;
-use crate::forward::Upstream;
+use crate::forward::{Upstream, metered};
 use crate::lookup;
 use crate::rate::REQUEST_COST;
 use crate::register::{self, ServicePort};
 use crate::request::{Parameters, key_of};
-use crate::response::{KeysError, Response, full, json_line, keys_response};
+use crate::response::{KeysError, Response, full, index_in, json_line, keys_response};
+use crate::view::{described_key, service_in};
+
+/// The prefix in all examples.
+const USUAL_PREFIX: &str = "/services";
 
 pub(crate) async fn respond(caller: &Arc<Caller>, upstream: &Upstream, request: Request<Incoming>) -> Response {
     if request.headers().contains_key(AUTHORIZATION) {
@@ -55,20 +59,34 @@ async fn route(caller: &Arc<Caller>, upstream: &Upstream, head: &Parts, body: In
     let scope = caller.host.connector.as_ref().map(|_| &container.scope);
     let key = key_of(head.uri.path()).filter(|key| is_within(key.as_bytes(), directory.as_bytes()));
     match (&head.method, key) {
-        // For hidden keys, the store names the label that is missing.
-        (&Method::GET | &Method::HEAD, Some(key)) if !key[directory.len()..].starts_with("/_") => {
+        // For other hidden keys, the store names the label that is missing.
+        (&Method::GET | &Method::HEAD, Some(key))
+            if !key[directory.len()..].starts_with("/_") || described_key(directory, &key).is_some() =>
+        {
             let parameters = Parameters::new(&[], head.uri.query());
+            parameters.validate(&head.method)?;
             let recursive = parameters.flag("recursive")?;
-            if !scope.is_some_and(|scope| scope.may_read(key.as_bytes(), recursive)) {
+            if !scope.is_some_and(|scope| scope.may_read(key.as_bytes(), recursive))
+                || !Box::pin(lookup::is_for_store(caller, &key)).await?
+            {
                 return lookup::respond(caller, key, recursive, &parameters).await;
             }
         }
-        (&Method::PUT | &Method::DELETE, Some(key)) => {
-            if !scope.is_some_and(|scope| scope.may_write(key.as_bytes(), false))
-                && let Some(port) = ServicePort::parse(&key[directory.len()..])
-            {
-                return Box::pin(register::respond(caller, port, head, body)).await;
+        (&Method::PUT | &Method::POST | &Method::DELETE, Some(key)) => {
+            let has_label = scope.is_some_and(|scope| scope.may_write(key.as_bytes(), false));
+            if let Some(port) = ServicePort::parse(&key[directory.len()..]).filter(|_| head.method != Method::POST) {
+                let upstream = has_label.then_some(upstream);
+                return Box::pin(write_port(caller, upstream, &key, port, head, body)).await;
+            } else if !has_label {
+                drop(Box::pin(register::read_form(body)).await);
+                return Err(deny_write(caller, &key));
             }
+        }
+        (_, None) if misses_prefix(head, &container.scope) => {
+            drop(Box::pin(register::read_form(body)).await);
+            return Err(caller.deny(&format!(
+                "this host has --prefix {directory}: use that for {USUAL_PREFIX}"
+            )));
         }
         (&Method::GET, None) if scope.is_none() => {
             if let Some(response) = Box::pin(describe_external_store(caller, head.uri.path())).await? {
@@ -77,7 +95,61 @@ async fn route(caller: &Arc<Caller>, upstream: &Upstream, head: &Parts, body: In
         }
         _ => {}
     }
-    Box::pin(upstream.forward(caller, head.clone(), body)).await
+    Box::pin(upstream.forward(caller, head.clone(), metered(caller, body))).await
+}
+
+/// Registers the container. What is no registration of its own goes `upstream`, if a label allows that.
+async fn write_port(
+    caller: &Arc<Caller>,
+    upstream: Option<&Upstream>,
+    key: &str,
+    port: ServicePort<'_>,
+    head: &Parts,
+    body: Incoming,
+) -> Result<Response, KeysError> {
+    let form = register::read_form(body).await?;
+    let parameters = Parameters::new(&form, head.uri.query());
+    parameters.validate(&head.method)?;
+    let is_refresh = parameters.flag("refresh")?;
+    // A PUT without a value can only mean a registration.
+    let is_plain_write = head.method == Method::DELETE
+        || is_refresh
+        || parameters.flag("dir")?
+        || parameters.text("value").is_some_and(|value| !value.is_empty());
+    let upstream = match (register::respond(caller, port, head, &form).await, upstream) {
+        (Err(error), Some(upstream)) if is_plain_write && matches!(error.status.as_u16(), 400 | 401 | 404) => upstream,
+        (result, _) => return result,
+    };
+    let response = upstream.forward(caller, head.clone(), full(form.clone())).await?;
+    // The container's next lookup shows its write, which has succeeded even if the cache is slow.
+    if let Some(index) = index_in(response.headers())
+        && response.status().is_success()
+        && !is_refresh
+        && !key[caller.host.services.directory().len()..].contains("/_")
+    {
+        drop(lookup::catch_up(caller, key, |services| services.journal().index() >= index).await);
+    }
+    Ok(response)
+}
+
+/// For a request outside the prefix: whether it was probably meant for it.
+fn misses_prefix(head: &Parts, scope: &KeyScope) -> bool {
+    key_of(head.uri.path())
+        .is_some_and(|key| is_within(key.as_bytes(), USUAL_PREFIX.as_bytes()) && !scope.may_read(key.as_bytes(), false))
+}
+
+fn deny_write(caller: &Caller, key: &str) -> KeysError {
+    let directory = caller.host.services.directory();
+    let name = service_in(directory, key);
+    let label = name.map_or(format!("{directory}/"), |name| format!("{directory}/{name}/"));
+    let other_keys = match caller.host.connector {
+        Some(_) => format!("for other keys, add the label berth.keys.write={label} (readers need berth.keys.read)"),
+        None => "berth engine --store offers only lookups and registration".to_owned(),
+    };
+    caller.deny(&format!(
+        "cannot write {key}: to register, PUT {directory}/{}/PORT-PROTOCOL, such as 8080-tcp, with a ttl; {other_keys}",
+        name.unwrap_or("NAME")
+    ))
 }
 
 /// Serves what clients request before their first lookup.

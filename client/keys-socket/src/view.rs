@@ -4,8 +4,11 @@
 //! derived from the view. Each has the index of the write that caused it, or else the next one that this container
 //! has not been given. A client that lists and then watches therefore always ends up with the current state.
 
+mod documents;
 mod service;
+mod source;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
@@ -15,8 +18,9 @@ use berth_wire::access::is_within;
 use berth_wire::etcd::{Event, Node};
 
 use crate::response::KeysError;
-pub(crate) use service::Source;
-use service::{ServiceView, deletion_event, primary_key};
+pub(crate) use documents::described_key;
+use service::{ServiceView, primary_key};
+pub(crate) use source::{Source, splits};
 
 /// Events kept per container, as in the store. A watch from an older index gets error 401.
 const MAX_EVENTS: usize = 1000;
@@ -29,6 +33,23 @@ pub(crate) struct Watch {
     pub(crate) recursive: bool,
     /// The first index that it has not been sent.
     pub(crate) since: u64,
+    /// Whether its events have instance documents in place of addresses.
+    pub(crate) wants_documents: bool,
+    /// The journal's epoch when it was opened.
+    epoch: u64,
+}
+
+impl Watch {
+    /// Without `since`, it starts at the current state.
+    pub(crate) fn new(key: String, recursive: bool, since: Option<u64>) -> Self {
+        Self {
+            key,
+            recursive,
+            since: since.unwrap_or(u64::MAX),
+            wants_documents: false,
+            epoch: 0,
+        }
+    }
 }
 
 /// The events of the stored keys, and those of the instance that a `PORT-PROTOCOL` lookup returns.
@@ -53,6 +74,9 @@ pub(crate) struct View {
     /// The highest index that the container may have been given.
     index: u64,
     journal_position: u64,
+    epoch: u64,
+    /// Whether the container may hold indexes of a store that has been replaced.
+    has_old_indexes: bool,
     /// Whether the container was on the default network, and had IPv6.
     attachment: (bool, bool),
 }
@@ -60,6 +84,16 @@ pub(crate) struct View {
 /// The service that a key within `directory` belongs to; `None` for the directory itself.
 pub(crate) fn service_in<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
     key.strip_prefix(directory)?.split('/').nth(1)
+}
+
+/// Whether a key within `directory` is `NAME/PORT-PROTOCOL`.
+pub(crate) fn is_primary(directory: &str, key: &str) -> bool {
+    matches!(port_in(directory, key).and_then(parse_endpoint_key), Some((_, _, None)))
+}
+
+/// What follows the service's name in a key.
+fn port_in<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
+    key.strip_prefix(directory)?.splitn(3, '/').nth(2)
 }
 
 fn is_below(key: &str, directory: &str) -> bool {
@@ -74,14 +108,16 @@ impl View {
         }
     }
 
-    fn name_in(&self, key: &str) -> Option<String> {
-        service_in(&self.directory, key).map(str::to_ascii_lowercase)
+    fn name_in<'k>(&self, key: &'k str) -> Option<Cow<'k, str>> {
+        let mut name = Cow::from(service_in(&self.directory, key)?);
+        if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            name.to_mut().make_ascii_lowercase();
+        }
+        Some(name)
     }
 
-    /// Whether the key is `PREFIX/NAME/PORT-PROTOCOL`.
-    fn is_primary(&self, key: &str) -> bool {
-        let name = key[self.directory.len()..].splitn(3, '/').nth(2);
-        matches!(name.and_then(parse_endpoint_key), Some((_, _, None)))
+    fn service_of(&self, key: &str) -> Option<&ServiceView> {
+        self.services.get(&*self.name_in(key)?)
     }
 
     /// When [`Self::update`] is due even without a change of the cache.
@@ -90,20 +126,26 @@ impl View {
     }
 
     pub(crate) fn deadline_of(&self, key: &str) -> Option<Instant> {
-        self.deadlines.get(&self.name_in(key)?).copied()
+        self.deadlines.get(&*self.name_in(key)?).copied()
     }
 
     /// Applies the changes of the cache, and records their events.
     pub(crate) fn update(&mut self, source: &Source<'_>) {
+        let journal = source.services.journal();
+        if self.epoch != journal.epoch() {
+            let has_old_indexes = self.has_old_indexes || self.index > 0;
+            *self = Self::new(&self.directory);
+            (self.epoch, self.has_old_indexes) = (journal.epoch(), has_old_indexes);
+        }
         let mut changes = Vec::new();
-        for name in self.take_changed_names(source) {
+        for (name, keys) in self.take_changed_keys(source) {
             if let Some(since) = self.complete_since {
                 self.services
                     .entry(name.clone())
                     .or_insert_with(|| ServiceView::new(since));
             }
             changes.extend(
-                self.changes_of(&name, source)
+                self.changes_of(&name, keys.as_ref(), source)
                     .into_iter()
                     .map(|change| (name.clone(), change)),
             );
@@ -137,14 +179,18 @@ impl View {
         }
     }
 
-    fn take_changed_names(&mut self, source: &Source<'_>) -> BTreeSet<String> {
+    /// The keys that may have changed, by service. `None` stands for all of its keys.
+    fn take_changed_keys(&mut self, source: &Source<'_>) -> BTreeMap<String, Option<BTreeSet<String>>> {
         let journal = source.services.journal();
         let position = std::mem::replace(&mut self.journal_position, journal.position());
         let attachment = (source.client.container.is_on_default_network, source.client.has_ipv6);
         let has_moved = std::mem::replace(&mut self.attachment, attachment) != attachment;
         let mut names = BTreeSet::new();
-        if let Some(changed) = journal.names_since(position).filter(|_| !has_moved) {
-            names.extend(changed.cloned());
+        let mut changed: BTreeMap<String, Option<BTreeSet<String>>> = BTreeMap::new();
+        if let Some(keys) = journal.keys_since(position).filter(|_| !has_moved) {
+            for (name, key) in keys.flat_map(|key| self.appearances_of(key, source)) {
+                changed.entry(name).or_default().get_or_insert_default().insert(key);
+            }
         } else {
             names.extend(self.services.keys().cloned());
             if self.complete_since.is_some() {
@@ -156,15 +202,39 @@ impl View {
             .iter()
             .filter(|(_, deadline)| **deadline <= Instant::now());
         names.extend(due.map(|(name, _)| name.clone()));
-        names
+        changed.extend(names.into_iter().map(|name| (name, None)));
+        changed
     }
 
-    fn changes_of(&mut self, name: &str, source: &Source<'_>) -> Vec<service::Change> {
+    /// The services of the view that a stored key may be or have been in, and its key there.
+    fn appearances_of(&self, key: &str, source: &Source<'_>) -> Vec<(String, String)> {
+        let stored = self.name_in(key).unwrap_or_default();
+        let mut names = BTreeSet::new();
+        if self.complete_since.is_some() || self.services.contains_key(&*stored) {
+            names = source.names_for(&stored, Some(key));
+        }
+        if source.client.project.is_some() {
+            names.extend(
+                self.services
+                    .keys()
+                    .filter(|name| source.may_appear_as(&stored, name))
+                    .cloned(),
+            );
+        }
+        let (directory, rest) = key.split_at(self.directory.len() + 1);
+        let with_key = |name: String| {
+            let key = [directory, &name[..name.len() - stored.len()], rest].concat();
+            (name, key)
+        };
+        names.into_iter().map(with_key).collect()
+    }
+
+    fn changes_of(&mut self, name: &str, keys: Option<&BTreeSet<String>>, source: &Source<'_>) -> Vec<service::Change> {
         self.deadlines.remove(name);
-        let Some(service) = self.services.get(name) else {
+        let Some(service) = self.services.get_mut(name) else {
             return Vec::new();
         };
-        let (changes, deadline) = service.compare(name, source);
+        let (changes, deadline) = service.compare(&self.directory, name, keys, source);
         self.deadlines
             .extend(deadline.map(|deadline| (name.to_owned(), deadline)));
         changes
@@ -174,7 +244,8 @@ impl View {
     pub(crate) fn track(&mut self, key: &str, source: &Source<'_>) {
         match self.name_in(key) {
             _ if self.complete_since.is_some() => {}
-            Some(name) if self.services.len() < MAX_NAMES => self.add_service(name, source),
+            Some(name) if self.services.contains_key(&*name) => {}
+            Some(name) if self.services.len() < MAX_NAMES => self.add_service(name.into_owned(), source),
             Some(_) | None => {
                 source.all_names().for_each(|name| self.add_service(name, source));
                 self.complete_since = Some(self.report_index(source));
@@ -187,7 +258,7 @@ impl View {
             return;
         }
         let mut service = ServiceView::new(self.report_index(source));
-        let (mut changes, deadline) = service.compare(&name, source);
+        let (mut changes, deadline) = service.compare(&self.directory, &name, None, source);
         changes.sort_by_key(service::Change::store_index);
         for change in changes {
             let index = change.store_index().min(self.index);
@@ -221,46 +292,87 @@ impl View {
                     ..Node::default()
                 })
             }
-            Some(name) => self.services.get(&name).and_then(|service| service.get(key)),
+            Some(name) => self.services.get(&*name).and_then(|service| service.get(key)),
         };
         (node, self.report_index(source))
     }
 
+    /// The store's error for a key that [`Self::get`] has not found: it names the first part that is missing.
+    pub(crate) fn not_found(&self, key: &str) -> KeysError {
+        let start = self.directory.len();
+        for (end, _) in key[start..].match_indices('/').skip(1) {
+            let part = &key[..start + end];
+            match self.service_of(key).and_then(|service| service.get(part)) {
+                None => return KeysError::not_found(part, self.index),
+                Some(node) if !node.dir => return KeysError::not_a_directory(part, self.index),
+                Some(_) => {}
+            }
+        }
+        KeysError::not_found(key, self.index)
+    }
+
     /// Prepares a watch, and returns the current index.
     pub(crate) fn open(&mut self, watch: &mut Watch, source: &Source<'_>) -> Result<u64, KeysError> {
+        let is_old = self.has_old_indexes && watch.since != u64::MAX && self.tracked_since(&watch.key).is_none();
         self.track(&watch.key, source);
-        // A higher index comes from another key, an earlier process or another store, and must not hide events.
-        watch.since = watch.since.min(self.index + 1);
+        if is_old {
+            return Err(KeysError::history_cleared(self.index + 1, watch.since, self.index));
+        }
+        // A higher index comes from another key or a refresh, and must not hide a change of reachability.
+        (watch.since, watch.epoch) = (watch.since.min(self.index + 1), self.epoch);
         self.check_history(watch, source)?;
         Ok(self.index)
     }
 
     /// The index after which the history has the events of this key.
-    fn tracked_since(&self, key: &str) -> u64 {
-        let service = self.name_in(key).and_then(|name| self.services.get(&name));
-        service
+    fn tracked_since(&self, key: &str) -> Option<u64> {
+        self.service_of(key)
             .map(|service| service.since)
             .or(self.complete_since)
-            .unwrap_or_default()
+    }
+
+    /// Whether only the journal's lack of older deletions keeps a watch from starting.
+    pub(crate) fn needs_earlier_deletions(&self, watch: &Watch, source: &Source<'_>) -> bool {
+        let tracked_since = self.tracked_since(&watch.key).unwrap_or(u64::MAX);
+        let unknown = tracked_since.min(source.services.journal().complete_after());
+        !self.has_old_indexes && (self.history.cleared + 1..=unknown).contains(&watch.since)
     }
 
     fn check_history(&self, watch: &Watch, source: &Source<'_>) -> Result<(), KeysError> {
-        let unknown = source
-            .services
-            .journal()
-            .complete_after()
-            .min(self.tracked_since(&watch.key));
-        let cleared = self.history.cleared.max(unknown);
-        if watch.since <= cleared {
+        let tracked_since = self.tracked_since(&watch.key).unwrap_or_default();
+        let unknown = tracked_since.min(source.services.journal().complete_after());
+        // Nobody knows any more whether the container reached what was deleted, so it has to list again.
+        let deleted = self.last_untracked_deletion(watch, source);
+        let deleted = deleted.filter(|_| self.choice(&watch.key).is_none());
+        let cleared = self.history.cleared.max(unknown).max(deleted.unwrap_or_default());
+        if watch.since <= cleared || watch.epoch != self.epoch {
             return Err(KeysError::history_cleared(cleared + 1, watch.since, self.index));
         }
         Ok(())
     }
 
+    fn choice(&self, key: &str) -> Option<&Event> {
+        self.service_of(key)?.choice(key)
+    }
+
+    /// The index of the last deletion that may concern a watch, from before the container first asked.
+    fn last_untracked_deletion(&self, watch: &Watch, source: &Source<'_>) -> Option<u64> {
+        let until = self.tracked_since(&watch.key).filter(|until| watch.since <= *until)?;
+        let port = |key| port_in(&self.directory, primary_key(key));
+        let deletion = source.services.journal().deletions().iter().rfind(|deletion| {
+            let names = self.name_in(&deletion.key).zip(self.name_in(&watch.key));
+            let ports = port(&deletion.key).zip(port(&watch.key));
+            (watch.since..=until).contains(&deletion.written.modified)
+                && names.is_none_or(|(stored, name)| source.may_appear_as(&stored, &name))
+                && ports.is_none_or(|(deleted, watched)| deleted == watched)
+        });
+        Some(deletion?.written.modified)
+    }
+
     /// Returns the watch's next event, if there is one yet, and moves the watch on.
     pub(crate) fn next_event(&self, watch: &mut Watch, source: &Source<'_>) -> Result<Option<Event>, KeysError> {
         self.check_history(watch, source)?;
-        let events = if self.is_primary(&watch.key) {
+        let events = if is_primary(&self.directory, &watch.key) {
             &self.history.chosen
         } else {
             &self.history.stored
@@ -268,57 +380,36 @@ impl View {
         let recorded = events.range(events.partition_point(|event| event.node.modified_index < watch.since)..);
         let earlier = self.events_before_tracking(watch, source);
         let matches = |event: &&Event| {
-            let Node {
-                key,
-                dir,
-                modified_index,
-                ..
-            } = &event.node;
-            *modified_index >= watch.since
-                && (*key == watch.key
-                    || watch.recursive && is_below(key, &watch.key)
-                    || *dir && is_below(&watch.key, key))
+            let key = &event.node.key;
+            event.node.modified_index >= watch.since
+                && (*key == watch.key || watch.recursive && is_below(key, &watch.key))
         };
         let candidates = recorded.filter(matches).take(1).chain(earlier.iter().filter(matches));
         let next = candidates.min_by_key(|event| event.node.modified_index);
         watch.since = next.map_or(self.index, |event| event.node.modified_index) + 1;
-        Ok(next.cloned())
+        let mut next = next.cloned();
+        if let Some(event) = next.as_mut().filter(|_| watch.wants_documents) {
+            self.describe(&mut event.node);
+            event.prev_node = None;
+        }
+        Ok(next)
     }
 
-    /// What is known of the time before the container first asked: the deletions, and the last write of each key.
+    /// What is known of the time before the container first asked: the last write of each key.
     fn events_before_tracking(&self, watch: &Watch, source: &Source<'_>) -> Vec<Event> {
-        if watch.since > self.tracked_since(&watch.key) {
-            return Vec::new();
+        if Some(watch.since) > self.tracked_since(&watch.key) {
+            Vec::new()
+        } else if let Some(mut event) = self.choice(&watch.key).cloned() {
+            // Any deleted instance of the port may have been the chosen one, so report the present choice.
+            let deleted = self.last_untracked_deletion(watch, source).unwrap_or_default();
+            event.node.modified_index = event.node.modified_index.max(deleted);
+            vec![event]
+        } else if watch.key == self.directory {
+            self.services.values().flat_map(ServiceView::last_writes).collect()
+        } else {
+            let service = self.service_of(&watch.key);
+            service.into_iter().flat_map(ServiceView::last_writes).collect()
         }
-        let deletions = source
-            .services
-            .journal()
-            .deletions()
-            .iter()
-            .filter(|deletion| deletion.written.modified >= watch.since)
-            .map(deletion_event);
-        let mut deletions = deletions.filter(|event| event.node.modified_index <= self.tracked_since(&event.node.key));
-        let name = self.name_in(&watch.key);
-        let services = self
-            .services
-            .iter()
-            .filter(|(found, _)| name.as_ref().is_none_or(|name| name == *found));
-        let mut services = services.map(|(_, service)| service);
-        if !self.is_primary(&watch.key) {
-            return services.flat_map(ServiceView::last_writes).chain(deletions).collect();
-        }
-        // Any instance of the port may have been the chosen one, so report the present choice.
-        let last = deletions.rfind(|event| is_below(&watch.key, primary_key(&event.node.key)));
-        let index = last.as_ref().map_or(0, |event| event.node.modified_index);
-        let mut event = services
-            .find_map(|service| service.choice(&watch.key))
-            .cloned()
-            .or(last);
-        if let Some(Event { node, .. }) = &mut event {
-            (node.key, node.dir) = (watch.key.clone(), false);
-            node.modified_index = node.modified_index.max(index);
-        }
-        event.into_iter().collect()
     }
 }
 

@@ -9,6 +9,8 @@ use crate::registration::key_segment_error;
 
 /// The label that removes the socket, and the prefix of the others.
 pub const KEYS_LABEL: &str = "berth.keys";
+/// The project of a container's create request, or empty. The engine adds it to a registration; no container has it.
+pub const PROJECT_LABEL: &str = "berth.keys.project";
 
 /// Each request is checked against every entry. A label with more is rejected.
 const MAX_ENTRIES: usize = 16;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::keys_labels::PROJECT_LABEL;
 pub use berth_wire::registration::key_segment_error;
 use berth_wire::registration::{MAX_NAME_BYTES, Registration};
 
@@ -117,15 +118,24 @@ impl<'a> ServiceSettings<'a> {
             }
         }
         tags.retain(|tag| !tag.is_empty());
-        let project = task_label(self.container, STACK_LABEL)
-            .or_else(|| self.compose_label(COMPOSE_PROJECT_LABEL))
-            .filter(|name| !name.is_empty());
         tags.extend(
-            project
+            self.labelled_project()
                 .filter(|name| !tags.iter().any(|tag| tag == name))
                 .map(str::to_owned),
         );
         tags
+    }
+
+    fn labelled_project(&self) -> Option<&'a str> {
+        task_label(self.container, STACK_LABEL)
+            .or_else(|| self.compose_label(COMPOSE_PROJECT_LABEL))
+            .filter(|name| !name.is_empty())
+    }
+
+    /// The container's project, or empty. For a container that an older engine created, only its labels are known.
+    pub(super) fn project(&self) -> &'a str {
+        let project = self.label(PROJECT_LABEL).or_else(|| self.labelled_project());
+        project.unwrap_or_default()
     }
 
     /// All other `SERVICE_*` settings, keyed by lower-case name. Per-port settings override container-wide ones.
@@ -208,6 +218,9 @@ pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     container.name.eq_ignore_ascii_case(name)
         || task_service(container).is_some_and(|service| service.eq_ignore_ascii_case(name))
         || ports.any(is_called)
+        || container
+            .self_registered()
+            .any(|port| port.service.eq_ignore_ascii_case(name))
 }
 
 #[cfg(test)]

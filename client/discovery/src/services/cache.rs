@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
 use super::instances::{Instance, Instances, ReachabilityMap, parse_healthy_instances};
 use super::journal::{Deletion, Journal, LastWrite};
+use super::lookup::InstanceInfo;
 use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
 use crate::network::{self, Client, Network, Target};
 
@@ -61,9 +62,11 @@ pub struct Endpoint {
     pub host_port: u16,
     /// The container's own bridge address. Set only if the container runs on this host and is registered by a
     /// published port.
-    pub(crate) direct: Option<SocketAddr>,
+    pub direct: Option<SocketAddr>,
     /// The container behind the endpoint, if a document names its own address.
     pub(crate) target: Option<Arc<Target>>,
+    /// Outlives the instance document, so that a key never passes for one without a project.
+    pub(super) instance: Option<Arc<InstanceInfo>>,
     /// The address is on a bridge network of the instance's host.
     pub(super) on_bridge: bool,
     /// Whether the endpoint's store key has a TTL. Keys written by a Berth engine always do.
@@ -247,6 +250,10 @@ impl SharedServiceCache {
         let keys: BTreeSet<&str> = nodes.iter().map(|node| node.key.as_str()).collect();
         let mut services = self.lock_for_update();
         let was_loaded = std::mem::replace(&mut services.is_loaded, true);
+        if index < services.journal.index {
+            // The cached indexes are another store's.
+            services.by_name.clear();
+        }
         let has_missed_deletions = services.retain(|key| keys.contains(key)) || !was_loaded;
         services.journal.record_listing(index, has_missed_deletions);
         for node in nodes {
@@ -263,8 +270,7 @@ impl SharedServiceCache {
         services.is_loaded = true;
         services.journal.index = node.modified_index;
         if is_deletion(response) {
-            let below = format!("{}/", node.key.trim_end_matches('/'));
-            if services.retain(|key| key != node.key && !key.starts_with(&below)) {
+            if services.remove(&self.directory, &node.key) {
                 services.journal.record_deletion(Deletion::new(&response.event));
             }
         } else if let Some(name) = services.put(&self.directory, node, Some(&response.event.action)) {
@@ -301,15 +307,35 @@ impl Services {
         &self.journal
     }
 
+    /// Removes a key or directory, and returns whether it had a registration.
+    fn remove(&mut self, directory: &str, key: &str) -> bool {
+        let Some((name, _)) = split_key(directory, key) else {
+            let below = format!("{}/", key.trim_end_matches('/'));
+            return self.retain(|key| !key.starts_with(&below));
+        };
+        let name = name.to_ascii_lowercase().into_bytes();
+        let Some(service) = self.by_name.get_mut(&name) else {
+            return false;
+        };
+        let was_known = service.0.remove(key).is_some();
+        if service.0.is_empty() {
+            self.by_name.remove(&name);
+        }
+        self.journal.touch(key);
+        was_known
+    }
+
     /// Returns whether a key was removed.
     fn retain(&mut self, keep: impl Fn(&str) -> bool) -> bool {
         let before = self.journal.position();
-        self.by_name.retain(|name, service| {
-            let count = service.0.len();
-            service.0.retain(|key, _| keep(key));
-            if service.0.len() < count {
-                self.journal.touch(name);
-            }
+        self.by_name.retain(|_, service| {
+            service.0.retain(|key, _| {
+                let is_kept = keep(key);
+                if !is_kept {
+                    self.journal.touch(key);
+                }
+                is_kept
+            });
             !service.0.is_empty()
         });
         self.journal.position() != before
@@ -322,6 +348,7 @@ impl Services {
         let (name, key_name) = split_key(directory, key)?;
         let name = name.to_ascii_lowercase().into_bytes();
         if let Some(mut endpoint) = parse_endpoint(key_name, node.value.as_deref()) {
+            self.journal.touch(key);
             endpoint.expires = node.ttl.is_some();
             endpoint.written = LastWrite::new(action.unwrap_or("set"), node);
             // Engines never write a primary key unconditionally.
@@ -340,11 +367,8 @@ impl Services {
                 Some(_) => {}
                 None => drop(service.0.insert(key.to_owned(), endpoint)),
             }
-        } else if let Some(service) = self.by_name.get_mut(&name) {
-            service.0.remove(key);
-            if service.0.is_empty() {
-                self.by_name.remove(&name);
-            }
+        } else {
+            self.remove(directory, key);
         }
         Some(name)
     }
@@ -358,12 +382,11 @@ impl Services {
 
     /// Uses the cached instance metadata to determine which container owns each of a service's addresses.
     fn resolve_owners(&mut self, name: &[u8]) {
-        self.journal.touch(name);
         let Some(Service(endpoints)) = self.by_name.get_mut(name) else {
             return;
         };
         let name = String::from_utf8_lossy(name);
-        let mut claims_by_address: BTreeMap<(&Host, u16), Vec<&AddressClaim>> = BTreeMap::new();
+        let mut by_address: BTreeMap<(&Host, u16), Vec<&Endpoint>> = BTreeMap::new();
         let mut direct = BTreeMap::new();
         let mut targets: BTreeMap<_, Vec<&Arc<Target>>> = BTreeMap::new();
         for endpoint in self
@@ -371,10 +394,8 @@ impl Services {
             .matching_name(&name)
             .flat_map(|instance| &instance.endpoints)
         {
-            let claims = claims_by_address
-                .entry((&endpoint.host, endpoint.host_port))
-                .or_default();
-            claims.push(&endpoint.claim);
+            let documented = by_address.entry((&endpoint.host, endpoint.host_port)).or_default();
+            documented.push(endpoint);
             let address = (&endpoint.host, endpoint.host_port, &endpoint.protocol);
             targets.entry(address).or_default().extend(&endpoint.target);
             direct.extend(
@@ -384,22 +405,29 @@ impl Services {
             );
         }
         for (key, endpoint) in endpoints {
-            let claims = claims_by_address.get(&(&endpoint.host, endpoint.host_port));
+            let before = endpoint.owner_state();
+            let documented = by_address.get(&(&endpoint.host, endpoint.host_port));
+            let documented = documented.into_iter().flatten();
             endpoint.direct = direct.get(&(&endpoint.host, endpoint.host_port)).copied();
             let id = key.rsplit('/').next().and_then(container_id_in_key);
             let candidates = targets.get(&(&endpoint.host, endpoint.host_port, &endpoint.protocol));
             let mut candidates = candidates.into_iter().flatten().copied();
             endpoint.target = candidates.find(|target| id.is_none_or(|id| id == target.id)).cloned();
-            let claims = claims.map_or(&[][..], Vec::as_slice);
-            if claims.iter().any(|claim| claim.applies_to(id)) {
+            let claims: Vec<&AddressClaim> = documented.clone().map(|found| &found.claim).collect();
+            let owners = documented.filter(|found| found.claim.applies_to(id));
+            if let Some(owner) = owners.min_by_key(|found| found.claim.reachability) {
+                endpoint.instance.clone_from(&owner.instance);
                 endpoint.document = DocumentState::Present;
             } else if endpoint.document == DocumentState::Present {
                 endpoint.document = DocumentState::Awaited(Instant::now() + DOCUMENT_TIMEOUT);
             }
-            let claim = AddressClaim::merge(claims, id, endpoint.expires.then_some(&name));
+            let claim = AddressClaim::merge(&claims, id, endpoint.expires.then_some(&name));
             if !claim.has_same_owner_and_route(&endpoint.claim) {
                 endpoint.claim = claim;
+            } else if endpoint.owner_state() == before {
+                continue;
             }
+            self.journal.touch(key);
         }
     }
 }
@@ -436,6 +464,11 @@ impl Endpoint {
             Host::Address(address) => Some(self.claim.unreachable_reason(SocketAddr::new(*address, self.host_port))),
             Host::Name(_) => None,
         }
+    }
+
+    /// What a lookup takes from the instance document, apart from the claim.
+    fn owner_state(&self) -> impl PartialEq + use<> {
+        (self.direct, self.document, self.target.clone(), self.instance.clone())
     }
 
     fn has_same_registration(&self, other: &Self) -> bool {
@@ -476,6 +509,7 @@ pub(super) fn parse_endpoint(key_name: &str, value: Option<&str>) -> Option<Endp
         host_port,
         direct: None,
         target: None,
+        instance: None,
         on_bridge: false,
         expires: false,
         written: LastWrite::default(),

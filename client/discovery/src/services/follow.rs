@@ -101,8 +101,9 @@ pub async fn load_earlier_deletions(store: &EtcdClient, services: &SharedService
     loop {
         let response = events.next().await.ok()??;
         let node = &response.event.node;
-        let endpoint = split_key(services.directory(), &node.key).and_then(|(_, name)| parse_endpoint_key(name));
-        if response.index <= until && is_deletion(&response) && (node.dir || endpoint.is_some()) {
+        let is_relevant =
+            split_key(services.directory(), &node.key).map_or(node.dir, |(_, name)| parse_endpoint_key(name).is_some());
+        if response.index <= until && is_deletion(&response) && is_relevant {
             deletions.push(Deletion::new(&response.event));
         }
         if response.index >= until {

@@ -9,6 +9,7 @@ use berth_wire::etcd::Node;
 
 use super::cache::{Endpoint, Host, parse_endpoint};
 use super::claims::{AddressClaim, AddressOwner};
+use super::lookup::InstanceInfo;
 use crate::announce::{InstanceDocument, PortDocument, STATE_HEALTHY};
 use crate::network::Target;
 use crate::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
@@ -196,7 +197,16 @@ fn service_name_in_key<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
 fn parse_instance(text: &str) -> Option<Instance> {
     let document: InstanceDocument = serde_json::from_str(text).ok()?;
     let ports = document.ports.iter();
-    let endpoints = ports.filter_map(|port| endpoint_for_port(&document, port)).collect();
+    let mut endpoints: Vec<Endpoint> = ports.filter_map(|port| endpoint_for_port(&document, port)).collect();
+    let info = Arc::new(InstanceInfo {
+        project: Some(document.project).filter(|project| !project.is_empty()),
+        container: document.name.clone(),
+        id: document.id.clone(),
+        tags: document.tags.clone(),
+    });
+    for endpoint in &mut endpoints {
+        endpoint.instance = Some(Arc::clone(&info));
+    }
     (document.state == STATE_HEALTHY).then_some(Instance {
         endpoints,
         name: document.name,

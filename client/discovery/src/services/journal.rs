@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use berth_wire::etcd::{Event, Node};
 
-/// Changed names and deletions that are kept, like the store's history. Older ones are dropped.
+/// Changed keys and deletions that are kept, like the store's history. Older ones are dropped.
 const MAX_ENTRIES: usize = 1000;
 
 /// The store event that last changed a key.
@@ -34,8 +34,6 @@ impl LastWrite {
 pub struct Deletion {
     /// What was removed.
     pub key: String,
-    /// Whether it was a directory.
-    pub is_directory: bool,
     /// How and when.
     pub written: LastWrite,
 }
@@ -44,7 +42,6 @@ impl Deletion {
     pub(super) fn new(event: &Event) -> Self {
         Self {
             key: event.node.key.clone(),
-            is_directory: event.node.dir,
             written: LastWrite::new(&event.action, &event.node),
         }
     }
@@ -54,8 +51,9 @@ impl Deletion {
 #[derive(Debug, Default)]
 pub struct Journal {
     pub(super) index: u64,
+    epoch: u64,
     position: u64,
-    names: VecDeque<String>,
+    keys: VecDeque<String>,
     deletions: VecDeque<Deletion>,
     complete_after: u64,
 }
@@ -66,15 +64,20 @@ impl Journal {
         self.index
     }
 
+    /// Increases whenever [`Self::index`] falls, as after a join, leave or restore.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
     /// Increases with everything that may change a lookup.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// The lowercase names that have changed since a position; `None` if any may have.
-    pub fn names_since(&self, position: u64) -> Option<impl Iterator<Item = &String>> {
+    /// The keys that have changed since a position; `None` if any may have.
+    pub fn keys_since(&self, position: u64) -> Option<impl Iterator<Item = &String>> {
         let count = usize::try_from(self.position.checked_sub(position)?).ok()?;
-        Some(self.names.range(self.names.len().checked_sub(count)?..))
+        Some(self.keys.range(self.keys.len().checked_sub(count)?..))
     }
 
     /// The deletions after [`Self::complete_after`].
@@ -87,17 +90,17 @@ impl Journal {
         self.complete_after
     }
 
-    pub(super) fn touch(&mut self, name: &[u8]) {
+    pub(super) fn touch(&mut self, key: &str) {
         self.position += 1;
-        if self.names.len() == MAX_ENTRIES {
-            self.names.pop_front();
+        if self.keys.len() == MAX_ENTRIES {
+            self.keys.pop_front();
         }
-        self.names.push_back(String::from_utf8_lossy(name).into_owned());
+        self.keys.push_back(key.to_owned());
     }
 
     pub(super) fn touch_all(&mut self) {
         self.position += 1;
-        self.names.clear();
+        self.keys.clear();
     }
 
     pub(super) fn record_listing(&mut self, index: u64, has_missed_deletions: bool) {
@@ -105,6 +108,7 @@ impl Journal {
             self.deletions.clear();
             self.complete_after = index;
         }
+        self.epoch += u64::from(index < self.index);
         self.index = index;
         self.touch_all();
     }

@@ -1,14 +1,18 @@
 //! A service's keys as one container may see them: with the addresses of its SRV records.
 
 use std::collections::BTreeSet;
+use std::collections::btree_map::Range;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Instant;
 
 use berth_dns::{AddressTranslator, QueryingContainer};
 use berth_wire::access::is_within;
+use berth_wire::etcd::Node;
 
 use super::address_choice::Viewpoint;
-use super::cache::{DocumentState, Endpoint, Host, Services, parse_endpoint, split_key};
+use super::cache::{DocumentState, Endpoint, Host, Service, Services, parse_endpoint, split_key};
 use super::claims::LocalContainers;
 use super::journal::LastWrite;
 use crate::follow::KeyValueMap;
@@ -38,8 +42,26 @@ pub struct FoundKey<'a> {
     pub written: &'a LastWrite,
     /// What the client gets.
     pub visibility: Visibility,
-    /// Whether the instance belongs to the client's project.
-    pub is_of_project: bool,
+    /// The instance, if it has a document.
+    pub instance: Option<&'a Arc<InstanceInfo>>,
+}
+
+/// Who is behind a registration. It has no more than the instance's TXT record.
+#[derive(Debug, PartialEq, Eq)]
+pub struct InstanceInfo {
+    /// Its stack or Compose project.
+    pub project: Option<String>,
+    /// The container's name.
+    pub container: String,
+    /// The short container ID.
+    pub id: String,
+    /// Its service tags.
+    pub tags: Vec<String>,
+}
+
+/// Whether the cache of `directory` would hold this node.
+pub fn is_registration(directory: &str, node: &Node) -> bool {
+    split_key(directory, &node.key).is_some_and(|(_, name)| parse_endpoint(name, node.value.as_deref()).is_some())
 }
 
 /// What a client gets for a key.
@@ -54,8 +76,8 @@ pub enum Visibility {
 }
 
 impl Services {
-    /// The keys of the service with this lowercase name.
-    pub fn look_up(&self, name: &str, client: &LookupClient<'_>) -> Vec<FoundKey<'_>> {
+    /// The keys of the service with this lowercase name: all, or `only` one.
+    pub fn look_up(&self, name: &str, only: Option<&str>, client: &LookupClient<'_>) -> Vec<FoundKey<'_>> {
         let network = network::current();
         let viewpoint = Viewpoint {
             reach: Some(client.reach),
@@ -65,33 +87,48 @@ impl Services {
                 .as_deref()
                 .map(|network| (network, Client::Container(client.container))),
         };
-        let instances = self.instances.of_service(name);
-        let of_project: BTreeSet<&String> = instances
-            .filter(|instance| instance.tags.iter().any(|tag| Some(tag.as_str()) == client.project))
-            .map(|instance| &instance.id)
-            .collect();
-        let endpoints = self.find(name.as_bytes()).into_iter().flat_map(|service| &service.0);
-        endpoints
+        self.endpoints_of(name, only)
             .map(|(key, endpoint)| FoundKey {
                 key,
                 written: &endpoint.written,
                 visibility: visibility(endpoint, &viewpoint, client.has_ipv6),
-                is_of_project: endpoint
-                    .target
-                    .as_ref()
-                    .is_some_and(|target| of_project.contains(&target.id)),
+                instance: endpoint.instance.as_ref(),
             })
             .collect()
     }
 
-    /// Whether the cached registrations within `path` are those of a listing. `directory` is the cached directory.
+    fn endpoints_of<'a>(&'a self, name: &str, only: Option<&str>) -> Range<'a, String, Endpoint> {
+        let bound = only.map_or(Bound::Unbounded, Bound::Included);
+        let service = self.find(name.as_bytes());
+        service
+            .map(|service| service.0.range::<str, _>((bound, bound)))
+            .unwrap_or_default()
+    }
+
+    /// Who is behind the keys that [`Self::look_up`] returns.
+    pub fn instance_infos<'a>(
+        &'a self,
+        name: &str,
+        only: Option<&str>,
+    ) -> impl Iterator<Item = &'a Arc<InstanceInfo>> + use<'a> {
+        self.endpoints_of(name, only)
+            .filter_map(|(_, endpoint)| endpoint.instance.as_ref())
+    }
+
+    /// Whether the cached registrations within `path` are those of a listing. `directory` is the cached directory,
+    /// and `path` that or one service's.
     pub fn agrees_with(&self, directory: &str, path: &str, listing: &KeyValueMap) -> bool {
         let listed = listing.iter().filter_map(|(key, value)| {
             let endpoint = parse_endpoint(split_key(directory, key)?.1, Some(value))?;
             Some((key, endpoint.host, endpoint.host_port))
         });
-        let cached = self.all().flat_map(|(_, service)| &service.0);
-        let cached = cached
+        let services: Vec<&Service> = match path.get(directory.len() + 1..) {
+            Some(name) => self.find(name.as_bytes()).into_iter().collect(),
+            None => self.all().map(|(_, service)| service).collect(),
+        };
+        let cached = services
+            .into_iter()
+            .flat_map(|service| &service.0)
             .filter(|(key, _)| is_within(key.as_bytes(), path.as_bytes()))
             .map(|(key, endpoint)| (key, endpoint.host.clone(), endpoint.host_port));
         listed.collect::<BTreeSet<_>>() == cached.collect()

@@ -1,25 +1,14 @@
 //! One service in a container's view: its reachable keys, and for each port the instance that a lookup returns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Instant;
 
-use berth_discovery::services::{Deletion, FoundKey, LastWrite, LookupClient, Services, Visibility};
+use berth_discovery::services::{FoundKey, InstanceInfo, LastWrite, Services, Visibility};
 use berth_wire::access::is_within;
 use berth_wire::etcd::{Event, Node};
 
-/// The service cache, and the container that reads it.
-pub(crate) struct Source<'a> {
-    pub(crate) services: &'a Services,
-    pub(crate) client: LookupClient<'a>,
-}
-
-impl Source<'_> {
-    pub(super) fn all_names(&self) -> impl Iterator<Item = String> {
-        self.services
-            .all()
-            .map(|(name, _)| String::from_utf8_lossy(name).into_owned())
-    }
-}
+use super::Source;
 
 /// A key without its `.ID` suffix.
 pub(super) fn primary_key(key: &str) -> &str {
@@ -42,16 +31,12 @@ fn event(key: String, value: Option<String>, written: &LastWrite) -> Event {
     }
 }
 
-pub(super) fn deletion_event(deletion: &Deletion) -> Event {
-    let mut event = event(deletion.key.clone(), None, &deletion.written);
-    event.node.dir = deletion.is_directory;
-    event
-}
-
 /// The last change of a key in the view. Without a value, the key is gone.
 #[derive(Debug)]
 pub(super) struct Change {
     event: Event,
+    stored_key: String,
+    instance: Option<Arc<InstanceInfo>>,
     store_index: u64,
     is_of_project: bool,
 }
@@ -66,7 +51,7 @@ impl Change {
         let later = services.journal().deletions().iter().rev();
         let deletion = later
             .take_while(|deletion| deletion.written.modified > self.store_index)
-            .find(|deletion| is_within(self.event.node.key.as_bytes(), deletion.key.as_bytes()));
+            .find(|deletion| is_within(self.stored_key.as_bytes(), deletion.key.as_bytes()));
         let written = LastWrite {
             action: deletion
                 .map_or("delete", |deletion| &deletion.written.action)
@@ -76,6 +61,8 @@ impl Change {
         };
         Self {
             event: event(self.event.node.key.clone(), None, &written),
+            stored_key: self.stored_key.clone(),
+            instance: None,
             store_index: written.modified,
             is_of_project: self.is_of_project,
         }
@@ -87,8 +74,12 @@ pub(super) struct ServiceView {
     /// The index at which it entered the view.
     pub(super) since: u64,
     keys: BTreeMap<String, Change>,
-    /// The last event of each `PORT-PROTOCOL` key.
-    choices: BTreeMap<String, Event>,
+    /// The last event of each `PORT-PROTOCOL` key, and whether that instance is of the container's project.
+    choices: BTreeMap<String, (Event, bool)>,
+    /// Any key of the container's project. While there is one, all other instances are hidden.
+    own_key: Option<String>,
+    /// The keys that wait for the rest of a change, and until when.
+    deadlines: BTreeMap<String, Instant>,
 }
 
 impl ServiceView {
@@ -97,58 +88,105 @@ impl ServiceView {
             since,
             keys: BTreeMap::new(),
             choices: BTreeMap::new(),
+            own_key: None,
+            deadlines: BTreeMap::new(),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty()
+        self.keys.is_empty() && self.own_key.is_none() && self.deadlines.is_empty()
     }
 
-    /// How the cache differs from this view, and when to compare again at the latest.
-    pub(super) fn compare(&self, name: &str, source: &Source<'_>) -> (Vec<Change>, Option<Instant>) {
-        let found = source.services.look_up(name, &source.client).into_iter();
-        let current: BTreeMap<String, FoundKey<'_>> = found.map(|found| (found.key.to_owned(), found)).collect();
-        let (mut changes, mut deadlines) = (Vec::new(), Vec::new());
-        for (key, found) in &current {
+    /// How the cache differs from this view, and when to compare again at the latest. `changed` limits the work to
+    /// these keys, unless they include the project's first or last instance.
+    pub(super) fn compare(
+        &mut self,
+        directory: &str,
+        name: &str,
+        changed: Option<&BTreeSet<String>>,
+        source: &Source<'_>,
+    ) -> (Vec<Change>, Option<Instant>) {
+        let found = changed.into_iter().flatten();
+        let mut current: BTreeMap<_, _> = found
+            .flat_map(|key| source.look_up(directory, name, Some(key)))
+            .collect();
+        let changed = changed.filter(|changed| match &self.own_key {
+            Some(key) => !changed.contains(key),
+            None => !current.values().any(|found| source.is_own(found)),
+        });
+        if changed.is_none() {
+            current = source.look_up(directory, name, None);
+            self.own_key = current
+                .iter()
+                .rfind(|(_, found)| source.is_own(found))
+                .map(|(key, _)| key.clone());
+        }
+        current.retain(|_, found| {
+            found.visibility != Visibility::Hidden && (self.own_key.is_none() || source.may_be_own(found))
+        });
+        self.deadlines
+            .retain(|key, _| changed.is_some_and(|changed| !changed.contains(key)));
+        let mut changes = self.writes_in(&current, source);
+        let known: Vec<&Change> = match changed {
+            Some(changed) => changed.iter().filter_map(|key| self.keys.get(key)).collect(),
+            None => self.keys.values().collect(),
+        };
+        let gone = known
+            .into_iter()
+            .filter(|known| !current.contains_key(&known.event.node.key));
+        changes.extend(gone.map(|known| known.removal(source.services)));
+        (changes, self.deadlines.values().min().copied())
+    }
+
+    /// The keys that are new or differ. Records the deadlines of those that are undecided.
+    fn writes_in(&mut self, current: &BTreeMap<String, FoundKey<'_>>, source: &Source<'_>) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (key, found) in current {
             match (&found.visibility, self.keys.get(key)) {
                 (Visibility::Hidden, _) => {}
-                (Visibility::Undecided(deadline), _) => deadlines.extend(*deadline),
+                (Visibility::Undecided(deadline), _) => self.deadlines.extend(deadline.map(|at| (key.clone(), at))),
                 (Visibility::At(address), Some(known))
                     if known.event.node.value.as_ref() == Some(address)
-                        && (known.store_index, known.is_of_project)
-                            == (found.written.modified, found.is_of_project) => {}
+                        && (known.store_index, known.instance.as_ref()) == (found.written.modified, found.instance) => {
+                }
                 (Visibility::At(address), _) => changes.push(Change {
                     event: event(key.clone(), Some(address.clone()), found.written),
+                    stored_key: found.key.to_owned(),
+                    instance: found.instance.cloned(),
                     store_index: found.written.modified,
-                    is_of_project: found.is_of_project,
+                    is_of_project: source.is_own(found),
                 }),
             }
         }
-        for (key, known) in &self.keys {
-            if current
-                .get(key)
-                .is_none_or(|found| found.visibility == Visibility::Hidden)
-            {
-                changes.push(known.removal(source.services));
-            }
-        }
-        (changes, deadlines.into_iter().min())
+        changes
     }
 
     /// Returns the event of the changed key, and that of its `PORT-PROTOCOL` key if the choice is affected.
     pub(super) fn apply(&mut self, mut change: Change, index: u64) -> (Event, Option<Event>) {
         change.event.node.modified_index = index;
-        let stored = change.event.clone();
+        let (mut stored, is_of_project) = (change.event.clone(), change.is_of_project);
         let (key, primary) = (&stored.node.key, primary_key(&stored.node.key));
-        match stored.node.value {
+        let replaced = match stored.node.value {
             Some(_) => self.keys.insert(key.clone(), change),
             None => self.keys.remove(key),
         };
+        stored.prev_node = replaced.map(|replaced| replaced.event.node);
+        // Most changes of a large service concern neither the chosen instance nor a better one.
+        if let Some((chosen, is_chosen_of_project)) = self.choices.get(primary)
+            && key != primary
+            && (*is_chosen_of_project || !is_of_project)
+            && stored
+                .prev_node
+                .as_ref()
+                .is_none_or(|node| node.value != chosen.node.value)
+        {
+            return (stored, None);
+        }
         let instances = self
             .keys
             .range(primary.to_owned()..)
             .take_while(|(key, _)| primary_key(key) == primary);
-        let previous = self.choices.get(primary).map(|previous| &previous.node.value);
+        let previous = self.choice(primary).map(|previous| &previous.node.value);
         // Among equals the choice stays, so that a new instance does not move clients.
         let best = instances.min_by_key(|(key, found)| {
             (
@@ -162,15 +200,26 @@ impl ServiceView {
             return (stored, None);
         }
         (chosen.node.key, chosen.node.modified_index) = (primary.to_owned(), index);
-        match chosen.node.value {
-            Some(_) => self.choices.insert(primary.to_owned(), chosen.clone()),
+        let is_of_project = best.is_some_and(|(_, found)| found.is_of_project);
+        let replaced = match chosen.node.value {
+            Some(_) => self.choices.insert(primary.to_owned(), (chosen.clone(), is_of_project)),
             None => self.choices.remove(primary),
         };
+        chosen.prev_node = replaced.map(|(replaced, _)| replaced.node);
         (stored, Some(chosen))
     }
 
     pub(super) fn choice(&self, key: &str) -> Option<&Event> {
-        self.choices.get(key)
+        Some(&self.choices.get(key)?.0)
+    }
+
+    /// Who has an address at the port of `key`.
+    pub(super) fn instance_at(&self, key: &str, address: &str) -> Option<&InstanceInfo> {
+        let mut changes = self.keys.range(key.to_owned()..).map(|(_, change)| change);
+        changes
+            .find(|change| change.event.node.value.as_deref() == Some(address))?
+            .instance
+            .as_deref()
     }
 
     pub(super) fn last_writes(&self) -> impl Iterator<Item = Event> {
@@ -179,7 +228,7 @@ impl ServiceView {
 
     /// One key, or the service's directory.
     pub(super) fn get(&self, key: &str) -> Option<Node> {
-        match self.choices.get(key).or_else(|| Some(&self.keys.get(key)?.event)) {
+        match self.choice(key).or_else(|| Some(&self.keys.get(key)?.event)) {
             Some(event) => Some(event.node.clone()),
             None => self
                 .directories(true)

@@ -72,11 +72,7 @@ impl Scene {
 
     /// One long poll.
     fn poll(&mut self, key: &str, since: u64) -> Result<Option<Event>, KeysError> {
-        let mut watch = Watch {
-            key: key.to_owned(),
-            recursive: true,
-            since,
-        };
+        let mut watch = Watch::new(key.to_owned(), true, Some(since));
         self.read(|view, source| {
             view.open(&mut watch, source)
                 .and_then(|_| view.next_event(&mut watch, source))
@@ -119,6 +115,10 @@ fn a_client_that_lists_and_then_polls_always_has_the_current_state() {
                     }
                 }
                 assert_eq!(known, scene.list(watched).0, "{watched} at {index}");
+                let incremental = scene.list("/s/n0").0;
+                let view = std::mem::replace(&mut scene.view, View::new("/s"));
+                assert_eq!(incremental, scene.list("/s/n0").0, "a new view at {index}");
+                scene.view = view;
                 assert!(
                     scene.is_on_default_network || known.values().all(|value| value.ends_with(['2', '4', '6', '8']))
                 );
@@ -133,6 +133,12 @@ fn a_watch_replays_the_stores_indexes_until_the_history_is_cleared() {
     scene.write(10, "/s/db/80-tcp", Some(2));
     scene.write(20, "/s/db/80-tcp.a", Some(4));
     scene.write(30, "/s/db/80-tcp", None);
+    scene.write(31, "/s/hidden/80-tcp", Some(1));
+    scene.write(32, "/s/hidden/80-tcp", None);
+    scene.write(33, "/s/db/81-tcp", Some(6));
+    for key in ["/s/db", "/s/hidden/80-tcp", "/s"] {
+        assert_eq!(scene.poll(key, 11).unwrap_err().body.error_code, 401, "{key}");
+    }
     let mut next = |key, since| {
         let Event { action, node, .. } = scene.poll(key, since).unwrap().unwrap();
         format!(
@@ -142,12 +148,17 @@ fn a_watch_replays_the_stores_indexes_until_the_history_is_cleared() {
             node.value.unwrap_or_default()
         )
     };
-    assert_eq!(next("/s/db", 11), "20 set /s/db/80-tcp.a 192.0.2.1:4");
-    assert_eq!(next("/s/db", 21), "30 expire /s/db/80-tcp ");
+    assert_eq!(next("/s/db", 31), "33 set /s/db/81-tcp 192.0.2.1:6");
     assert_eq!(next("/s/db/80-tcp", 11), "30 set /s/db/80-tcp 192.0.2.1:4");
     for index in 40..1100 {
         scene.write(index, "/s/db/80-tcp", Some(2));
         assert_eq!(scene.poll("/s/db", index).unwrap().unwrap().node.modified_index, index);
     }
     assert_eq!(scene.poll("/s/db", 50).unwrap_err().body.error_code, 401);
+
+    // Another store, with lower indexes.
+    scene.cache.replace_from_listing(None);
+    scene.write(5, "/s/db/80-tcp", Some(2));
+    assert_eq!(scene.poll("/s/db", 1100).unwrap_err().body.error_code, 401);
+    assert_eq!(scene.list("/s/db").1, 5);
 }

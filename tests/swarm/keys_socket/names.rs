@@ -1,0 +1,151 @@
+//! What a key below the prefix means to a container, by its project and labels.
+
+use berth_harness::{DockerCli, Hosts, Scratch, eventually};
+
+use super::{App, SOCKET, docker_ok, next_event};
+use crate::{TIMEOUT, berth, put_key};
+
+const PG: &str = "services/pg/80-tcp";
+
+#[test]
+fn lookups_keep_projects_apart_and_labels_only_add_rights() {
+    berth_harness::need_root();
+    let mut hosts = Hosts::start(&berth(), 2);
+    let docker = hosts.docker(1).remove(0);
+    let stage = "-l com.docker.compose.project=stage";
+    let plain = App::run(&docker, "plain", stage);
+    let labelled = App::run(&docker, "side", &format!("{stage} -l berth.keys.write=/services/"));
+    no_other_project_stands_in(&docker, [&plain, &labelled]);
+    a_label_adds_other_keys(&plain, &labelled);
+    errors_are_the_stores(&plain);
+    an_index_of_the_previous_store_is_rejected(&mut hosts, &plain);
+}
+
+fn no_other_project_stands_in(docker: &DockerCli, clients: [&App; 2]) {
+    let mut watch = clients[0].watch(PG, "stream=true");
+    let mut foreign = clients[0].watch("services/prod_pg/80-tcp", "stream=true");
+    let [prod, stage] = ["prod", "stage"].map(|project| {
+        let flags = format!("--expose 80 -l com.docker.compose.project={project} -l com.docker.compose.service=pg");
+        App::run(docker, &format!("{project}-pg-1"), &flags);
+        clients[0].expect_reachable(&format!("services/{project}-pg-1/80-tcp"))
+    });
+    assert_eq!(next_event(&mut watch)["node"]["value"], stage);
+    assert_eq!(next_event(&mut foreign)["node"]["value"], prod);
+
+    berths_commands_get_names_and_tags(clients[0], &stage);
+
+    // An image with the project's labels does not join it.
+    docker_ok(docker, "commit --pause=false stage-pg-1 copy");
+    docker_ok(docker, "run -d --name copy -e SERVICE_TAGS=stage copy httpd -f");
+    clients[0].expect_reachable("services/copy/80-tcp");
+    let listing = clients[0].request("GET", "services/pg?quorum=true", "").json();
+    let nodes = listing["node"]["nodes"].as_array().unwrap();
+    assert!(nodes.len() == 1 && nodes[0]["value"] == stage, "{listing}");
+
+    docker_ok(docker, "stop copy");
+    docker_ok(docker, "stop stage-pg-1");
+    while let Some(address) = next_event(&mut watch)["node"]["value"].as_str() {
+        assert_ne!(address, prod);
+    }
+    for client in clients {
+        let response = client.request("GET", PG, "");
+        assert!(
+            response.status == 404 && response.text().contains("PROJECT_pg"),
+            "{}",
+            response.text()
+        );
+        assert!(client.request("GET", "services/prod_pg", "").text().contains(&prod));
+    }
+    docker_ok(docker, "stop prod-pg-1");
+    let event = next_event(&mut foreign);
+    assert!(
+        event["node"]["value"].is_null() && event["prevNode"]["value"] == prod,
+        "{event}"
+    );
+}
+
+fn berths_commands_get_names_and_tags(app: &App, address: &str) {
+    let run = |args: &[&str]| app.inside(|| berth().run(&[&["--endpoints", &SOCKET.to_string()], args].concat()));
+    assert_eq!(run(&["lookup", "pg", "--tag", "stage"]).ok(), address);
+    let scratch = Scratch::new();
+    let template = scratch.join("template").display().to_string();
+    std::fs::write(
+        &template,
+        r#"{{range service "stage.pg"}}{{.Address}}:{{.Port}}{{end}}"#,
+    )
+    .unwrap();
+    assert_eq!(run(&["template", &template]).ok(), address);
+    let documents = app.request("GET", "services/_instances/pg", "").text();
+    assert!(
+        documents.contains("stage-pg-1") && !documents.contains("prod"),
+        "{documents}"
+    );
+}
+
+fn a_label_adds_other_keys(plain: &App, labelled: &App) {
+    let written = labelled.put("services/side/80-tcp", "ttl=600");
+    labelled.put("services/ext/1-tcp", "value=192.0.2.9:1");
+    for app in [labelled, plain] {
+        assert_eq!(app.get("services/ext/1-tcp").unwrap(), "192.0.2.9:1");
+        assert_eq!(written["value"], app.expect_reachable("services/side/80-tcp"));
+        app.expect_denied("PUT", "services/ext/2-tcp", "ttl=9", "berth.keys.register=ext");
+    }
+    for key in ["services/side/host1", "services/side/81-tcp"] {
+        labelled.put(key, "value=text");
+        assert_eq!(labelled.get(key).unwrap(), "text");
+        assert!(labelled.request("GET", "services/side", "").text().contains(key));
+        assert!(
+            plain
+                .request("GET", key, "")
+                .text()
+                .contains("berth.keys.read=/services/side/")
+        );
+        assert_eq!(labelled.request("DELETE", key, "").status, 200);
+    }
+    for advice in [
+        "PUT /services/plain/PORT-PROTOCOL",
+        "berth.keys.write=/services/plain/ ",
+    ] {
+        plain.expect_denied("PUT", "services/plain/host1", "value=1", advice);
+    }
+}
+
+fn errors_are_the_stores(app: &App) {
+    for (key, code, cause) in [
+        ("services/none/80-tcp", 100, "/services/none"),
+        ("services/ext/1-tcp/a", 104, "/services/ext/1-tcp"),
+        ("services/ext?sorted=x", 209, r#""sorted""#),
+        ("services/ext?ttl=x", 202, r#""ttl""#),
+        ("services/ext?prevIndex=x", 203, r#""prevIndex""#),
+        ("services/ext?wait=true&waitIndex=99999", 401, "/99999]"),
+    ] {
+        let error = app.request("GET", key, "").json();
+        assert!(
+            error["errorCode"] == code && error["cause"].as_str().unwrap().ends_with(cause),
+            "{error}"
+        );
+    }
+    let since = app.put("projects/stage/a", "value=1")["modifiedIndex"]
+        .as_u64()
+        .unwrap()
+        + 1;
+    let mut watch = app.watch("services/ext", &format!("progress=1&waitIndex={since}"));
+    assert_eq!(next_event(&mut watch)["action"], "progress");
+}
+
+fn an_index_of_the_previous_store_is_rejected(hosts: &mut Hosts, app: &App) {
+    (0..200).for_each(|_| put_key(hosts, 1, "services/ext/1-tcp", "192.0.2.9:1"));
+    let index = || {
+        app.request("GET", "services/none", "").json()["index"]
+            .as_u64()
+            .unwrap()
+    };
+    let before = index();
+    for directory in ["projects", "services/ext"] {
+        crate::store_request(hosts, 1, "DELETE", &format!("/v2/keys/{directory}?recursive=true"), "").unwrap();
+    }
+    hosts.join_all();
+    eventually("the new store's index", TIMEOUT, || (index() < before).then_some(()));
+    let resumed = app.request("GET", &format!("services/ext?wait=true&waitIndex={before}"), "");
+    assert_eq!(resumed.json()["errorCode"], 401);
+}
