@@ -12,7 +12,7 @@ use std::pin::Pin;
 use berth_wire::access::ClientInfo;
 use tokio::net::UnixStream;
 
-pub use container::{CallingContainer, KeysSocketServer};
+pub use container::{CallingContainer, KeysSocketServer, SelfRegistrations};
 
 /// A connection to the store that is being opened.
 pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<UnixStream>> + Send + 'a>>;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use berth_cluster::ClusterRegistration;
 use berth_docker_api::Daemon;
 use berth_engine::Engine;
+use berth_keys_socket::KeysServer;
 use berth_sdk::EtcdClient;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
@@ -33,6 +34,7 @@ pub(crate) struct AnnouncerManager {
     tcp: Vec<std::net::SocketAddr>,
     registrations: tokio::sync::watch::Receiver<Registrations>,
     confirmations: berth_engine::RegistrationAckChannel,
+    keys: Option<Arc<KeysServer>>,
     running: Mutex<Option<RunningAnnouncer>>,
 }
 
@@ -44,6 +46,7 @@ impl AnnouncerManager {
         flags: &EngineFlags,
         store: EtcdClient,
         cluster: Option<ClusterRegistration>,
+        keys: Option<Arc<KeysServer>>,
     ) -> anyhow::Result<Arc<Self>> {
         let engine: &Engine = daemon.engine();
         let manager = Arc::new(Self {
@@ -53,6 +56,7 @@ impl AnnouncerManager {
             tcp: daemon.tcp_addrs().to_vec(),
             registrations: engine.registrations(),
             confirmations: engine.registration_ack_channel(),
+            keys,
             running: Mutex::default(),
         });
         manager.restart_registration(cluster).await?;
@@ -82,7 +86,10 @@ impl AnnouncerManager {
             .with_fencing(fencing)
             .with_layouts(flags.registry_layout.clone())
             .with_engine(own_network_namespace_id(), engine.unwrap_or_default())
-            .with_observer(RegistrationResultReporter(self.confirmations.create_acker()));
+            .with_observer(RegistrationResultReporter(
+                self.confirmations.create_acker(),
+                self.keys.clone(),
+            ));
         let (stop, stopped) = oneshot::channel();
         let registrations = self.registrations.clone();
         *running = Some((stop, tokio::spawn(announcer.run(registrations, stopped))));

@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use berth_cluster::KeyCount;
 use berth_engine::ContainerAddresses;
 use berth_keys_socket::{ContainerRoutes, KeysServer};
 use berth_node::{Node, NodeConfig};
@@ -16,8 +16,6 @@ use berth_wire::access::CONTAINER_ACCESS_KEY;
 use crate::daemon::hosts::HostStore;
 use crate::daemon::links::StoreLinkResolver;
 
-/// The subdirectory of the engine's data that records self-registrations.
-const STATE_DIRECTORY: &str = "self-registered";
 /// An empty file in the directory of a new store, until the store has the setting.
 const NEW_STORE_MARKER: &str = "is-new";
 
@@ -33,14 +31,13 @@ pub(super) struct EngineStore<'a> {
 
 impl EngineStore<'_> {
     /// The server for the containers' sockets, which shares the service cache of `links`.
-    pub(super) fn keys_server(&self, links: &StoreLinkResolver, data_dir: &Path) -> Option<Arc<KeysServer>> {
+    pub(super) fn keys_server(&self, links: &StoreLinkResolver) -> Option<Arc<KeysServer>> {
         self.has_keys_sockets.then(|| {
             links.ensure_store_watcher();
             Arc::new(KeysServer::new(
                 self.client.clone(),
                 self.host.map(HostStore::connector),
                 links.services().clone(),
-                data_dir.join(STATE_DIRECTORY),
             ))
         })
     }
@@ -64,20 +61,28 @@ pub(super) async fn start_node(config: NodeConfig) -> anyhow::Result<Node> {
         && config.initial_cluster.is_none()
         && config.discovery.is_none()
         && config.discovery_srv.is_none();
-    if is_alone && !Node::exists(&directory) {
+    let is_new = is_alone && !Node::exists(&directory);
+    if is_new {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         let created = created
             .and_then(|()| File::create(&marker))
             .and_then(|_| sync_directory());
         created.with_context(|| format!("creating {}", marker.display()))?;
     }
-    let node = Node::start(config).await?;
+    let node = Node::start(config).await.inspect_err(|_| {
+        if !Node::exists(&directory) {
+            drop(fs::remove_file(&marker));
+        }
+    })?;
     if marker.exists() {
         if is_alone {
             let address = node.client_addrs().first().context("the store has no address")?;
             let store = berth_cluster::in_process_client(node.connector(), *address);
-            let written = store.set(CONTAINER_ACCESS_KEY, "on", &SetOptions::default()).await;
-            written.context("turning container access on in the new store")?;
+            // An older version ignores the marker, and may have used the store since.
+            if is_new || KeyCount::read(&store, "").await == Ok(KeyCount::default()) {
+                let written = store.set(CONTAINER_ACCESS_KEY, "on", &SetOptions::default()).await;
+                written.context("turning container access on in the new store")?;
+            }
         }
         let removed = fs::remove_file(&marker).and_then(|()| sync_directory());
         removed.with_context(|| format!("removing {}", marker.display()))?;

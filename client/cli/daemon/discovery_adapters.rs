@@ -5,15 +5,19 @@ use std::sync::Arc;
 use berth_discovery::announce::SyncObserver;
 use berth_discovery::services::LocalContainers;
 use berth_engine::{Engine, RegistrationAcker};
+use berth_keys_socket::KeysServer;
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 
-/// Notifies the engine whether its containers were successfully registered in the store.
+/// Notifies the engine and the keys sockets whether the containers were successfully registered in the store.
 #[derive(Debug)]
-pub(crate) struct RegistrationResultReporter(pub(crate) RegistrationAcker);
+pub(crate) struct RegistrationResultReporter(pub(crate) RegistrationAcker, pub(crate) Option<Arc<KeysServer>>);
 
 impl SyncObserver for RegistrationResultReporter {
     fn on_synced(&self, containers: Registrations) {
+        if let Some(keys) = &self.1 {
+            keys.on_announced(Arc::clone(&containers));
+        }
         self.0.report_applied(containers);
     }
 

@@ -284,9 +284,7 @@ async fn start_engine(
     let links = store
         .as_ref()
         .map(|store| StoreLinkResolver::new(store.client.clone(), &flags.prefix, dns.services()));
-    let keys = store
-        .as_ref()
-        .and_then(|store| store.keys_server(links.as_ref()?, data_dir));
+    let keys = store.as_ref().and_then(|store| store.keys_server(links.as_ref()?));
     let service_cache = links.as_ref().map(|links| links.services().clone());
     let services = links.map(|links| Arc::new(links) as Arc<dyn RemoteServices>);
     let host = store.as_ref().and_then(|store| store.host);
@@ -310,15 +308,17 @@ async fn start_engine(
     }
     let announcer = match store {
         None => None,
-        Some(store) => match AnnouncerManager::start(&daemon, &data_dir, flags, store.client, cluster).await {
-            Ok(announcer) => Some(announcer),
-            Err(error) => {
-                shutdown
-                    .defer_shutdown_during(daemon.shutdown(ShutdownMode::KeepContainers))
-                    .await?;
-                return Err(error);
+        Some(store) => {
+            match AnnouncerManager::start(&daemon, &data_dir, flags, store.client, cluster, keys.clone()).await {
+                Ok(announcer) => Some(announcer),
+                Err(error) => {
+                    shutdown
+                        .defer_shutdown_during(daemon.shutdown(ShutdownMode::KeepContainers))
+                        .await?;
+                    return Err(error);
+                }
             }
-        },
+        }
     };
     if let Some(keys) = &keys {
         keys.start(EngineRoutes(daemon.engine().container_addresses()));
@@ -360,17 +360,12 @@ impl RunningEngine {
             (ShutdownMode::KeepContainers, KeysAtShutdown::Keep)
         };
         if let Some(keys) = &self.keys {
-            keys.stop(stops).await;
+            keys.stop().await;
         }
         if let Some(announcer) = self.announcer {
             announcer.stop(keys_at_shutdown).await;
         }
-        let result = self.daemon.shutdown(mode).await;
-        // Containers may have registered again while they were being stopped.
-        if let Some(keys) = self.keys.filter(|_| stops) {
-            keys.stop(true).await;
-        }
-        result.context("stopping the engine")
+        self.daemon.shutdown(mode).await.context("stopping the engine")
     }
 }
 

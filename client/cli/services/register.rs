@@ -3,6 +3,7 @@
 
 mod file;
 mod health;
+mod in_container;
 mod registry;
 
 use std::fs::Metadata;
@@ -24,6 +25,7 @@ use crate::exit::{Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::terminal::{StopSignals, print_diagnostic};
 use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys};
+use berth_discovery::layout::RegistryLayout;
 use registry::LocalRegistry;
 
 /// Timeout for deleting the keys after a signal. Remaining keys expire by TTL.
@@ -40,12 +42,17 @@ pub(crate) async fn run(session: &StoreSession, args: RegisterArgs) -> Outcome {
     } else {
         log::Level::Warn
     });
+    let is_in_container = in_container::is_keys_socket(session.client()).await;
+    let has_tags = services.iter().any(|service| !service.tag.is_empty());
+    if is_in_container && (has_tags || args.registry_layout != [RegistryLayout::Plain]) {
+        print_diagnostic("tags and layouts have no effect in a container: set SERVICE_TAGS on the container");
+    }
     let (running, registrations) = watch::channel(Arc::default());
     let mut registry = LocalRegistry::new(running);
     let Some((program, program_args)) = args.command.split_first() else {
         let mut stop_signals = StopSignals::new()?;
         registry.replace(services);
-        let keys = AnnouncerHandle::spawn(session, &args, registrations);
+        let keys = AnnouncerHandle::spawn(session, &args, is_in_container, registrations);
         tokio::select! {
             failure = watch_health_and_file(&mut registry, args.file.as_deref()) => return failure,
             _ = stop_signals.next() => {}
@@ -54,7 +61,7 @@ pub(crate) async fn run(session: &StoreSession, args: RegisterArgs) -> Outcome {
         return Ok(0);
     };
     let mut signals = Signals::new()?;
-    let mut keys = Some(AnnouncerHandle::spawn(session, &args, registrations));
+    let mut keys = Some(AnnouncerHandle::spawn(session, &args, is_in_container, registrations));
     let child = Child::start(program, program_args, &[], None)?;
     registry.replace(services);
     loop {
@@ -142,18 +149,29 @@ impl AnnouncerHandle {
     fn spawn(
         session: &StoreSession,
         args: &RegisterArgs,
+        is_in_container: bool,
         registrations: watch::Receiver<berth_wire::registration::Registrations>,
     ) -> Self {
-        // Track the registered keys only in memory: if this process is killed, they expire by TTL.
-        let registered = RegisteredKeys::in_memory();
         let store = session.client().clone();
-        let announcer =
-            Announcer::new(store, &args.prefix, args.ttl, None, registered).with_layouts(args.registry_layout.clone());
         let (stop, stopped) = oneshot::channel();
-        Self {
-            announcer: tokio::spawn(announcer.run(registrations, stopped)),
-            stop,
-        }
+        let announcer = if is_in_container {
+            tokio::spawn(in_container::run(
+                store,
+                args.prefix.clone(),
+                args.ttl,
+                registrations,
+                stopped,
+            ))
+        } else {
+            // Track the registered keys only in memory: if this process is killed, they expire by TTL.
+            let announcer = Announcer::new(store, &args.prefix, args.ttl, None, RegisteredKeys::in_memory());
+            tokio::spawn(
+                announcer
+                    .with_layouts(args.registry_layout.clone())
+                    .run(registrations, stopped),
+            )
+        };
+        Self { announcer, stop }
     }
 
     /// Stops the registration task and deletes the services' keys from the store.

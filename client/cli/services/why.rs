@@ -13,6 +13,7 @@ use std::time::Duration;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::PlacementRow;
 use berth_wire::etcd::Node;
+use berth_wire::network::Mode;
 
 use crate::args::{GlobalFlags, WhyArgs};
 use crate::exit::{self, FAILED, Failure, Outcome};
@@ -40,8 +41,9 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         collect_evidence(global, session.client(), &args, placed.as_ref()),
         network::fetch_report(global)
     );
-    let evidence = evidence?;
-    let local = network::local_notes(&report.unwrap_or_default(), &evidence);
+    let (mut evidence, report) = (evidence?, report.unwrap_or_default());
+    evidence.cluster_range = report.range.filter(|_| report.mode != Mode::Off);
+    let local = network::local_notes(&report, &evidence);
     let explanation = explain(&evidence);
     if !has_quorum(session.client(), &evidence.prefix).await {
         eprint_line("the member that was asked reaches no majority of the store, so this may be out of date");
@@ -118,6 +120,7 @@ async fn collect_evidence(
         prefix,
         instances,
         reachability: routes,
+        cluster_range: None,
         keys: keys
             .into_iter()
             .filter_map(|node| Some((node.key, node.value?)))

@@ -57,7 +57,7 @@ use crate::layout::RegistryLayout;
 use diff::{DesiredKeys, plan_writes, released_primary_keys};
 use documents::instance_documents;
 pub use documents::{
-    CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, PortDocument, STATE_HEALTHY,
+    CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, PortDocument, STATE_HEALTHY, STATE_IGNORED,
 };
 pub use fencing::{Fencing, FencingConditions, RegisteredServices};
 pub use host::{engine_url, hostname};
@@ -69,7 +69,8 @@ use layouts::{HostSettings, single_writer_keys};
 pub use registered_keys::RegisteredKeys;
 pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;
 use renewal_schedule::aligned_delay;
-pub use self_registration::{SelfRegistration, engine_registers, self_document_key};
+pub use self_registration::{engine_registers, self_document_key};
+use self_registration::{layout_keys, self_registered_keys};
 pub use service_settings::{belongs_to_service, key_segment_error};
 use transactions::ChangeLogCache;
 use v3::V3Writer;
@@ -406,14 +407,17 @@ impl Announcer {
         };
         let leases = self.known.leases;
         let build_keys = |container: &Registration| {
+            let self_registered = self_registered_keys(container, host_settings);
+            let mut own = layout_keys(container, |one| single_writer_keys(one, &self.layouts, host_settings));
             let container = std::slice::from_ref(container);
             let plain = self.layouts.contains(&RegistryLayout::Plain);
             let plain = plain.then(|| desired_instances(container, host_settings.prefix, host_settings.advertised));
-            let mut own = single_writer_keys(container, &self.layouts, host_settings);
             if leases {
                 own.extend(instance_documents(container, host_settings));
+                own.extend(self_registered.own);
             }
-            let instances = plain.unwrap_or_default();
+            let mut instances = plain.unwrap_or_default();
+            instances.extend(self_registered.instances);
             ContainerKeys { instances, own }
         };
         self.key_cache.update(running, leases, build_keys);
@@ -468,7 +472,6 @@ impl Announcer {
         for directory in unsure {
             self.resync_directory(&directory).await?;
         }
-        self.exclude_self_registrations(desired).await?;
         let batches = plan_writes(desired, &self.known);
         if batches.is_empty() {
             return Ok(true);

@@ -9,9 +9,10 @@ use berth_access::{CallingContainer, StoreConnector, audit};
 use berth_discovery::services::SharedServiceCache;
 use berth_sdk::EtcdClient;
 use berth_wire::access::ClientInfo;
+use berth_wire::registration::Registrations;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::ledger::{Ledger, Registrant};
+use crate::ledger::Ledger;
 use crate::rate::RateLimit;
 use crate::response::KeysError;
 use crate::setting::Setting;
@@ -31,7 +32,8 @@ pub(crate) struct Host {
     pub(crate) services: SharedServiceCache,
     pub(crate) routes: OnceLock<Box<dyn ContainerRoutes>>,
     pub(crate) setting: Setting,
-    pub(crate) ledger: Ledger,
+    /// The containers as the announcer last wrote them.
+    pub(crate) announced: watch::Sender<Registrations>,
     pub(crate) connections: Semaphore,
 }
 
@@ -39,7 +41,7 @@ pub(crate) struct Host {
 pub(crate) struct Caller {
     pub(crate) host: Arc<Host>,
     pub(crate) container: watch::Receiver<Arc<CallingContainer>>,
-    pub(crate) registrant: Registrant,
+    pub(crate) ledger: Ledger,
     pub(crate) rate: RateLimit,
     pub(crate) view: Mutex<View>,
     pub(crate) looked_up: Notify,
@@ -48,16 +50,12 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn new(
-        host: Arc<Host>,
-        container: watch::Receiver<Arc<CallingContainer>>,
-        registrant: Registrant,
-    ) -> Self {
+    pub(crate) fn new(host: Arc<Host>, container: watch::Receiver<Arc<CallingContainer>>, ledger: Ledger) -> Self {
         Self {
             view: Mutex::new(View::new(host.services.directory())),
             host,
             container,
-            registrant,
+            ledger,
             rate: RateLimit::default(),
             looked_up: Notify::new(),
             listing: tokio::sync::Mutex::default(),

@@ -1,273 +1,163 @@
-//! Records what each container has registered, and deletes it when the container stops, is renamed or loses the
-//! address. Each container has a file with its keys and addresses, so that a later engine process can do that too.
+//! The ports that one container has registered itself. The ledger passes them to the engine, and drops each when its
+//! TTL ends or the container loses the name or address. A file keeps them for the next engine process. It needs no
+//! fsync, because no container survives a power failure.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fs, io};
 
-use berth_access::CallingContainer;
-use berth_discovery::announce::self_document_key;
-use berth_sdk::{DeleteOptions, EtcdClient, GetOptions, SdkError};
-use futures_util::StreamExt;
+use berth_access::{CallingContainer, SelfRegistrations};
+use berth_wire::registration::SelfRegisteredPort;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until};
 
 use crate::lock;
 
-/// The longest TTL, and so the longest time that a lost host's registrations remain.
-pub(crate) const MAX_TTL_SECONDS: u64 = 3600;
-/// How often records are checked and failed deletions retried.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after its expiry a record is kept, so that the store's own `expire` event comes first.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
-/// How long a shutdown tries to delete registrations. The next engine process deletes the rest.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_CONCURRENT_SWEEPS: usize = 16;
-
-type Container = watch::Receiver<Arc<CallingContainer>>;
-
-/// A key that may be in the store.
-#[derive(Debug, Clone, Copy)]
+/// One registration.
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
-    pub(crate) address: IpAddr,
-    pub(crate) expires: Instant,
-    /// Which start of the container wrote it; 0 for one before this process.
-    pub(crate) run: u64,
+    pub(crate) port: SelfRegisteredPort,
+    /// The engine registers this port anyway.
+    pub(crate) is_automatic: bool,
+    /// The PUT named no address, so another may replace one that the container loses.
+    pub(crate) has_default_address: bool,
+    /// In seconds.
+    pub(crate) ttl: u32,
+    /// The TTL starts again with the engine, since the container could not renew without one.
+    #[serde(skip, default = "Instant::now")]
+    pub(crate) renewed: Instant,
+    /// The `modifiedIndex` that the last PUT returned; 0 until one has succeeded.
+    pub(crate) index: u64,
+    /// The `modifiedIndex` that the last lookup returned.
+    #[serde(skip)]
+    pub(crate) looked_up_index: u64,
 }
 
-pub(crate) type Records = BTreeMap<String, Record>;
+impl Record {
+    pub(crate) fn expires(&self) -> Instant {
+        self.renewed + Duration::from_secs(self.ttl.into())
+    }
 
-/// The registrations of one container.
-#[derive(Debug)]
-pub(crate) struct Account {
-    file: PathBuf,
-    /// Locked during each write to the store, so that a deletion cannot overtake one.
-    pub(crate) records: tokio::sync::Mutex<Records>,
-    /// The latest run, and the container while its socket is served.
-    run: Mutex<(u64, Weak<Container>)>,
-}
-
-/// One run of a container, as the writer of its registrations.
-#[derive(Debug, Clone)]
-pub(crate) struct Registrant {
-    pub(crate) account: Arc<Account>,
-    pub(crate) run: u64,
-}
-
-/// Keeps a container's registrations until it is dropped.
-pub(crate) struct Run {
-    registrant: Registrant,
-    container: Option<Arc<Container>>,
-    ended: Arc<Notify>,
-}
-
-impl Run {
-    pub(crate) fn registrant(&self) -> Registrant {
-        self.registrant.clone()
+    /// Adapts the record to the container. Returns whether it is still valid.
+    fn revalidate(&mut self, container: &CallingContainer) -> bool {
+        if self.has_default_address
+            && !container.addresses.contains(&self.port.address.ip())
+            && let Some(first) = container.addresses.iter().find(|address| address.is_ipv4())
+        {
+            self.port.address.set_ip(*first);
+        }
+        container.addresses.contains(&self.port.address.ip())
+            && (self.is_automatic || container.service_names.contains(&self.port.service))
+            && Instant::now() < self.expires()
     }
 }
 
-impl Drop for Run {
-    fn drop(&mut self) {
-        drop(self.container.take());
-        self.ended.notify_one();
-    }
-}
+/// By `NAME/PORT-PROTOCOL`.
+type Records = BTreeMap<String, Record>;
 
 #[derive(Debug)]
 pub(crate) struct Ledger {
-    directory: PathBuf,
-    store: EtcdClient,
-    accounts: Mutex<BTreeMap<String, Arc<Account>>>,
-    ended: Arc<Notify>,
+    engine: SelfRegistrations,
+    records: Mutex<Records>,
+    /// Held from a write's check of its conditions until the store has it.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+    written: Notify,
 }
 
 impl Ledger {
-    pub(crate) fn open(directory: PathBuf, store: EtcdClient) -> Self {
-        let files = fs::read_dir(&directory).into_iter().flatten().flatten();
-        let accounts = files.filter(|file| file.path().extension().is_none()).map(|file| {
-            let records = load(&file.path()).unwrap_or_else(|error| {
-                tracing::warn!(file = %file.path().display(), %error, "self-registrations are left to their TTL");
-                Records::new()
-            });
-            (
-                file.file_name().to_string_lossy().into_owned(),
-                Account::new(file.path(), records),
-            )
-        });
-        Self {
-            accounts: Mutex::new(accounts.collect()),
-            directory,
-            store,
-            ended: Arc::default(),
-        }
-    }
-
-    pub(crate) fn begin_run(&self, container: Container) -> Run {
-        let (current, container) = (Arc::clone(&container.borrow()), Arc::new(container.clone()));
-        let mut accounts = lock(&self.accounts);
-        let account = accounts.entry(current.id.clone());
-        let account = account.or_insert_with(|| Account::new(self.directory.join(&current.id), Records::new()));
-        let mut run = lock(&account.run);
-        *run = (run.0 + u64::from(!current.is_adopted), Arc::downgrade(&container));
-        Run {
-            registrant: Registrant {
-                account: Arc::clone(account),
-                run: run.0,
-            },
-            container: Some(container),
-            ended: Arc::clone(&self.ended),
-        }
-    }
-
-    pub(crate) async fn sweep_forever(&self) {
-        loop {
-            self.sweep(false).await;
-            drop(timeout(SWEEP_INTERVAL, self.ended.notified()).await);
-        }
-    }
-
-    /// Sweeps a last time.
-    pub(crate) async fn close(&self, deletes_all: bool) {
-        drop(timeout(CLOSE_TIMEOUT, self.sweep(deletes_all)).await);
-    }
-
-    async fn sweep(&self, deletes_all: bool) {
-        let mut accounts = Vec::new();
-        lock(&self.accounts).retain(|_, account| {
-            let is_in_use = Arc::strong_count(account) > 1;
-            let has_records = !account.records.try_lock().is_ok_and(|records| records.is_empty());
-            accounts.extend(has_records.then(|| Arc::clone(account)));
-            is_in_use || has_records
-        });
-        let sweeps =
-            futures_util::stream::iter(accounts).for_each_concurrent(MAX_CONCURRENT_SWEEPS, |account| async move {
-                account.sweep(&self.store, deletes_all).await;
-            });
-        sweeps.await;
-    }
-}
-
-impl Account {
-    fn new(file: PathBuf, records: Records) -> Arc<Self> {
-        Arc::new(Self {
-            file,
-            records: records.into(),
-            run: Mutex::default(),
-        })
-    }
-
-    /// The container, unless this run has ended.
-    pub(crate) fn container_in_run(&self, run: u64) -> Option<Arc<CallingContainer>> {
-        let current = lock(&self.run);
-        let container = current.1.upgrade().filter(|_| current.0 == run)?;
-        Some(Arc::clone(&container.borrow()))
-    }
-
-    fn is_valid(&self, key: &str, record: &Record) -> bool {
-        self.container_in_run(record.run).is_some_and(|container| {
-            container.addresses.contains(&record.address)
-                && container
-                    .service_names
-                    .iter()
-                    .any(|name| key.rsplit('/').nth(1) == Some(name))
-                && Instant::now() < record.expires + EXPIRY_MARGIN
-        })
-    }
-
-    async fn sweep(&self, store: &EtcdClient, deletes_all: bool) {
-        let mut records = self.records.lock().await;
-        let stale = records
-            .iter()
-            .filter(|(key, record)| deletes_all || !self.is_valid(key, record));
-        let stale: Vec<String> = stale.map(|(key, _)| key.clone()).collect();
-        let count = records.len();
-        for key in stale {
-            if let Err(error) = delete(store, &key).await {
-                tracing::debug!(key, error = error.chain(), "cannot delete a self-registration yet");
-                break;
+    pub(crate) fn open(engine: SelfRegistrations, container: &CallingContainer) -> Self {
+        let loaded = if container.is_adopted {
+            fs::read(&engine.file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+        } else {
+            fs::remove_file(&engine.file).map(|()| Records::new())
+        };
+        let records = loaded.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(file = %engine.file.display(), %error, "cannot restore self-registrations");
             }
-            records.remove(&key);
+            Records::new()
+        });
+        let ledger = Self {
+            engine,
+            records: Mutex::new(records),
+            turn: tokio::sync::Mutex::default(),
+            written: Notify::new(),
+        };
+        ledger.retain(|_, record| record.revalidate(container));
+        ledger
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.records).len()
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Record> {
+        lock(&self.records).get(name).cloned()
+    }
+
+    pub(crate) fn note_lookup(&self, name: &str, index: u64) {
+        if let Some(record) = lock(&self.records).get_mut(name) {
+            record.looked_up_index = index;
         }
+    }
+
+    /// Changes nothing on an error. A plain renewal does not touch the disk.
+    pub(crate) fn put(&self, name: &str, record: Record) -> io::Result<()> {
+        let mut records = lock(&self.records);
+        if serde_json::to_vec(&records.get(name))? != serde_json::to_vec(&record)? {
+            let mut planned = records.clone();
+            planned.insert(name.to_owned(), record.clone());
+            save(&self.engine.file, &planned)?;
+        }
+        records.insert(name.to_owned(), record);
+        self.publish(&records);
+        self.written.notify_one();
+        Ok(())
+    }
+
+    /// Works even on a full disk.
+    pub(crate) fn retain(&self, keep: impl Fn(&str, &mut Record) -> bool) {
+        let (mut records, file) = (lock(&self.records), &self.engine.file);
+        let count = records.len();
+        records.retain(|name, record| keep(name, record));
         if records.len() < count
-            && let Err(error) = self.save(&records).await
+            && let Err(error) = save(file, &records)
         {
-            tracing::warn!(file = %self.file.display(), %error, "cannot record self-registrations");
+            tracing::warn!(file = %file.display(), %error, "cannot record self-registrations");
+            // The next engine process must not bring the dropped ones back.
+            drop(fs::remove_file(file));
+        }
+        self.publish(&records);
+    }
+
+    fn publish(&self, records: &Records) {
+        let own = records.values().filter(|record| !record.is_automatic);
+        let ports: Vec<SelfRegisteredPort> = own.map(|record| record.port.clone()).collect();
+        self.engine
+            .ports
+            .send_if_modified(|known| std::mem::replace(known, ports) != *known);
+    }
+
+    pub(crate) async fn sweep_forever(&self, mut container: watch::Receiver<Arc<CallingContainer>>) {
+        loop {
+            let next = lock(&self.records).values().map(Record::expires).min();
+            tokio::select! {
+                () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
+                () = self.written.notified() => {}
+                Ok(()) = container.changed() => {}
+            }
+            let _turn = self.turn.lock().await;
+            let current = Arc::clone(&container.borrow());
+            self.retain(|_, record| record.revalidate(&current));
         }
     }
-
-    pub(crate) async fn save(&self, records: &Records) -> io::Result<()> {
-        let addresses = records
-            .iter()
-            .map(|(key, record)| (key.clone(), record.address))
-            .collect();
-        let file = self.file.clone();
-        tokio::task::spawn_blocking(move || save(&file, &addresses)).await?
-    }
 }
 
-/// Deletes a key, its document, and their directories if they are empty.
-async fn delete(store: &EtcdClient, key: &str) -> Result<(), SdkError> {
-    let options = DeleteOptions {
-        dir: true,
-        ..DeleteOptions::default()
-    };
-    let unless_rejected = |error: SdkError| if error.is_store_refusal() { Ok(None) } else { Err(error) };
-    for key in [key.to_owned(), self_document_key(key).unwrap_or_else(|| key.to_owned())] {
-        store
-            .delete(&key, &DeleteOptions::default())
-            .await
-            .map(Some)
-            .or_else(unless_rejected)?;
-        // `dir=true` would also delete an operator's key of that name.
-        let directory = key.rsplit_once('/').unwrap_or_default().0;
-        let listing = store
-            .get(directory, GetOptions::default())
-            .await
-            .map(Some)
-            .or_else(unless_rejected)?;
-        if listing.is_some_and(|listing| listing.event.node.dir && listing.event.node.nodes.is_empty()) {
-            store
-                .delete(directory, &options)
-                .await
-                .map(Some)
-                .or_else(unless_rejected)?;
-        }
-    }
-    Ok(())
-}
-
-fn load(file: &Path) -> io::Result<Records> {
-    let addresses: BTreeMap<String, IpAddr> = serde_json::from_slice(&fs::read(file)?)?;
-    let expires = Instant::now() + Duration::from_secs(MAX_TTL_SECONDS);
-    Ok(addresses
-        .into_iter()
-        .map(|(key, address)| {
-            (
-                key,
-                Record {
-                    address,
-                    expires,
-                    run: 0,
-                },
-            )
-        })
-        .collect())
-}
-
-fn save(file: &Path, addresses: &BTreeMap<String, IpAddr>) -> io::Result<()> {
-    if addresses.is_empty() {
-        return fs::remove_file(file);
-    }
-    let (directory, temporary) = (file.with_file_name(""), file.with_extension("new"));
-    fs::create_dir_all(&directory)?;
-    let mut new = File::create(&temporary)?;
-    new.write_all(&serde_json::to_vec(addresses)?)?;
-    new.sync_data()?;
-    fs::rename(temporary, file)?;
-    File::open(directory)?.sync_all()
+fn save(file: &Path, records: &Records) -> io::Result<()> {
+    let temporary = file.with_extension("new");
+    fs::write(&temporary, serde_json::to_vec(records)?)?;
+    fs::rename(temporary, file)
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   listener ─┬► routes ─┬► lookup ► view ► service cache
-//!             │          ├► register ► ledger ► store, as the host
+//!             │          ├► register ► ledger ► engine ► announcer
 //!             │          └► forward ──────────► store, as the container
 //!             └► grpc ────────────────────────► store, as the container
 //! ```
@@ -24,14 +24,14 @@ mod setting;
 mod view;
 
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use berth_access::{CallingContainer, KeysSocketServer, StoreConnector};
+use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations, StoreConnector};
 use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
 use berth_discovery::services::SharedServiceCache;
 use berth_sdk::EtcdClient;
+use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -48,18 +48,12 @@ pub struct KeysServer {
 
 impl KeysServer {
     /// Creates the server. `store` has the host's permissions, and the caller keeps `services` in sync. Without a
-    /// `connector` the store is external, and containers get only lookups and registration. `state_dir` records
-    /// the self-registrations.
+    /// `connector` the store is external, and containers get only lookups and registration.
     #[must_use]
-    pub fn new(
-        store: EtcdClient,
-        connector: Option<Arc<dyn StoreConnector>>,
-        services: SharedServiceCache,
-        state_dir: PathBuf,
-    ) -> Self {
+    pub fn new(store: EtcdClient, connector: Option<Arc<dyn StoreConnector>>, services: SharedServiceCache) -> Self {
         let store = store.keeping_connections_for(IDLE_CONNECTION_TIMEOUT);
         let host = Host {
-            ledger: Ledger::open(state_dir, store.clone()),
+            announced: watch::Sender::default(),
             store,
             connector,
             services,
@@ -73,23 +67,24 @@ impl KeysServer {
         }
     }
 
-    /// Starts to respond. Call it once the engine has reopened the sockets of its running containers.
+    /// Starts to respond.
     pub fn start(&self, routes: impl ContainerRoutes + 'static) {
         self.host.routes.get_or_init(|| Box::new(routes));
         let host = Arc::clone(&self.host);
         lock(&self.tasks).spawn(async move {
-            tokio::join!(
-                host.setting.follow(&host.store, host.connector.is_none()),
-                host.ledger.sweep_forever()
-            );
+            host.setting.follow(&host.store, host.connector.is_none()).await;
         });
     }
 
-    /// Call it before the engine shuts down, which closes the sockets even of containers that keep running.
-    pub async fn stop(&self, stops_containers: bool) {
+    /// Call it whenever the announcer has written these containers' keys. Self-registrations wait for that.
+    pub fn on_announced(&self, containers: Registrations) {
+        self.host.announced.send_replace(containers);
+    }
+
+    /// Stops following the store.
+    pub async fn stop(&self) {
         let mut tasks = std::mem::take(&mut *lock(&self.tasks));
         tasks.shutdown().await;
-        self.host.ledger.close(stops_containers).await;
     }
 }
 
@@ -98,12 +93,16 @@ impl KeysSocketServer for KeysServer {
         &self,
         container: watch::Receiver<Arc<CallingContainer>>,
         listener: TcpListener,
+        registrations: SelfRegistrations,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let run = self.host.ledger.begin_run(container.clone());
-        let caller = Arc::new(Caller::new(Arc::clone(&self.host), container, run.registrant()));
+        let ledger = Ledger::open(registrations, &container.borrow());
+        let caller = Arc::new(Caller::new(Arc::clone(&self.host), container, ledger));
         Box::pin(async move {
-            let _run = run;
-            tokio::join!(listener::serve(&caller, listener), lookup::record_events(&caller));
+            tokio::join!(
+                listener::serve(&caller, listener),
+                lookup::record_events(&caller),
+                caller.ledger.sweep_forever(caller.container.clone())
+            );
         })
     }
 }

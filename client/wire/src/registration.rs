@@ -1,11 +1,15 @@
 //! Service discovery data for a container or process: its addresses and health.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Maximum service name length. It matches the file name limit, since service names often become file names.
 #[doc(hidden)]
 pub const MAX_NAME_BYTES: usize = 255;
+
+/// Starts the entries of [`Registration::service_variables`] that hold self-registered ports. No variable has it.
+const SELF_REGISTERED_PREFIX: &str = "self/";
 
 /// All registered containers, sorted by ID. Unchanged entries share their `Arc` with the previous list.
 pub type Registrations = Arc<Vec<Arc<Registration>>>;
@@ -40,6 +44,31 @@ impl Registration {
     #[must_use]
     pub fn is_found(&self) -> bool {
         self.state == InstanceState::Healthy
+    }
+
+    /// Adds a port that the container has registered itself.
+    #[doc(hidden)]
+    pub fn add_self_registered(&mut self, port: &SelfRegisteredPort) {
+        let SelfRegisteredPort {
+            service,
+            protocol,
+            address,
+        } = port;
+        let name = format!("{SELF_REGISTERED_PREFIX}{service}/{protocol}/{address}");
+        self.service_variables.insert(name, String::new());
+    }
+
+    /// The ports that the container has registered itself. They are not among its `endpoints`.
+    #[doc(hidden)]
+    pub fn self_registered(&self) -> impl Iterator<Item = SelfRegisteredPort> {
+        self.service_variables.keys().filter_map(|name| {
+            let mut parts = name.strip_prefix(SELF_REGISTERED_PREFIX)?.split('/');
+            Some(SelfRegisteredPort {
+                service: parts.next()?.to_owned(),
+                protocol: parts.next()?.to_owned(),
+                address: parts.next()?.parse().ok()?,
+            })
+        })
     }
 }
 
@@ -84,6 +113,18 @@ pub struct RegisteredPort {
     pub address: Option<String>,
     /// The host `ip:port`, if the port is published.
     pub published: Option<String>,
+}
+
+/// A port that a container has registered at its keys socket.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct SelfRegisteredPort {
+    /// The name that it is registered under.
+    pub service: String,
+    /// `tcp`, `udp` or `sctp`.
+    pub protocol: String,
+    /// One of the container's own addresses, and the port.
+    pub address: SocketAddr,
 }
 
 /// Why a string is not a valid, non-hidden key path segment; `None` if it is.

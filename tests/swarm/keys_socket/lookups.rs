@@ -14,6 +14,7 @@ fn containers_find_and_register_only_what_is_theirs() {
     let client = App::find(&hosts.docker(GATEWAY)[0], "in-bridge");
     nobody_writes_for_another(&hosts, &web, &client);
     a_registration_is_followed_until_its_container_stops(&hosts, &client);
+    super::registration::check(&hosts);
     a_project_finds_its_own_service(&hosts);
     registrations_and_watches_span_an_engine_restart(&mut hosts, &client);
 
@@ -78,13 +79,14 @@ fn nobody_writes_for_another(hosts: &Hosts, web: &App, app: &App) {
             "ttl=9&value=192.0.2.254:80",
             "192.0.2.254 is not its address",
         ),
-        ("GET", "services/_instances?recursive=true", "", "berth.keys.read="),
+        ("GET", "services/_changes?recursive=true", "", "berth.keys.read="),
         ("GET", "config/password", "", "berth.keys.read="),
         ("GET", "containers/web/a", "", "berth.keys.read="),
     ] {
         app.expect_denied(method, key, form, cause);
     }
-    web.expect_denied("PUT", "services/web/80-tcp", "ttl=9", "the engine registers");
+    assert_eq!(web.request("PUT", "services/web/80-tcp", "ttl=1").status, 200);
+    web.expect_denied("DELETE", "services/web/80-tcp", "", "the engine registers");
     let address = hosts.docker(0)[0].inspect("web", "/NetworkSettings/IPAddress");
     for (header, cause) in [
         (("X-Forwarded-For", &*address), "in-bridge"),
@@ -134,28 +136,26 @@ fn a_registration_is_followed_until_its_container_stops(hosts: &Hosts, client: &
     assert_eq!(client.etcdctl("2", &format!("--no-sync get {key}")).ok(), address);
     let lookup = ["--endpoints", &SOCKET.to_string(), "lookup", "api"];
     assert_eq!(client.inside(|| berth().run(&lookup)).ok(), address);
-    let names = docker_ok(&hosts.docker(GATEWAY)[0], "exec in-bridge nslookup -type=a api.berth");
+    let names = docker_ok(&hosts.docker(GATEWAY)[0], "exec in-bridge busybox nslookup -type=a api.berth");
     let has_record = |address: &str| names.split_whitespace().any(|ip| address == format!("{ip}:80"));
     assert!(
         has_record(&address) && !has_record(&hidden.get(key).unwrap()),
         "{names}"
     );
 
-    // The engine's instance leaves without handing its key to one that registered itself.
-    App::run(near, "exposed", "--expose 80 -l berth.service=api");
-    assert_eq!(next_event(&mut watch)["node"]["key"], format!("/{key}"));
-    docker_ok(near, "stop exposed");
-    assert!(next_event(&mut watch)["node"]["value"].is_null());
+    // A renewal is no event. Then `api` takes over the primary key.
     api.put(key, "ttl=600&refresh=true");
     assert_eq!(hidden.request("DELETE", key, "").status, 200);
     assert_eq!(hidden.get(key), None);
+    assert_eq!(next_event(&mut watch)["node"]["key"], format!("/{key}"));
+    assert!(next_event(&mut watch)["node"]["value"].is_null());
 
     let open = [api.watch("containers/api/a", ""), hidden.watch("services/none", "")];
     docker_ok(near, "stop api hidden");
     open.into_iter().for_each(expect_closed);
     let event = next_event(&mut watch);
     assert!(
-        event["action"] == "delete" && event["node"]["key"] == written["key"],
+        event["action"] == "compareAndDelete" && event["node"]["key"] == format!("/{key}"),
         "{event}"
     );
     for directory in ["/v2/keys/services/api", "/v2/keys/services/_instances/api"] {
@@ -179,6 +179,7 @@ fn a_project_finds_its_own_service(hosts: &Hosts) {
     docker_ok(&cluster_docker_cli(hosts, 0), service);
     apps[1].expect_reachable("services/cache/80-tcp");
     apps[0].expect_reachable("services/shop_cache/80-tcp");
+    assert_eq!(apps[0].get("services/cache/80-tcp"), None);
 }
 
 fn registrations_and_watches_span_an_engine_restart(hosts: &mut Hosts, client: &App) {
@@ -196,12 +197,23 @@ fn registrations_and_watches_span_an_engine_restart(hosts: &mut Hosts, client: &
         nix::sys::signal::SIGKILL,
     )
     .unwrap();
-    let deleted = store_request(hosts, 0, "DELETE", "/v2/keys/services/manual/80-tcp", "").unwrap();
+    put_key(hosts, 0, "services/added/80-tcp", "192.0.2.1:81");
+    store_request(hosts, 0, "DELETE", "/v2/keys/services/manual/80-tcp", "").unwrap();
     hosts.start_host(GATEWAY, "host3");
 
     client.expect_reachable("services/kept/80-tcp");
-    let mut resumed = client.watch("services/manual", &format!("recursive=true&waitIndex={since}"));
-    assert_eq!(next_event(&mut resumed)["node"], deleted["node"]);
+    let resumed = client.request(
+        "GET",
+        &format!("services/manual?wait=true&recursive=true&waitIndex={since}"),
+        "",
+    );
+    assert_eq!(
+        resumed.json()["errorCode"],
+        401,
+        "a deletion cannot be filtered any more"
+    );
+    let mut resumed = client.watch("services/added", &format!("recursive=true&waitIndex={since}"));
+    assert_eq!(next_event(&mut resumed)["node"]["value"], "192.0.2.1:81");
     let expect_gone = |name| {
         eventually(&format!("the end of {name}"), TIMEOUT, || {
             registered_addresses(hosts, 0, name).is_empty().then_some(())

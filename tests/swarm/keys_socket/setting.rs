@@ -42,6 +42,14 @@ fn access_is_on_only_in_a_new_store_and_follows_the_cluster() {
     let store = Store::start(&berth(), &scratch);
     berth().run(&["--endpoints", &store.url(), "backup", &old]).ok();
     restore(&mut hosts, &old);
+    put_key(&hosts, 0, "projects/shop/_password", "private");
+    // A marker that an interrupted first start left to an older version.
+    assert!(hosts.process(0).stop().success());
+    std::fs::write(hosts.path(0, "data/store/is-new"), "").unwrap();
+    hosts.start_host(0, "host0");
+    hosts
+        .run_berth(0, &["access", "containers", "on"])
+        .assert_fails("hidden keys");
     put_key(&hosts, 0, "containers/app0/password", "private");
     expect_access(&hosts, 0, &apps[0], "off");
     apps[0].expect_denied("GET", "containers/app0/password", "", OFF);
@@ -55,11 +63,16 @@ fn access_is_on_only_in_a_new_store_and_follows_the_cluster() {
     hosts.join_all();
     expect_closed(watch);
     expect_access(&hosts, 1, &apps[1], "off");
-    hosts.run_berth(1, &turn_on).ok();
+    let warnings = hosts.run_berth(1, &turn_on).stderr;
+    for expected in ["cannot join this cluster", "until you recreate them"] {
+        assert!(warnings.contains(expected), "{warnings}");
+    }
+    assert!(hosts.log(1).contains("action=access.containers object=\"on\""));
     expect_access(&hosts, 0, &apps[0], "on");
     expect_access(&hosts, 1, &apps[1], "on");
     assert_eq!(apps[0].get("containers/app0/password").unwrap(), "private");
     apps[0].put("services/app0/80-tcp", "ttl=600");
+    apps[1].put("services/app1/80-tcp", "ttl=600");
     let watches = [
         apps[0].watch("services/none", ""),
         apps[1].watch("containers/app1/a", ""),
@@ -69,6 +82,9 @@ fn access_is_on_only_in_a_new_store_and_follows_the_cluster() {
 
     hosts.run_berth(1, &["leave"]).ok();
     expect_access(&hosts, 1, &apps[1], "on");
+    eventually("the end of the leaving host's registration", TIMEOUT, || {
+        crate::registered_addresses(&hosts, 0, "app1").is_empty().then_some(())
+    });
     let written = apps[1].put("services/app1/80-tcp", "ttl=600");
     assert_eq!(written["value"], apps[1].expect_reachable("services/app1/80-tcp"));
 }
@@ -96,7 +112,7 @@ fn an_engine_with_etcd_offers_only_lookups_and_registration() {
     let written = app.put("services/api/80-tcp", "ttl=600");
     assert_eq!(next_event(&mut watch)["node"]["value"], written["value"]);
     app.put("services/api/80-tcp", "ttl=1&refresh=true");
-    assert_eq!(next_event(&mut watch)["action"], "expire");
+    assert_eq!(next_event(&mut watch)["action"], "compareAndDelete");
     app.expect_denied("PUT", "containers/api/a", "value=1", "only lookups and registration");
     app.etcdctl("3", "get /containers/api/a")
         .assert_fails("only lookups and registration");

@@ -97,7 +97,7 @@ fn undiscoverable_reason(container: &ContainerInspect) -> Option<String> {
             status => format!("it is {status}, with exit code {code}"),
         })
     } else if !has_ports {
-        Some("it has no ports: publish one with -p, or name one with --expose".to_owned())
+        Some("it has no ports: publish one with -p, name one with --expose, or let it register one".to_owned())
     } else if container.host_config.network_mode == "none" {
         Some("it has no network".to_owned())
     } else if config.env.iter().any(|variable| ignored(variable)) || config.labels.contains_key("SERVICE_IGNORE") {

@@ -1,13 +1,16 @@
 //! Turns store and engine data about a name into a readable explanation. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
 
+use berth_wire::network::Cidr;
 use serde::Serialize;
 
 use super::engine::ContainerLookup;
 use crate::terminal::escape_as_single_line;
 use berth_discovery::announce::{
-    ChangeLogEntry, InstanceDocument, STATE_HEALTHY, key_segment_error, parse_endpoint_key, why_unreachable,
+    ChangeLogEntry, InstanceDocument, STATE_HEALTHY, STATE_IGNORED, key_segment_error, parse_endpoint_key,
+    why_unreachable,
 };
 use berth_discovery::reachability::{Reachability, unreachable_message};
 
@@ -28,6 +31,8 @@ pub(super) struct DiscoveryEvidence {
     /// Whether this host can reach each service instance, keyed by instance ID and address. A missing entry
     /// means reachable.
     pub(super) reachability: BTreeMap<(String, String), Reachability>,
+    /// The addresses of the cluster network, if it is on.
+    pub(super) cluster_range: Option<Cidr>,
     /// The registration keys and values of the queried service. If the query names an instance, those of the
     /// services it belongs to.
     pub(super) keys: BTreeMap<String, String>,
@@ -83,9 +88,17 @@ pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
 
 /// Builds the explanation from the collected evidence.
 pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
+    // A container sets `SERVICE_IGNORE` in order to register itself.
+    let is_taken_over = |one: &InstanceDocument| {
+        let replaces = |other: &InstanceDocument| {
+            other.id == one.id && other.service == one.service && other.state != STATE_IGNORED
+        };
+        one.state == STATE_IGNORED && evidence.instances.iter().any(replaces)
+    };
     let mut instances: Vec<InstanceDiagnosis> = evidence
         .instances
         .iter()
+        .filter(|instance| !is_taken_over(instance))
         .map(|instance| diagnose_instance(evidence, instance))
         .collect();
     instances.extend(diagnose_keys_without_metadata(evidence));
@@ -145,7 +158,7 @@ fn diagnose_instance(evidence: &DiscoveryEvidence, instance: &InstanceDocument) 
         if [first, own].contains(&Some(&port.address)) {
             let reachability = evidence.reachability.get(&(instance.id.clone(), port.address.clone()));
             if reachability.is_some_and(|reachability| *reachability != Reachability::Reachable) {
-                missing = missing.or(Some(unreachable_message(&instance.host, &port.address)));
+                missing = missing.or(Some(who_reaches(evidence, &instance.host, &port.address)));
             }
             if reachability != Some(&Reachability::Shadowed) && !verdict.addresses.contains(&port.address) {
                 verdict.addresses.push(port.address.clone());
@@ -165,6 +178,18 @@ fn diagnose_instance(evidence: &DiscoveryEvidence, instance: &InstanceDocument) 
         verdict.reason = missing;
     }
     verdict
+}
+
+/// Explains an address that this machine does not reach.
+fn who_reaches(evidence: &DiscoveryEvidence, host: &str, address: &str) -> String {
+    match (evidence.cluster_range, address.parse::<SocketAddrV4>()) {
+        (Some(range), Ok(parsed)) if range.contains(*parsed.ip()) => {
+            format!(
+                "{address} is in the cluster network, and this machine is not: publish the port to reach it from here"
+            )
+        }
+        _ => unreachable_message(host, address),
+    }
 }
 
 /// Explains the service's keys that have no instance metadata, such as those written by older engines, other

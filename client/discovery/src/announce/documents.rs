@@ -29,7 +29,7 @@ const MAX_PORTS: usize = 1000;
 pub const STATE_HEALTHY: &str = "healthy";
 
 /// The state of an instance excluded by `SERVICE_IGNORE`. Its tags and attributes are not published.
-const STATE_IGNORED: &str = "ignored";
+pub const STATE_IGNORED: &str = "ignored";
 
 /// The state name of a service instance that no longer runs. Appears only in a service's log of recent state changes.
 const STATE_STOPPED: &str = "stopped";
@@ -55,6 +55,9 @@ pub struct InstanceDocument {
     pub network: String,
     /// The image reference as given by the client.
     pub image: String,
+    /// The container's stack or Compose project, if any. Unlike a tag, an image cannot set it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub project: String,
     /// The instance's service tags.
     pub tags: Vec<String>,
     /// Custom attributes: the container's `SERVICE_*` settings that have no reserved meaning.
@@ -155,8 +158,23 @@ fn build_instance_document(
     endpoints: &[&RegisteredPort],
     host_settings: HostSettings<'_>,
 ) -> Option<SingleWriterKey> {
+    let document = describe_instance(container, service, endpoints, host_settings)?;
+    Some(SingleWriterKey {
+        key: format!("{}/{INSTANCES_SUBDIR}/{service}/{}", host_settings.prefix, document.id),
+        value: serde_json::to_string(&document).ok()?,
+        container: document.id,
+    })
+}
+
+pub(super) fn describe_instance(
+    container: &Registration,
+    service: &str,
+    endpoints: &[&RegisteredPort],
+    host_settings: HostSettings<'_>,
+) -> Option<InstanceDocument> {
     let id = container.container_id.get(..SHORT_ID_LEN)?;
-    let texts = InstanceMetadata::from_settings(&ServiceSettings::new(container, endpoints.first()?.port));
+    let settings = ServiceSettings::new(container, endpoints.first()?.port);
+    let texts = InstanceMetadata::from_settings(&settings);
     let (state, mut reason) = state_and_reason(container, endpoints, host_settings);
     if state == STATE_HEALTHY {
         let notes = texts.omitted.iter().cloned().chain(port_limit_warning(endpoints));
@@ -183,6 +201,7 @@ fn build_instance_document(
             String::new()
         },
         image: container.image.clone(),
+        project: settings.project().to_owned(),
         tags: texts.tags,
         attributes: attributes.map(|(name, value)| (name, value.to_owned())).collect(),
         ports,
@@ -194,11 +213,7 @@ fn build_instance_document(
         document.tags.clear();
         document.attributes.clear();
     }
-    Some(SingleWriterKey {
-        key: format!("{}/{INSTANCES_SUBDIR}/{service}/{id}", host_settings.prefix),
-        value: serde_json::to_string(&document).ok()?,
-        container: id.to_owned(),
-    })
+    Some(document)
 }
 
 fn build_port_document(
@@ -276,7 +291,7 @@ pub(super) fn change_log_entries(
     let mut changes: BTreeMap<String, Vec<ChangeLogEntry>> = BTreeMap::new();
     let directory = format!("{prefix}/{INSTANCES_SUBDIR}/");
     for write in writes {
-        let Some((service, _)) = write.key.strip_prefix(&directory).and_then(|key| key.split_once('/')) else {
+        let Some((service, name)) = write.key.strip_prefix(&directory).and_then(|key| key.split_once('/')) else {
             continue;
         };
         let document =
@@ -295,7 +310,10 @@ pub(super) fn change_log_entries(
                     .filter_map(|other| document(&other.to))
                     .find(|other| other.id == gone.id && other.name != gone.name)
                     .map_or_else(
-                        || "it does not run any more".to_owned(),
+                        || match name.split_once('.') {
+                            Some((_, port)) => format!("it no longer registers {port} itself"),
+                            None => "it does not run any more".to_owned(),
+                        },
                         |other| format!("it was renamed to {}", other.name),
                     ),
                 ..gone

@@ -1,67 +1,116 @@
-//! The keys of a container that registers itself: `PREFIX/NAME/PORT-PROTOCOL.ID`, and an instance document at
-//! `PREFIX/_instances/NAME/ID.PORT-PROTOCOL`, from which other hosts learn who reaches the address.
+//! The keys of a port that a container registers itself: those of an exposed port, but only under the name that it
+//! chose, and with an instance document of its own at `PREFIX/_instances/NAME/ID.PORT-PROTOCOL`.
 
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, HashSet};
 
-use berth_sdk::GetOptions;
 use berth_wire::registration::{RegisteredPort, Registration};
 
-use super::diff::{DesiredKeys, released_primary_keys};
-use super::documents::{INSTANCES_SUBDIR, InstanceDocument, PortDocument, STATE_HEALTHY};
-use super::host::hostname;
-use super::instances::primary_key_of;
+use super::documents::{INSTANCES_SUBDIR, STATE_HEALTHY, describe_instance};
+use super::instances::{Instance, SHORT_ID_LEN, address_to_register};
+use super::key_cache::ContainerKeys;
+use super::layouts::{HostSettings, SingleWriterKey};
 use super::service_settings::{ServiceSettings, task_service};
-use super::transactions::now_rfc3339;
-use super::{Announcer, StoreUnavailable};
-use crate::reachability::own_network_namespace_id;
 
-/// One port that a container registers.
-#[derive(Debug, Clone, Copy)]
-pub struct SelfRegistration<'a> {
-    /// The name to register under.
-    pub service: &'a str,
-    /// `tcp`, `udp` or `sctp`.
-    pub protocol: &'a str,
-    /// One of the container's own addresses, and the port.
-    pub address: SocketAddr,
-    /// The short container ID.
-    pub id: &'a str,
-    /// The container's name.
-    pub name: &'a str,
-    /// The container's image.
-    pub image: &'a str,
-    /// Its Compose project or stack.
-    pub project: Option<&'a str>,
-}
-
-impl SelfRegistration<'_> {
-    /// The instance document, as JSON.
-    pub fn document(&self) -> String {
-        let document = InstanceDocument {
-            service: self.service.to_owned(),
-            name: self.name.to_owned(),
-            id: self.id.to_owned(),
-            host: hostname(),
-            network: own_network_namespace_id().to_owned(),
-            image: self.image.to_owned(),
-            tags: self.project.map(str::to_owned).into_iter().collect(),
-            ports: vec![PortDocument {
-                port: self.address.port(),
-                protocol: self.protocol.to_owned(),
-                address: self.address.to_string(),
-                bridge: true,
-                direct: String::new(),
-            }],
-            state: STATE_HEALTHY.to_owned(),
-            reason: "it registered itself".to_owned(),
-            since: now_rfc3339(),
-            ..InstanceDocument::default()
-        };
-        serde_json::to_string(&document).unwrap_or_default()
+/// The self-registered ports that the engine would not register anyway.
+fn ports_by_service(container: &Registration) -> BTreeMap<String, Vec<RegisteredPort>> {
+    let mut services: BTreeMap<String, Vec<RegisteredPort>> = BTreeMap::new();
+    for own in container.self_registered() {
+        let (port, protocol) = (own.address.port(), own.protocol);
+        if !engine_registers(container, &own.service, port, &protocol) {
+            let exposed = container
+                .endpoints
+                .iter()
+                .find(|found| found.port == port && found.protocol == protocol);
+            services.entry(own.service).or_default().push(RegisteredPort {
+                port,
+                protocol,
+                address: Some(own.address.to_string()),
+                published: exposed.and_then(|exposed| exposed.published.clone()),
+            });
+        }
     }
+    services
 }
 
-/// The key of the document that belongs to a self-registration's key.
+/// The container as if its settings registered just `ports`, as `service`.
+fn as_exposed(container: &Registration, service: &str, ports: &[RegisteredPort]) -> Registration {
+    let mut exposed = container.clone();
+    let mut set = |name: String, value: &str| exposed.service_variables.insert(name, value.to_owned());
+    // Its other ports stay in the list, because some layouts add the port to the name if there are several.
+    exposed
+        .endpoints
+        .retain(|other| ports.iter().all(|own| own.port != other.port));
+    for other in &exposed.endpoints {
+        set(format!("SERVICE_{}_IGNORE", other.port), "1");
+    }
+    set("SERVICE_IGNORE".to_owned(), "");
+    for own in ports {
+        set(format!("SERVICE_{}_IGNORE", own.port), "");
+        set(format!("SERVICE_{}_NAME", own.port), service);
+    }
+    exposed.endpoints.extend_from_slice(ports);
+    exposed
+}
+
+/// Builds the keys of the additional layouts, for exposed and self-registered ports.
+pub(super) fn layout_keys(
+    container: &Registration,
+    build: impl Fn(&[Registration]) -> Vec<SingleWriterKey>,
+) -> Vec<SingleWriterKey> {
+    let mut keys = build(std::slice::from_ref(container));
+    for (service, ports) in ports_by_service(container) {
+        // A port with two names has only one Traefik router.
+        let taken: HashSet<String> = keys.iter().map(|own| own.key.clone()).collect();
+        let more = build(&[as_exposed(container, &service, &ports)]);
+        keys.extend(more.into_iter().filter(|own| !taken.contains(&own.key)));
+    }
+    keys
+}
+
+/// The `plain` keys of a container's self-registered ports, whatever the layouts. `own` has the documents.
+pub(super) fn self_registered_keys(container: &Registration, host_settings: HostSettings<'_>) -> ContainerKeys {
+    let mut keys = ContainerKeys::default();
+    let id = container.container_id.get(..SHORT_ID_LEN).unwrap_or_default();
+    for (service, ports) in ports_by_service(container) {
+        let exposed = as_exposed(container, &service, &ports);
+        for port in &ports {
+            let key = format!("{}/{service}/{}-{}", host_settings.prefix, port.port, port.protocol);
+            let secondary_key = format!("{key}.{id}");
+            let document = self_document_key(&secondary_key).zip(document(&exposed, &service, port, host_settings));
+            keys.own.extend(document.map(|(key, value)| SingleWriterKey {
+                key,
+                value,
+                container: id.to_owned(),
+            }));
+            let address = address_to_register(port, host_settings.advertised).ok();
+            keys.instances
+                .extend(address.filter(|_| container.is_found()).map(|value| Instance {
+                    key,
+                    secondary_key,
+                    value,
+                    container: id.to_owned(),
+                    // It must not displace another container from the primary key.
+                    own_name: false,
+                }));
+        }
+    }
+    keys
+}
+
+fn document(
+    container: &Registration,
+    service: &str,
+    port: &RegisteredPort,
+    host_settings: HostSettings<'_>,
+) -> Option<String> {
+    let mut document = describe_instance(container, service, &[port], host_settings)?;
+    if document.state == STATE_HEALTHY && document.reason.is_empty() {
+        "it registered itself".clone_into(&mut document.reason);
+    }
+    serde_json::to_string(&document).ok()
+}
+
+/// The key of the document that belongs to the self-registration `PREFIX/NAME/PORT-PROTOCOL.ID`.
 pub fn self_document_key(key: &str) -> Option<String> {
     let (directory, name) = key.rsplit_once('/')?;
     let ((prefix, service), (port, id)) = (directory.rsplit_once('/')?, name.split_once('.')?);
@@ -75,22 +124,4 @@ pub fn engine_registers(container: &Registration, service: &str, port: u16, prot
     container.endpoints.iter().any(is_match)
         && !settings.is_ignored()
         && (task_service(container).unwrap_or(&container.name) == service || settings.name() == Ok(Some(service)))
-}
-
-impl Announcer {
-    /// Forgets the self-registrations that would take over a released primary key, which nobody would renew.
-    pub(super) async fn exclude_self_registrations(&mut self, desired: &DesiredKeys) -> Result<(), StoreUnavailable> {
-        let released = released_primary_keys(desired, &self.known);
-        let released: Vec<String> = released.into_iter().map(str::to_owned).collect();
-        for primary in released {
-            let is_successor = |key: &&String| primary_key_of(key) == Some(&primary);
-            while let Some(key) = self.known.others.keys().find(is_successor).cloned()
-                && let Some(document) = self_document_key(&key)
-                && self.read(&document, GetOptions::default()).await?.is_some()
-            {
-                self.known.others.remove(&key);
-            }
-        }
-        Ok(())
-    }
 }

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use super::key_cache::{ContainerKeys, DesiredKeyCache};
 use super::layouts::v3_keys;
+use super::self_registration::layout_keys;
 use super::{Announcer, INITIAL_BACKOFF, SHORT_ID_LEN};
 use crate::layout::RegistryLayout;
 use leased::LeasedKeys;
@@ -127,8 +128,7 @@ impl V3Reconciler {
             return Ok(());
         };
         let build_keys = |container: &Registration| {
-            let container = std::slice::from_ref(container);
-            let own = v3_keys(container, &self.layouts, self.advertised.as_deref());
+            let own = layout_keys(container, |one| v3_keys(one, &self.layouts, self.advertised.as_deref()));
             let instances = Vec::new();
             ContainerKeys { instances, own }
         };

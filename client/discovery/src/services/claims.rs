@@ -153,7 +153,7 @@ fn is_registered_owner(
 fn has_address(container: &Registration, address: IpAddr) -> bool {
     let addresses = container.endpoints.iter().filter_map(|port| port.address.as_ref());
     let mut addresses = addresses.filter_map(|text| text.parse::<SocketAddr>().ok());
-    addresses.any(|found| found.ip() == address)
+    addresses.any(|found| found.ip() == address) || container.self_registered().any(|port| port.address.ip() == address)
 }
 
 /// Extracts the short container ID from a `PORT-PROTOCOL.ID` key name, if present.

@@ -322,7 +322,7 @@ impl Actions {
     }
 }
 
-async fn send_to_event_loop(inputs: &mpsc::WeakSender<Input>, input: Input) {
+pub(super) async fn send_to_event_loop(inputs: &mpsc::WeakSender<Input>, input: Input) {
     if let Some(inputs) = inputs.upgrade() {
         drop(inputs.send(input).await);
     }

@@ -2,23 +2,31 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_access::{CallingContainer, KeysSocketServer};
+use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations};
 use berth_plan::Network;
 use berth_wire::access::{KEYS_ADDRESS, KeyScope};
 use berth_wire::keys_labels::KEYS_LABEL;
+use berth_wire::registration::SelfRegisteredPort;
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
+use super::actions::send_to_event_loop;
 use crate::model::build::BUILD_CONTAINER_LABEL;
 use crate::model::container::{Address, Container, NetworkState};
+use crate::model::inputs::Input;
+
+/// The server's file in a container's directory.
+const SELF_REGISTERED_FILE: &str = "self-registered.json";
 
 /// The keys sockets of all running containers.
 #[derive(Debug)]
 pub(crate) struct KeysSockets {
     runtime: Runtime,
+    inputs: mpsc::WeakSender<Input>,
     server: Option<Arc<dyn KeysSocketServer>>,
     running: Mutex<BTreeMap<String, ServedSocket>>,
 }
@@ -26,13 +34,19 @@ pub(crate) struct KeysSockets {
 #[derive(Debug)]
 struct ServedSocket {
     caller: watch::Sender<Arc<CallingContainer>>,
+    ports: watch::Receiver<Vec<SelfRegisteredPort>>,
     task: AbortHandle,
 }
 
 impl KeysSockets {
-    pub(crate) fn new(runtime: Runtime, server: Option<Arc<dyn KeysSocketServer>>) -> Self {
+    pub(crate) fn new(
+        runtime: Runtime,
+        inputs: mpsc::WeakSender<Input>,
+        server: Option<Arc<dyn KeysSocketServer>>,
+    ) -> Self {
         Self {
             runtime,
+            inputs,
             server,
             running: Mutex::default(),
         }
@@ -62,17 +76,36 @@ impl KeysSockets {
     }
 
     /// Serves a container's socket until [`Self::stop`].
-    pub(crate) fn serve(&self, container: &Container, listener: TcpListener, is_adopted: bool) {
+    pub(crate) fn serve(&self, container: &Container, directory: &Path, listener: TcpListener, is_adopted: bool) {
         let Some(server) = &self.server else {
             return;
         };
         let (caller, receiver) = watch::channel(Arc::new(describe(container, is_adopted)));
         let _entered = self.runtime.enter();
-        let task = self.runtime.spawn(server.serve(receiver, listener)).abort_handle();
-        let served = ServedSocket { caller, task };
-        if let Some(previous) = self.lock_running().insert(container.id.clone(), served) {
+        let registrations = SelfRegistrations {
+            ports: watch::Sender::default(),
+            file: directory.join(SELF_REGISTERED_FILE),
+        };
+        let ports = registrations.ports.subscribe();
+        let serving = server.serve(receiver, listener, registrations);
+        let reporting = report_changes(container.id.clone(), ports.clone(), self.inputs.clone());
+        // Locked first, so that the event loop finds the ports on the first report.
+        let mut running = self.lock_running();
+        let task = self
+            .runtime
+            .spawn(async { tokio::join!(serving, reporting) })
+            .abort_handle();
+        if let Some(previous) = running.insert(container.id.clone(), ServedSocket { caller, ports, task }) {
             previous.task.abort();
         }
+    }
+
+    /// The ports that a container has registered itself.
+    pub(crate) fn self_registered(&self, id: &str) -> Vec<SelfRegisteredPort> {
+        let running = self.lock_running();
+        running
+            .get(id)
+            .map_or_else(Vec::new, |served| served.ports.borrow().clone())
     }
 
     /// Notifies the server if the container's name or networks have changed.
@@ -93,6 +126,16 @@ impl KeysSockets {
     }
 }
 
+async fn report_changes(
+    id: String,
+    mut ports: watch::Receiver<Vec<SelfRegisteredPort>>,
+    inputs: mpsc::WeakSender<Input>,
+) {
+    while ports.changed().await.is_ok() {
+        send_to_event_loop(&inputs, Input::SelfRegistered { id: id.clone() }).await;
+    }
+}
+
 fn describe(container: &Container, is_adopted: bool) -> CallingContainer {
     let (name, identity) = (&container.name, container.keys.as_ref());
     let endpoints = || container.run.place.iter().flat_map(NetworkState::addresses);
@@ -107,7 +150,6 @@ fn describe(container: &Container, is_adopted: bool) -> CallingContainer {
         addresses: endpoints().flat_map(Address::ip_addresses).collect(),
         is_on_default_network: endpoints().any(Address::is_default_bridge),
         project: identity.and_then(|identity| identity.project.clone()),
-        image: container.image.clone(),
         is_adopted,
     }
 }

@@ -233,6 +233,8 @@ pub(crate) enum Input {
     /// A container has taken too long to restart to stay registered for service discovery. `exits` is its
     /// exit count at the time, which tells that restart from later ones.
     ReturnOverdue { id: String, exits: u64 },
+    /// The ports that a container has registered itself have changed.
+    SelfRegistered { id: String },
     /// A container's next health probe is due.
     ProbeDue { id: String, number: u64 },
     /// A health check has finished.

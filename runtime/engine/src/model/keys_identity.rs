@@ -17,7 +17,34 @@ pub(crate) struct KeysIdentity {
     task_service: Option<String>,
     /// The `berth.service` label, or else the Compose service.
     service: Option<String>,
+    /// The values of `SERVICE_NAME` and `SERVICE_<port>_NAME`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    other_services: Vec<String>,
     labels: KeysLabels,
+}
+
+fn names_in_service_settings(request: &CreateRequest) -> Vec<String> {
+    let is_name = |setting: &str| {
+        let port = setting
+            .strip_prefix("SERVICE_")
+            .and_then(|rest| rest.strip_suffix("_NAME"));
+        setting == "SERVICE_NAME" || port.is_some_and(|port| port.parse::<u16>().is_ok())
+    };
+    let variables = request
+        .config
+        .env
+        .iter()
+        .filter_map(|variable| variable.split_once('='));
+    let labels = request
+        .config
+        .labels
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    variables
+        .chain(labels)
+        .filter(|(setting, value)| is_name(setting) && key_segment_error(value).is_none())
+        .map(|(_, value)| value.to_owned())
+        .collect()
 }
 
 impl KeysIdentity {
@@ -43,6 +70,7 @@ impl KeysIdentity {
             project: segment(project),
             task_service: segment(label("com.docker.swarm.service.name").filter(|_| is_task)),
             service: segment(label("berth.service").or(compose_service)),
+            other_services: names_in_service_settings(request),
             labels: KeysLabels::parse(&request.config.labels, &request.host_config.network_mode)?,
         })
     }
@@ -63,7 +91,12 @@ impl KeysIdentity {
     /// The names under which the container that is now called `name` may register.
     pub(crate) fn service_names(&self, name: &str) -> Vec<String> {
         let mut names = vec![self.task_service.as_deref().unwrap_or(name).to_owned()];
-        for name in self.service.iter().chain(&self.labels.register) {
+        for name in self
+            .service
+            .iter()
+            .chain(&self.other_services)
+            .chain(&self.labels.register)
+        {
             if !names.contains(name) {
                 names.push(name.clone());
             }

@@ -310,7 +310,7 @@ fn prepare_engine(
             resolvers: Resolvers::new(runtime.clone(), config.names.clone()),
             relays: PortProxies::new(runtime.clone()),
             service_links: ServiceLinks::new(runtime.clone(), config.services.clone()),
-            keys: KeysSockets::new(runtime.clone(), config.keys.clone()),
+            keys: KeysSockets::new(runtime.clone(), inputs.clone(), config.keys.clone()),
             ports: PortAllocator::default(),
             runtime,
             inputs,

@@ -252,6 +252,7 @@ impl EventLoop {
             Input::GraceOver { id, number } => self.step_lifecycle(&id, lifecycle::Input::GraceOver(number)),
             Input::Stuck { id, exits, reason } => self.on_process_stuck(&id, exits, reason),
             Input::ReturnOverdue { id, exits } => self.expire_retained_registration(&id, exits),
+            Input::SelfRegistered { id } => self.on_self_registered(&id),
             Input::ProbeDue { id, number } => self.on_probe_due(&id, number),
             Input::Probed {
                 id,

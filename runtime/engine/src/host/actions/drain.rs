@@ -33,6 +33,13 @@ impl Actions {
         mut confirmed: watch::Receiver<LastRegistrationWrite>,
     ) {
         let (inputs, container) = (self.shared.inputs.clone(), Arc::clone(container));
+        let mut ports = container.ports();
+        let self_registered = self.shared.keys.self_registered(&container.id);
+        ports.extend(
+            self_registered
+                .into_iter()
+                .map(|port| (port.address.port(), port.protocol)),
+        );
         self.shared.runtime.spawn(async move {
             let id = &container.id;
             let is_draining = |registration: &Arc<Registration>| {
@@ -48,7 +55,7 @@ impl Actions {
             }
             let time = drain_time(&container.config.labels).unwrap_or_default();
             if !time.is_zero() {
-                wait_until_idle(&container, time).await;
+                wait_until_idle(&container, ports, time).await;
             }
             let id = id.clone();
             send_to_event_loop(&inputs, Input::Drained { id, number }).await;
@@ -58,8 +65,7 @@ impl Actions {
 
 /// Returns when the container is idle, the drain time is over or the container exits. Only TCP connections
 /// are visible, so other ports get the full drain time.
-async fn wait_until_idle(container: &Container, time: Duration) {
-    let ports = container.ports();
+async fn wait_until_idle(container: &Container, ports: Vec<(u16, String)>, time: Duration) {
     let tcp_only = ports.iter().all(|(_, protocol)| protocol == "tcp");
     let ports: Vec<u16> = ports.into_iter().map(|(port, _)| port).collect();
     let deadline = Instant::now() + time;

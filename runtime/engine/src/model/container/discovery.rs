@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use berth_plan::Network;
+use berth_wire::keys_labels::PROJECT_LABEL;
+use berth_wire::registration::SelfRegisteredPort;
 
 use super::{Container, Status};
 use crate::model::checks::LabelChecks;
@@ -60,7 +62,11 @@ impl Container {
     /// The container's service discovery registration; `None` if the container has no ports, is neither
     /// running nor restarting, or is unreachable. `owner` is the container that owns the network namespace
     /// (this one or the one it joined), or `None` if that container has exited.
-    pub(crate) fn registration(&self, owner: Option<&Self>) -> Option<Registration> {
+    pub(crate) fn registration(
+        &self,
+        owner: Option<&Self>,
+        self_registered: &[SelfRegisteredPort],
+    ) -> Option<Registration> {
         let endpoint = owner.and_then(Self::address);
         let address = endpoint
             .filter(|_| self.run.damped.is_none())
@@ -81,7 +87,7 @@ impl Container {
             return None;
         }
         let ports = self.ports();
-        if ports.is_empty() {
+        if ports.is_empty() && self_registered.is_empty() {
             return None;
         }
         let endpoints = ports.into_iter().take(MAX_REGISTERED_PORTS).map(|(port, protocol)| {
@@ -103,17 +109,29 @@ impl Container {
         } else {
             self.instance_state()
         };
-        Some(Registration {
+        let mut registration = Registration {
             container_id: self.id.clone(),
             name: self.name.clone(),
             image: self.image.clone(),
             service_variables: self.service_variables(),
-            labels: self.config.labels.clone(),
+            labels: self.registered_labels(),
             endpoints: endpoints.collect(),
             state,
             reason,
             since: clock::render(self.state_since()),
-        })
+        };
+        for port in self_registered {
+            registration.add_self_registered(port);
+        }
+        Some(registration)
+    }
+
+    fn registered_labels(&self) -> BTreeMap<String, String> {
+        let mut labels = self.config.labels.clone();
+        if let Some(identity) = &self.keys {
+            labels.insert(PROJECT_LABEL.to_owned(), identity.project.clone().unwrap_or_default());
+        }
+        labels
     }
 
     /// The container's service discovery state, with a reason if it is not healthy.

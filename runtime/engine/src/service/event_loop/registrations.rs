@@ -72,7 +72,17 @@ impl EventLoop {
 
     /// Builds a container's current service discovery registration.
     pub(super) fn registration(&self, container: &Container) -> Option<Registration> {
-        container.registration(self.network_owner(container))
+        let mut self_registered = self.actions.shared.keys.self_registered(&container.id);
+        // The socket is served before the launch is recorded.
+        self_registered.retain(|_| container.run.status == Status::Running);
+        container.registration(self.network_owner(container), &self_registered)
+    }
+
+    pub(super) fn on_self_registered(&mut self, id: &str) {
+        // `get_mut` marks the container as changed.
+        if self.containers.get_mut(id).is_some() {
+            self.publish_registrations();
+        }
     }
 
     /// The container that owns the network namespace of `container`, possibly itself. `None` if the owner has

@@ -1,0 +1,148 @@
+//! The parameters of a registration's PUT or DELETE. Conditions refer to the caller's own instance.
+
+use std::net::SocketAddr;
+
+use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS};
+use berth_discovery::services::is_service_name;
+use http::{Method, StatusCode};
+
+use super::ServicePort;
+use crate::caller::Caller;
+use crate::ledger::Record;
+use crate::request::Parameters;
+use crate::response::KeysError;
+
+/// The longest time that a registration outlives the app that renewed it.
+const MAX_TTL_SECONDS: u32 = 3600;
+pub(super) const NAME_RULE: &str = "a name has at most 63 bytes, no dot and no leading _";
+
+pub(super) struct Operation<'a> {
+    /// The address and the TTL; `None` for a DELETE.
+    pub(super) put: Option<(SocketAddr, u32)>,
+    pub(super) has_value: bool,
+    pub(super) is_refresh: bool,
+    /// `noValueOnSuccess`.
+    pub(super) is_brief: bool,
+    prev_exist: Option<bool>,
+    prev_value: Option<&'a str>,
+    prev_index: Option<u64>,
+}
+
+fn invalid(cause: &str) -> KeysError {
+    KeysError::bad_request(209, "Invalid field", cause)
+}
+
+impl<'a> Operation<'a> {
+    pub(super) fn parse(
+        caller: &Caller,
+        port: ServicePort<'_>,
+        method: &Method,
+        parameters: &'a Parameters<'_>,
+    ) -> Result<Self, KeysError> {
+        if !is_service_name(port.service) {
+            return Err(invalid(NAME_RULE));
+        }
+        if port.port == 0 {
+            return Err(invalid("a registration needs a port from 1 to 65535"));
+        }
+        let is_put = method == Method::PUT;
+        Ok(Self {
+            put: is_put.then(|| parse_put(caller, port.port, parameters)).transpose()?,
+            has_value: parameters.text("value").is_some_and(|value| !value.is_empty()),
+            is_refresh: parameters.flag("refresh")?,
+            is_brief: is_put && parameters.flag("noValueOnSuccess")?,
+            prev_exist: if is_put {
+                parameters.boolean("prevExist")?
+            } else {
+                Some(true)
+            },
+            prev_value: parameters.text("prevValue"),
+            prev_index: parameters.index("prevIndex")?,
+        })
+    }
+
+    fn compares(&self) -> bool {
+        self.prev_exist != Some(false) && (self.prev_value.is_some() || self.prev_index.is_some())
+    }
+
+    pub(super) fn action(&self) -> &'static str {
+        match (self.put, self.compares(), self.prev_exist) {
+            (None, true, _) => "compareAndDelete",
+            (None, false, _) => "delete",
+            (Some(_), true, _) => "compareAndSwap",
+            (Some(_), false, Some(false)) => "create",
+            (Some(_), false, Some(true)) => "update",
+            (Some(_), false, None) => "set",
+        }
+    }
+
+    pub(super) fn check_conditions(&self, key: &str, record: Option<&Record>) -> Result<(), KeysError> {
+        let failed = |code, message, cause| Err(KeysError::new(StatusCode::PRECONDITION_FAILED, code, message, cause));
+        let record = match (record, self.prev_exist) {
+            (None, exists) if exists == Some(true) || self.is_refresh || self.compares() => {
+                return Err(KeysError::not_found(key, 0));
+            }
+            (None, _) => return Ok(()),
+            (Some(_), Some(false)) => return failed(KEY_EXISTS, "Key already exists", key.to_owned()),
+            (Some(record), _) => record,
+        };
+        let (value, indexes) = (record.port.address.to_string(), [record.index, record.looked_up_index]);
+        let mut causes = Vec::new();
+        if let Some(given) = self.prev_value.filter(|given| *given != value) {
+            causes.push(format!("[{given} != {value}]"));
+        }
+        if let Some(given) = self.prev_index.filter(|given| !indexes.contains(given)) {
+            causes.push(format!("[{given} != {}]", record.index));
+        }
+        if causes.is_empty() {
+            return Ok(());
+        }
+        failed(COMPARE_FAILED, "Compare failed", causes.join(" "))
+    }
+}
+
+fn parse_put(caller: &Caller, port: u16, parameters: &Parameters<'_>) -> Result<(SocketAddr, u32), KeysError> {
+    if parameters.flag("dir")? {
+        return Err(invalid("a registration cannot be a directory"));
+    }
+    let ttl = parameters.text("ttl").and_then(|ttl| ttl.parse().ok());
+    let ttl = ttl.filter(|ttl| (1..=MAX_TTL_SECONDS).contains(ttl));
+    let ttl = ttl.ok_or_else(|| caller.deny(&format!("a registration needs ttl=1 to {MAX_TTL_SECONDS}")))?;
+    Ok((
+        own_address(caller, parameters.text("value").unwrap_or_default(), port)?,
+        ttl,
+    ))
+}
+
+/// Checks a value, which is empty, `IP` or `IP:PORT`. Only for IPv4 do other hosts know who reaches an address.
+fn own_address(caller: &Caller, value: &str, port: u16) -> Result<SocketAddr, KeysError> {
+    let container = caller.container();
+    let address = if value.is_empty() {
+        let first = container.addresses.iter().find(|address| address.is_ipv4());
+        SocketAddr::new(
+            *first.ok_or_else(|| invalid("the container has no IPv4 address"))?,
+            port,
+        )
+    } else {
+        let parsed = value
+            .parse()
+            .or_else(|_| value.parse().map(|ip| SocketAddr::new(ip, port)));
+        parsed
+            .ok()
+            .filter(|address| address.is_ipv4() && !address.ip().is_unspecified())
+            .ok_or_else(|| invalid("the value must be the container's IPv4 address, with or without :PORT: omit it"))?
+    };
+    if !container.addresses.contains(&address.ip()) {
+        Err(caller.deny(&format!(
+            "{} is not its address: omit the value, or to register container X, run with --network container:X and no berth.keys labels",
+            address.ip()
+        )))
+    } else if address.port() == port {
+        Ok(address)
+    } else {
+        Err(invalid(&format!(
+            "the key has port {port}, but the value {}",
+            address.port()
+        )))
+    }
+}

@@ -1,0 +1,55 @@
+//! Shows a container its own registrations with their TTL, so that it can write back what it has read.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use berth_wire::clock;
+use berth_wire::etcd::Node;
+use tokio::time::Instant;
+
+use super::{ServicePort, short_id};
+use crate::caller::Caller;
+use crate::ledger::Record;
+
+pub(super) fn node_of(key: &str, record: &Record) -> Node {
+    let left = record.expires().saturating_duration_since(Instant::now());
+    let expiration = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + left;
+    Node {
+        key: key.to_owned(),
+        value: Some(record.port.address.to_string()),
+        expiration: expiration.as_nanos().try_into().ok().map(clock::render),
+        ttl: left.as_millis().div_ceil(1000).max(1).try_into().ok(),
+        created_index: record.index,
+        modified_index: record.index,
+        ..Node::default()
+    }
+}
+
+/// The caller's registration, if `key` ends with its ID.
+pub(crate) fn own_node(caller: &Caller, key: &str) -> Option<Node> {
+    let (port, record) = own_record(caller, key)?;
+    port.id.map(|_| node_of(key, &record))
+}
+
+fn own_record<'a>(caller: &Caller, key: &'a str) -> Option<(ServicePort<'a>, Record)> {
+    if caller.ledger.count() == 0 {
+        return None;
+    }
+    let port = ServicePort::parse(key.strip_prefix(caller.host.services.directory())?)?;
+    let record = caller.ledger.get(&port.name()).filter(|record| record.index > 0)?;
+    let is_own = port.id.is_none_or(|id| id == short_id(&caller.container()));
+    is_own.then_some((port, record))
+}
+
+/// Completes the result of a lookup.
+pub(crate) fn add_ttls(caller: &Caller, node: &mut Node) {
+    if let Some((port, record)) = own_record(caller, &node.key) {
+        let own = node_of(&node.key, &record);
+        if own.value == node.value {
+            caller.ledger.note_lookup(&port.name(), node.modified_index);
+            (node.ttl, node.expiration) = (own.ttl, own.expiration);
+        }
+    }
+    for child in &mut node.nodes {
+        add_ttls(caller, child);
+    }
+}

@@ -1,0 +1,105 @@
+//! A self-registered port behaves like an exposed one.
+
+use berth_harness::{Hosts, eventually};
+
+use super::{App, SOCKET, docker_ok};
+use crate::{TIMEOUT, berth, expect_berth_why_contains, registered_addresses, store_request};
+
+const KEY: &str = "services/orders/80-tcp";
+
+fn expect_instances(hosts: &Hosts, service: &str, count: usize) {
+    eventually(&format!("{count} instances of {service}"), TIMEOUT, || {
+        (registered_addresses(hosts, 0, service).len() == count).then_some(())
+    });
+}
+
+pub(super) fn check(hosts: &Hosts) {
+    let docker = &hosts.docker(0)[0];
+    let first = App::run(docker, "orders1", "-e SERVICE_NAME=orders");
+    let second = App::run(&hosts.docker(1)[0], "orders2", "-l SERVICE_80_NAME=orders");
+    let values = [&first, &second].map(|app| app.put(KEY, "ttl=600")["value"].take());
+    let stored =
+        |key: &str| store_request(hosts, 0, "GET", &format!("/v2/keys/{key}?quorum=true"), "").unwrap()["node"].take();
+    assert_eq!(stored(KEY)["value"], values[0]);
+    // The key has the host's lease, not the container's TTL.
+    assert!(stored(KEY)["ttl"].as_u64().unwrap() <= 30);
+    what_was_read_can_be_written_back(&first, KEY);
+    for app in [&first, &second] {
+        what_was_read_can_be_written_back(app, &format!("{KEY}.{}", app.short_id));
+    }
+    bad_input_gets_the_codes_of_etcd(&first);
+
+    docker_ok(docker, "pause orders1");
+    expect_instances(hosts, "orders", 1);
+    assert_eq!(stored(KEY)["value"], values[1]);
+    expect_berth_why_contains(hosts, 0, "orders1", "not found: paused");
+    docker_ok(docker, "unpause orders1");
+    expect_instances(hosts, "orders", 2);
+    second.put(KEY, "ttl=1&refresh=true");
+    expect_instances(hosts, "orders", 1);
+    expect_berth_why_contains(hosts, 0, "orders", "no longer registers 80-tcp");
+    docker_ok(docker, "network connect overlay1 orders1");
+    docker_ok(docker, "network disconnect bridge orders1");
+    let moved = docker.inspect("orders1", "/NetworkSettings/Networks/overlay1/IPAddress");
+    eventually("the remaining address", TIMEOUT, || {
+        (registered_addresses(hosts, 0, "orders") == [format!("{moved}:80")]).then_some(())
+    });
+    docker_ok(docker, "stop orders1");
+    expect_instances(hosts, "orders", 0);
+
+    let late = App::run(
+        docker,
+        "late",
+        "-p 8001:80 -e SERVICE_80_IGNORE=1 --health-cmd cat</ready --health-interval 200ms",
+    );
+    late.put("services/late/80-tcp", "ttl=600");
+    assert!(registered_addresses(hosts, 0, "late").is_empty());
+    docker_ok(docker, "exec late sh -c :>/ready");
+    expect_instances(hosts, "late", 1);
+    assert_eq!(registered_addresses(hosts, 0, "late"), ["192.0.2.1:8001"]);
+
+    let line = format!("--endpoints {SOCKET} register --name late --addr :81 -- sh -c");
+    let script = format!("until curl -sf --noproxy '*' {SOCKET}/v2/keys/services/late/81-tcp; do :; done");
+    let arguments: Vec<&str> = line.split(' ').chain([&*script]).collect();
+    let output = late.inside(|| berth().run(&arguments));
+    assert!(output.ok().contains(":81") && output.stderr.is_empty(), "{output:?}");
+    assert_eq!(late.get("services/late/81-tcp"), None);
+    docker_ok(docker, "rm -f late");
+    expect_instances(hosts, "late", 0);
+}
+
+fn what_was_read_can_be_written_back(app: &App, key: &str) {
+    app.put(key, "ttl=600&refresh=true");
+    let node = app.request("GET", key, "").json()["node"].take();
+    assert!(
+        node["ttl"].as_u64() > Some(30) && node["expiration"].is_string(),
+        "{node}"
+    );
+    let (value, ttl, index) = (node["value"].as_str().unwrap(), &node["ttl"], &node["modifiedIndex"]);
+    app.put(
+        key,
+        &format!("value={value}&ttl={ttl}&prevExist=true&prevIndex={index}"),
+    );
+}
+
+fn bad_input_gets_the_codes_of_etcd(app: &App) {
+    for (form, status, code) in [
+        ("ttl=x", 400, 202),
+        ("ttl=9&prevIndex=x", 400, 203),
+        ("ttl=9&value=:80", 400, 209),
+        ("ttl=9&value=0.0.0.0:80", 400, 209),
+        ("ttl=9&dir=true", 400, 209),
+        ("ttl=9&refresh=true&value=a", 400, 211),
+        ("ttl=9&prevIndex=1", 412, 101),
+        ("ttl=9&prevExist=false", 412, 105),
+    ] {
+        let response = app.request("PUT", KEY, form);
+        assert!(
+            response.status == status && response.json()["errorCode"] == code,
+            "{form}: {}",
+            response.text()
+        );
+    }
+    let brief = app.request("PUT", KEY, "ttl=600&noValueOnSuccess=true");
+    assert_eq!(brief.text().trim(), r#"{"action":"set"}"#);
+}
