@@ -276,6 +276,7 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
         );
     }
     warn_if_two_hosts(&hosts);
+    container_access::warn_about_older_hosts(&engine, &hosts).await;
     if let Ok(Ok(info)) = timeout(WARNINGS_TIMEOUT, engine.get_value("/info")).await {
         strings(&info["Swarm"]["Warnings"]).for_each(eprint_line);
     }

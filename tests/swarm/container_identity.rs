@@ -40,6 +40,15 @@ impl Socket {
         )
     }
 
+    fn real_port(&self) -> u16 {
+        let rules = self.run("nft list table inet berth_keys");
+        let listeners = self.run("ss -Hltn src 127.0.0.12");
+        let address = listeners.ok().split_whitespace().find(|field| field.contains("%lo:"));
+        let port = address.unwrap().rsplit(':').next().unwrap();
+        assert!(rules.ok().contains(port), "{rules:?}");
+        port.parse().unwrap()
+    }
+
     fn put(&self, key: &str) -> String {
         let line = format!("curl -sS --noproxy * -XPUT http://127.0.0.12:2379/v2/keys{key} -d ttl=600");
         self.run(&line).ok().to_owned()
@@ -75,7 +84,9 @@ fn the_socket_is_in_every_network_and_returns_with_the_engine() {
         if index == 0 {
             check_neighbour_is_refused(&docker, "plain");
         }
-        // The port remains the container's own.
+        // Every fixed port remains the container's own.
+        let port = plain.real_port();
+        assert!(port >= 32768, "{port}");
         ok("exec plain httpd -p 0.0.0.0:2379 -h /etc");
         assert!(ok("exec plain wget -qO- http://127.0.0.1:2379/hosts").contains("127.0.0.12\tkeys.berth.internal"));
 
@@ -92,7 +103,15 @@ fn the_socket_is_in_every_network_and_returns_with_the_engine() {
             assert!(docker.ok(&["exec", name, "sh", "-c", &script]).contains("etcdserver"));
         }
 
+        let taken = inner.real_port();
         hosts.process(index).kill();
+        // The next engine must choose another port.
+        let namespace = std::fs::File::open(format!("/proc/{}/ns/net", inner.pid)).unwrap();
+        let occupy = std::thread::spawn(move || {
+            nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+            std::net::TcpListener::bind(("0.0.0.0", taken)).unwrap()
+        });
+        let _occupied = occupy.join().unwrap();
         hosts.start_host_with(index, &format!("host{index}"), flags);
         plain.expect("/containers/plain/a plain", "/containers/inner/a");
         inner.expect("/containers/inner/a", "plain");
@@ -177,6 +196,8 @@ fn identity_comes_from_the_create_request_alone() {
         "/flags /config/a /containers/web2/a",
     );
     web.expect("", from_image);
+    let health = format!("{} -C 127.0.0.12 cluster-health", berth().program().display());
+    assert!(web.run(&health).ok().ends_with("cluster is available"));
     local.ok(&["rename", "web", "old"]);
     web.expect("/containers/old/a old", "/containers/web/a web");
     local.ok(&["commit", "old", "saved"]);
@@ -226,6 +247,13 @@ fn check_compose(hosts: &Hosts, docker: &DockerCli) {
     }
     Socket::of(docker, "shop-db-1").expect("/projects/shop/a db shop-db-1", "/containers/shop-db-1/a");
     Socket::of(docker, "once").expect("/projects/shop/a once", "db");
+    let down = || hosts.run_berth(0, &["compose", "-p", "shop", "down", "-v"]).stderr;
+    hosts.run_berth(0, &["set", "--v3", "/projects/shop/b", "1"]).ok();
+    for line in ["rm -r /projects/shop", "rm --v3 -r /projects/shop"] {
+        assert!(down().contains(line), "{}", down());
+        hosts.run_berth(0, &line.split(' ').collect::<Vec<_>>()).ok();
+    }
+    assert!(!down().contains("keys stay"));
 }
 
 fn check_rejected_labels(local: &DockerCli, cluster: &DockerCli) {

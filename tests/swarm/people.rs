@@ -116,7 +116,7 @@ fn one_grant_serves_every_client_at_every_host_until_it_ends() {
 
     let hosts = &hosts;
     let at = |name, host| Laptop { hosts, name, host };
-    run_sleep_container(&hosts.docker(1)[0], "web", "").ok();
+    run_sleep_container(&hosts.docker(1)[0], "web", "--expose 80").ok();
     let create = format!("for kind in secret config; do printf {SECRET} | docker $kind create web -; done");
     at("ops", MEMBER).expect(&format!("{create}; c $D/configs/web"), &base64(SECRET));
     for host in [MEMBER, GATEWAY] {
@@ -125,8 +125,18 @@ fn one_grant_serves_every_client_at_every_host_until_it_ends() {
         routes::walk(hosts, &at("eve", host));
     }
     run_shell_on_host(hosts, GATEWAY, "ip addr add 192.0.2.99/24 dev eth0");
-    until("a certificate for the new address", TIMEOUT, || {
-        let output = at("eve", GATEWAY).run("c -f https://192.0.2.99:3377/_ping");
+    let label = |names| {
+        hosts.run_berth(
+            MEMBER,
+            &["hosts", "label", "host3", &format!("berth.access.names={names}")],
+        )
+    };
+    label("*.test").assert_fails("DNS names or IP addresses");
+    label("berth.test").ok();
+    until("a certificate for the new address and name", TIMEOUT, || {
+        let script =
+            "c -f https://192.0.2.99:3377/_ping; c -f --connect-to ::192.0.2.99: https://berth.test:3377/_ping";
+        let output = at("eve", GATEWAY).run(script);
         (output.code == 0).then_some(())
     });
     if is_full_run() {
@@ -142,9 +152,15 @@ fn one_grant_serves_every_client_at_every_host_until_it_ends() {
     let rotated = hosts.run_berth(MEMBER, &["up", "--new-authority"]);
     assert!(rotated.stderr.contains("all grants are void"), "{}", rotated.stderr);
     (0..4).for_each(|host| expect_ports(hosts, host, false));
+    for script in ["berth ls", "berth hosts"] {
+        at("eve", MEMBER).run(script).assert_fails("a host closes this port");
+    }
     grant(hosts, "new", "admin").ok();
     at("new", GATEWAY).ok("berth ls; docker ps");
     at("eve", GATEWAY).expect("c -k $K/version", "revoked");
+    hosts.lan.isolate(GATEWAY);
+    let warnings = hosts.run_berth(MEMBER, &["access", "revoke", "new"]).stderr;
+    assert!(warnings.contains("\"host3\": has not confirmed"), "{warnings}");
 }
 
 fn first_grant_opens_the_ports(hosts: &Hosts) {
@@ -162,7 +178,10 @@ fn first_grant_opens_the_ports(hosts: &Hosts) {
         "{warnings}"
     );
     assert!(warnings.contains("host \"host2\": serves keys without"), "{warnings}");
-    assert_eq!(warnings.lines().count(), 2, "{warnings}");
+    assert!(warnings.contains("cannot join this cluster"), "{warnings}");
+    let line = "who=host action=access.grant object=\"ops role=admin fingerprint=";
+    assert!(hosts.log(GATEWAY).contains(line));
+    assert_eq!(warnings.lines().count(), 3, "{warnings}");
     drop(other_program);
     expect_ports(hosts, 1, true);
     service("service update -d --publish-add 3377:80 web").assert_fails("lists a grant");
@@ -186,6 +205,10 @@ fn admin_changes_everything(admin: &Laptop<'_>) {
     admin.expect("c -f -XPUT $K/v2/keys/a -d value=one >&2; berth get /a", "one");
     admin.expect("berth set /a two >&2; ETCDCTL_API=2 etcdctl get /a", "two");
     admin.expect("etcdctl put /b three; etcdctl get /b", "three");
+    assert_eq!(admin.run("etcdctl get /b").stderr, "");
+    admin.expect("berth -H cluster ps", "web");
+    admin.expect("berth lookup web 2>&1", "this machine has no route");
+    admin.ok("berth access grant two --role admin --dir \"$1/$$\"; berth access revoke two");
     admin.expect("head -c 3000000 /dev/zero | docker exec -i web cat | wc -c", "3000000");
     admin.expect("docker tag app team/app; berth access ls", "read-only");
     admin.run("berth up --new-authority").assert_fails("on the host itself");
@@ -198,6 +221,10 @@ fn admin_changes_everything(admin: &Laptop<'_>) {
     let log = admin.hosts.log(admin.host);
     let line = r#"who=person:ops from=192.0.2.254 action=docker.post object="/containers/web/exec" result=ok"#;
     assert!(log.contains(line) && !log.contains("action=docker.get"), "{log}");
+    for action in ["grant", "revoke"] {
+        let line = format!("who=person:ops from=192.0.2.254 action=access.{action} object=\"two role=admin");
+        assert!(log.contains(&line), "{log}");
+    }
 }
 
 fn reader_changes_nothing(reader: &Laptop<'_>) {
@@ -229,11 +256,24 @@ fn revocation_and_expiry_end_streams(hosts: &Hosts) {
         .map(|(script, expected)| at("ops", host).follow(script, expected))
     });
     let grants: Value = serde_json::from_str(&at("ops", MEMBER).ok("berth -o json access ls")).unwrap();
-    hosts.run_berth(1, &["access", "revoke", "ops"]).ok();
+    let explained = [
+        ("etcdctl watch --rev 1 /b", "three"),
+        ("berth exec web sh -c 'echo attached; sleep 1000'", "attached"),
+    ]
+    .map(|(script, expected)| at("ops", MEMBER).follow(script, expected));
+    let revoked = hosts.run_berth(1, &["access", "revoke", "ops"]);
+    assert_eq!((revoked.ok(), revoked.stderr.as_str()), ("ops", ""));
     for mut stream in streams.into_iter().flatten() {
         stream.wait(if is_full_run() { Duration::from_secs(2) } else { TIMEOUT });
     }
-    at("ops", GATEWAY).run("docker ps").assert_fails("revoked");
+    for mut stream in explained {
+        stream.wait(TIMEOUT);
+        assert!(stream.output().contains("revoked"), "{}", stream.output());
+    }
+    for script in ["docker ps", "etcdctl get /b"] {
+        at("ops", GATEWAY).run(script).assert_fails("revoked");
+    }
+    at("ops", GATEWAY).run("berth ls").assert_fails("110: this certificate");
     hosts
         .run_berth(1, &["access", "revoke", "ops"])
         .assert_fails("no grant");

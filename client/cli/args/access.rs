@@ -23,7 +23,10 @@ pub(crate) enum AccessCommand {
 /// Create a directory with which curl, etcdctl, docker, berth and a browser reach every host
 ///
 /// Copy the directory to the person's machine, and run `. NAME/env` there. While a grant exists, every host serves
-/// keys and the web UI on port 3379, and the cluster's Docker API on port 3377.
+/// keys and the web UI on port 3379, and the cluster's Docker API on port 3377. After the first grant, versions without
+/// this command cannot join the cluster or start on its hosts.
+///
+/// To reach a host by a DNS name or through NAT: berth hosts label HOST berth.access.names=NAME,ADDRESS
 #[derive(Debug, Args)]
 pub(crate) struct GrantArgs {
     /// The person's name in the audit log; granting it again adds a certificate

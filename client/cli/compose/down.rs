@@ -1,10 +1,13 @@
 //! `berth compose down`: stops and removes a project's services, containers and networks.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use berth_cluster::KeyCount;
 use berth_compose::names::PROJECT_LABEL;
 use berth_compose::{DownOptions, ImageRemoval, Plan, service_name_of};
 use berth_wire::docker::VolumeResource;
+use tokio::time::timeout;
 
 use super::executor::PlanExecutor;
 use super::state::ProjectState;
@@ -12,6 +15,9 @@ use super::{ProjectContext, stack};
 use crate::args::DownArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_diagnostic;
+
+/// How long `down -v` waits for the count of the project's keys. It then succeeds without the warning.
+const KEY_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     // Pass the project only with `--rmi`, to avoid looking up its images needlessly.
@@ -40,9 +46,27 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .execute(plan)
         .await?;
     if args.volumes && args.services.is_empty() {
+        report_remaining_keys(context).await;
         report_remaining_volumes(context, &state, args).await?;
     }
     Ok(0)
+}
+
+/// An engine without this route gives a project no keys.
+async fn report_remaining_keys(context: &ProjectContext) {
+    let directory = format!("/projects/{}", context.name);
+    let path = format!("/berth{directory}/keys");
+    let Ok(Ok(count)) = timeout(KEY_COUNT_TIMEOUT, context.client.get_value(&path)).await else {
+        return;
+    };
+    let count: KeyCount = serde_json::from_value(count).unwrap_or_default();
+    for (found, keyspace, flags) in [(count.directories, "v2", "-r"), (count.v3, "v3", "--v3 -r")] {
+        if found > 0 {
+            print_diagnostic(&format!(
+                "warning: the project's {keyspace} keys stay: berth rm {flags} {directory} deletes them"
+            ));
+        }
+    }
 }
 
 /// A listing omits duplicates and the volumes of unreachable hosts. Inspecting the latter fails and names the host.

@@ -28,8 +28,13 @@ const DEFAULT_CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
 pub(crate) fn engine_client(global: &GlobalFlags) -> Result<EngineClient, Failure> {
     let tls = global.tls.for_client()?;
     let port = if tls.is_some() { TLS_PORT } else { PLAIN_PORT };
+    // A grant's `env` names the access port, which serves the cluster.
+    let suffix = format!(":{}", berth_cluster::grants::DOCKER_PORT);
+    let granted = std::env::var("BERTH_HOST")
+        .ok()
+        .filter(|host| tls.is_some() && host.ends_with(&suffix));
     let host = if global.host == "cluster" {
-        DEFAULT_CLUSTER_SOCKET
+        granted.as_deref().unwrap_or(DEFAULT_CLUSTER_SOCKET)
     } else {
         &global.host
     };

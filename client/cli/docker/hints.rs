@@ -5,12 +5,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Error;
+use berth_cluster::grants::{DOCKER_PORT, KEYS_PORT};
 use berth_sdk::{Endpoint, SdkError};
 use berth_wire::failure::chain;
 use nix::unistd::{Gid, Group};
 
 /// Error message suffixes that mean nothing is listening on an endpoint.
 const NOT_LISTENING_SUFFIXES: [&str; 2] = ["connection refused", "no such file or directory"];
+
+const ACCESS_PORT_HINT: &str = "a host closes this port while it has no valid grant or reaches no majority of the store: \
+                                try another with BERTH_ACCESS_HOST, or run berth hosts on the host itself";
 
 /// Formats an error, appending a hint if one is known.
 pub(crate) fn with_hint(error: &Error) -> String {
@@ -25,6 +29,10 @@ pub(crate) fn with_hint(error: &Error) -> String {
 }
 
 fn connection_error_hint(error: &SdkError) -> Option<String> {
+    let is_closed = |port: &u16| error.chain().ends_with(&format!(":{port}: connection refused"));
+    if [KEYS_PORT, DOCKER_PORT].iter().any(is_closed) {
+        return Some(ACCESS_PORT_HINT.to_owned());
+    }
     if let SdkError::NoEndpoint(texts) = error {
         let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
         return texts

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use berth_cluster::grants::{DOCKER_PORT, Grant, GrantResponse, KEYS_PORT};
-use berth_sdk::EngineClient;
+use berth_sdk::{EngineClient, SdkError};
 use berth_wire::access::Role;
 use berth_wire::clock;
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
@@ -25,19 +25,36 @@ const GRANTS_PATH: &str = "/berth/grants";
 
 pub(super) async fn run(global: &GlobalFlags, command: AccessCommand) -> Outcome {
     let engine = engine_client(global)?;
-    match command {
-        AccessCommand::Grant(args) => grant(&engine, &args, global.output).await?,
-        AccessCommand::Containers(args) => super::container_access::run(&engine, &args, global.output).await?,
-        AccessCommand::Ls => list(&engine, global.output).await?,
-        AccessCommand::Revoke { name } => {
-            engine.delete_value(&format!("{GRANTS_PATH}/{name}")).await?;
-            match global.output {
-                Output::Text => print_line(&name)?,
-                Output::Json => print_line(&json!({ "revoked": name }).to_string())?,
-            }
-        }
+    let result = match command {
+        AccessCommand::Grant(args) => grant(&engine, &args, global.output).await,
+        AccessCommand::Containers(args) => super::container_access::run(&engine, &args, global.output).await,
+        AccessCommand::Ls => list(&engine, global.output).await,
+        AccessCommand::Revoke { name } => revoke(&engine, &name, global.output).await,
+    };
+    result.map(|()| 0).map_err(explain_missing_route)
+}
+
+fn explain_missing_route(failure: Failure) -> Failure {
+    match failure
+        .error
+        .as_ref()
+        .and_then(|error| error.downcast_ref::<SdkError>())
+    {
+        Some(SdkError::Engine { status: 404, message }) if message.contains("page not found") => Failure::usage(
+            "this daemon has no berth access: it needs berth dev of this version, so upgrade and restart it".to_owned(),
+        ),
+        _ => failure,
     }
-    Ok(0)
+}
+
+async fn revoke(engine: &EngineClient, name: &str, output: Output) -> Result<(), Failure> {
+    let response = engine.delete_value(&format!("{GRANTS_PATH}/{name}")).await?;
+    match output {
+        Output::Text => print_line(name)?,
+        Output::Json => print_line(&json!({ "revoked": name, "warnings": response["warnings"] }).to_string())?,
+    }
+    super::strings(&response["warnings"]).for_each(eprint_line);
+    Ok(())
 }
 
 async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Result<(), Failure> {
@@ -64,6 +81,7 @@ async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Resul
             "{} is {} until {}, at these ports of every host:\n  \
              keys    {keys}\n  web UI  {keys}/ui\n  Docker  {docker}\n\
              For docker, etcdctl and berth, on any machine with a copy of the directory: . {dir}/env\n\
+             For curl: curl --cacert {dir}/ca.pem --cert {dir}/cert.pem --key {dir}/key.pem {keys}/v2/keys/\n\
              For a browser, import {dir}/browser.p12. Its password is shown only now: {password}",
             grant.name,
             grant.role,

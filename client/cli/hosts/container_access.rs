@@ -1,11 +1,15 @@
 //! `berth access containers`: shows or changes whether containers can use the keys API.
 
+use berth_cluster::Feature;
 use berth_sdk::EngineClient;
+use berth_wire::cluster::HostRow;
 use serde_json::json;
+use tokio::time::timeout;
 
+use super::{WARNINGS_TIMEOUT, strings};
 use crate::args::{ContainerAccessArgs, Output};
 use crate::exit::Failure;
-use crate::terminal::print_line;
+use crate::terminal::{eprint_line, print_line};
 
 const PATH: &str = "/berth/access/containers";
 
@@ -22,5 +26,15 @@ pub(super) async fn run(engine: &EngineClient, args: &ContainerAccessArgs, outpu
         Output::Text => print_line(if response["enabled"] == true { "on" } else { "off" })?,
         Output::Json => print_line(&response.to_string())?,
     }
+    strings(&response["warnings"]).for_each(eprint_line);
     Ok(())
+}
+
+/// Names the hosts whose containers lack the keys API although it is on.
+pub(super) async fn warn_about_older_hosts(engine: &EngineClient, hosts: &[HostRow]) {
+    if hosts.iter().any(|row| !Feature::Access.is_supported_by(&row.host))
+        && let Ok(Ok(response)) = timeout(WARNINGS_TIMEOUT, engine.get_value(PATH)).await
+    {
+        strings(&response["warnings"]).for_each(eprint_line);
+    }
 }

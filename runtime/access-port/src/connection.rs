@@ -10,9 +10,10 @@ use std::time::Duration;
 use berth_access::{Connecting, audit};
 use berth_tls::{PendingAuth, accept_tls, reject_plain_http};
 use berth_wire::access::{ClientInfo, Identity, Person};
+use http::StatusCode;
 use rustix::net::sockopt;
 use rustls::ServerConfig;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink, split};
+use tokio::io::{AsyncWriteExt as _, copy, sink, split};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -26,7 +27,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long responses still pass after a grant has ended, so that people can revoke their own.
 const REVOCATION_GRACE_PERIOD: Duration = Duration::from_millis(300);
 /// How long input is discarded after the last response. Closing with unread input could discard that response.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Idle time before TCP keepalive probes start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// How often a half-closed connection is checked for a reset.
@@ -34,15 +35,14 @@ const RESET_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const NO_CERTIFICATE: &str = "this port needs the certificate of a grant: run berth access grant on a host";
 const NO_GRANT: &str = "this certificate is unknown, revoked or expired: run berth access grant on a host";
-const FORBIDDEN: &str = "403 Forbidden";
-const UNAVAILABLE: &str = "503 Service Unavailable";
 
-type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
+pub(crate) type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
 /// What the connections of a port share.
 pub(crate) struct Server {
     pub(crate) admission: watch::Receiver<Admission>,
     pub(crate) connect: Box<dyn Fn(ClientInfo) -> Connecting<'static> + Send + Sync>,
+    pub(crate) serves_keys: bool,
     pub(crate) open: Mutex<Vec<Weak<Session>>>,
 }
 
@@ -75,7 +75,7 @@ impl Server {
                 Ok(session) => Ok((stream, session)),
                 Err((status, cause)) => {
                     audit::Request::new(&client, "connect", &client.url).log_denial(&cause);
-                    reject(stream, status, &cause).await?;
+                    self.reject(stream, status, &cause).await?;
                     Err(io::Error::other(cause))
                 }
             }
@@ -85,18 +85,22 @@ impl Server {
             Ok(upstream) => self.proxy(stream, upstream, &session).await,
             Err(error) => {
                 let cause = "this host cannot serve the request now: try again, or use another host";
-                timeout(HANDSHAKE_TIMEOUT, reject(stream, UNAVAILABLE, cause)).await??;
+                timeout(
+                    HANDSHAKE_TIMEOUT,
+                    self.reject(stream, StatusCode::SERVICE_UNAVAILABLE, cause),
+                )
+                .await??;
                 Err(error)
             }
         }
     }
 
     /// Finds the client's grant and sets its identity. An error has the HTTP status and the cause.
-    fn admit(&self, stream: &TlsStream, client: &mut ClientInfo) -> Result<Arc<Session>, (&'static str, String)> {
+    fn admit(&self, stream: &TlsStream, client: &mut ClientInfo) -> Result<Arc<Session>, (StatusCode, String)> {
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let fingerprint = fingerprint(certificate.ok_or_else(|| (FORBIDDEN, NO_CERTIFICATE.to_owned()))?);
+        let fingerprint = fingerprint(certificate.ok_or_else(|| (StatusCode::FORBIDDEN, NO_CERTIFICATE.to_owned()))?);
         let person = self.admission.borrow().people.get(&fingerprint).cloned();
-        let person = person.ok_or_else(|| (FORBIDDEN, NO_GRANT.to_owned()))?;
+        let person = person.ok_or_else(|| (StatusCode::FORBIDDEN, NO_GRANT.to_owned()))?;
         client.identity = Identity::Person(person.clone());
 
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -105,7 +109,10 @@ impl Server {
         let own = sessions.filter(|session| session.person.name == person.name).count();
         if own >= MAX_CONNECTIONS_PER_PERSON || open.len() >= MAX_CONNECTIONS {
             let limits = format!("{MAX_CONNECTIONS_PER_PERSON} per person and {MAX_CONNECTIONS} in all");
-            return Err((UNAVAILABLE, format!("too many connections: a port takes {limits}")));
+            return Err((
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("too many connections: a port takes {limits}"),
+            ));
         }
         let session = Arc::new(Session { fingerprint, person });
         open.push(Arc::downgrade(&session));
@@ -129,35 +136,23 @@ impl Server {
                 sleep(RESET_POLL_INTERVAL).await;
             }
         };
-        let mut output = pin!(async {
-            let copied = copy(&mut from_api, &mut to_client).await;
-            copied.and(to_client.shutdown().await)
-        });
-        let ended = tokio::select! {
-            biased;
-            () = revoked => return timeout(REVOCATION_GRACE_PERIOD, output).await?,
-            ended = &mut output => ended,
-            () = input => return Ok(()),
+        let (ended, is_revoked) = {
+            let mut output = pin!(async {
+                let copied = copy(&mut from_api, &mut to_client).await;
+                copied.and(to_client.shutdown().await)
+            });
+            tokio::select! {
+                biased;
+                () = revoked => (timeout(REVOCATION_GRACE_PERIOD, output).await.unwrap_or(Ok(())), true),
+                ended = &mut output => (ended, false),
+                () = input => return Ok(()),
+            }
         };
+        if is_revoked {
+            // Without close_notify, the client would report a TLS fault.
+            return timeout(REVOCATION_GRACE_PERIOD, to_client.shutdown()).await?;
+        }
         drop(timeout(LINGER_TIMEOUT, copy(&mut from_client, &mut sink())).await);
         ended
     }
-}
-
-/// Responds to the first request with an error, without parsing it. `message` must need no escaping in JSON.
-async fn reject(mut stream: TlsStream, status: &str, message: &str) -> io::Result<()> {
-    if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-        // Go's client discards a response that precedes its request.
-        let is_head = stream.read_u8().await? == b'H';
-        let body = format!("{{\"message\":\"{message}\"}}\n");
-        let response = format!(
-            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{}",
-            body.len(),
-            if is_head { "" } else { &body }
-        );
-        stream.write_all(response.as_bytes()).await?;
-    }
-    stream.shutdown().await?;
-    drop(timeout(LINGER_TIMEOUT, copy(&mut stream, &mut sink())).await);
-    Ok(())
 }

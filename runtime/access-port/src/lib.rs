@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod connection;
+mod rejection;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,9 @@ pub use tls::fingerprint;
 /// A port's connections with a grant, and separately those in their handshake. Further ones with a grant get a 503;
 /// of the others, the oldest is closed.
 pub const MAX_CONNECTIONS: usize = 1_024;
+/// The request header in which the Docker port names its client to the cluster socket, as a JSON [`ClientInfo`]. It is
+/// only for the audit log: whoever else reaches that socket is root.
+pub const CLIENT_HEADER: &str = "berth-client";
 /// Delay after a failed `accept`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -52,6 +56,7 @@ pub struct AccessPort {
 
 impl AccessPort {
     /// Proxies each admitted client to what `connect` opens, until the port is closed. `protocols` are for ALPN.
+    /// With `h2`, it is the keys port, whose errors have etcd's formats.
     pub async fn serve(
         self,
         protocols: &[&str],
@@ -60,6 +65,7 @@ impl AccessPort {
         let server = Arc::new(Server {
             admission: self.admission.clone(),
             connect: Box::new(connect),
+            serves_keys: protocols.contains(&"h2"),
             open: Mutex::default(),
         });
         if let Err(error) = self.accept(protocols, server).await {

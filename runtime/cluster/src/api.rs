@@ -1,5 +1,6 @@
 //! Cluster routes on the host's local socket: Docker's Swarm API, and Berth's own under `/berth`.
 
+mod access_change;
 mod container_access;
 mod grants;
 mod hosts;

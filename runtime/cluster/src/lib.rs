@@ -49,6 +49,7 @@ mod transport;
 mod volume_copy;
 
 pub use api::{Api, check_label};
+pub use berth_scheduler::Feature;
 pub use berth_scheduler::grants;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::writes_after_restore;
@@ -59,4 +60,5 @@ pub use local_engine::{EngineFuture, LocalEngine, VolumeSettings, VolumeUsers};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};
 pub use membership::store_flags::{ClientPorts, host_prefix};
 pub use secrets::detach_task_files;
+pub use state::key_count::KeyCount;
 pub use transport::relay::{HostFilter, RelayHandle, in_process_client};

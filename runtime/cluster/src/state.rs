@@ -1,6 +1,7 @@
 //! Access to the cluster state in the store: clients for writing, and a local cache (the view) kept current by a watch.
 
 pub(crate) mod commit;
+pub(crate) mod key_count;
 mod services;
 pub(crate) mod view;
 

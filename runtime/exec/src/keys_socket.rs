@@ -12,20 +12,22 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_w
 use crate::netlink::{NetworkError, in_namespace};
 use crate::nft;
 
-/// The listener's real port, which leaves [`KEYS_PORT`] to the container. IANA has not assigned it. An ephemeral one
-/// would now and then be a port that the container wants, and would need new rules after each engine restart.
-const LISTENER_PORT: u16 = 812;
-
 /// Connections that wait to be accepted. The client's kernel retries further ones.
 const MAX_BACKLOG: i32 = 512;
 
-/// Opens the non-blocking listener in a network namespace.
+/// Opens the non-blocking listener in a network namespace. Its real port is ephemeral, since the container may want
+/// any fixed one.
 pub(crate) fn open_keys_socket(namespace: BorrowedFd<'_>) -> Result<TcpListener, NetworkError> {
     in_namespace(namespace, || {
-        let address = SocketAddrV4::new(KEYS_ADDRESS, LISTENER_PORT);
-        let failed = NetworkError::kernel(format!("listening on {address} in the container"));
-        let listener = listen_on_loopback(address).map_err(failed)?;
-        nft::redirect_keys(KEYS_ADDRESS, KEYS_PORT, LISTENER_PORT)?;
+        let listen = |port| listen_on_loopback(SocketAddrV4::new(KEYS_ADDRESS, port));
+        // Replacing an earlier engine's rules would take an RCU grace period for each container.
+        if let Some(Ok(listener)) = nft::redirected_keys_port()?.map(listen) {
+            return Ok(listener);
+        }
+        let failed = || NetworkError::kernel(format!("listening on {KEYS_ADDRESS} in the container"));
+        let listener = listen(0).map_err(failed())?;
+        let port = listener.local_addr().map_err(failed())?.port();
+        nft::redirect_keys(KEYS_ADDRESS, KEYS_PORT, port)?;
         Ok(listener)
     })
 }

@@ -23,7 +23,7 @@ pub use forwarding::forwarding_obstacle;
 use layout::Layout;
 pub use published::PortForward;
 use published::{ADDRESS_MAP, ADDRESS_MAP6, PORT_MAPS, WILDCARD_MAP, WILDCARD_MAP6};
-pub(crate) use redirect::{redirect_dns, redirect_keys, redirect_services};
+pub(crate) use redirect::{redirect_dns, redirect_keys, redirect_services, redirected_keys_port};
 use transaction::{Hook, TableOwner, Transaction, list_elements, open_netfilter_socket, table_owner};
 
 use crate::netlink::{BridgeConfig, NetworkError, Protocol, Socket, check_interface, flush_udp_flows, validate_name};

@@ -16,7 +16,7 @@ const READABLE: &str = "
     /nodes /nodes/* /services /services/* /services/*/logs /tasks /tasks/* /tasks/*/logs
     /secrets /secrets/* /configs /configs/*
     /berth/crashed /berth/hosts /berth/placements /berth/placements/* /berth/moves /berth/authority /berth/drains/*
-    /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/*";
+    /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/* /berth/access/containers";
 
 /// The paths at which every method is denied.
 const DENIED: &str = "
@@ -30,7 +30,7 @@ const DENIED: &str = "
     /swarm /swarm/init /swarm/join /swarm/leave /swarm/update
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans
-    /berth/access/containers /berth/grants /berth/grants/* /berth/certificates/*/warnings";
+    /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";
 
 /// Other spellings of denied paths.
 const DISGUISED: &str = "

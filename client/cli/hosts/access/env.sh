@@ -24,6 +24,14 @@ export ETCDCTL_ENDPOINTS="$BERTH_ENDPOINTS"
 export ETCDCTL_CACERT="$berth_dir/ca.pem" ETCDCTL_CERT="$berth_dir/cert.pem" ETCDCTL_KEY="$berth_dir/key.pem"
 # For berth, and for etcdctl with ETCDCTL_API=2.
 export ETCDCTL_CA_FILE="$ETCDCTL_CACERT" ETCDCTL_CERT_FILE="$ETCDCTL_CERT" ETCDCTL_KEY_FILE="$ETCDCTL_KEY"
+# The v3 mode of etcdctl warns about those three, so a function hides them from it. An alias or function of yours stays.
+if [ -x "$(command -v etcdctl)" ] && (unset ETCDCTL_API; etcdctl version) >/dev/null 2>&1; then
+    eval 'etcdctl() (
+        [ -z "${ETCDCTL_API:-}" ] || export ETCDCTL_API
+        [ "${ETCDCTL_API:-}" = 2 ] || unset ETCDCTL_CA_FILE ETCDCTL_CERT_FILE ETCDCTL_KEY_FILE
+        exec env etcdctl "$@"
+    )'
+fi
 # These would override the settings above.
 unset DOCKER_CONTEXT BERTH_TLS_CACERT BERTH_TLS_CERT BERTH_TLS_KEY
 unset berth_host berth_dir berth_file

@@ -1,11 +1,14 @@
 //! Filters a service's endpoints by instance tag, and drops addresses that would reach a different container
 //! from this host.
 
+use std::net::SocketAddrV4;
+
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::etcd::Node;
 
 use berth_discovery::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
 use berth_discovery::error_codes::UNAUTHORIZED;
+use berth_discovery::reachability::{Reachability, bridge_reachability};
 
 /// Criteria for selecting a service's endpoints.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +42,26 @@ impl EndpointFilter<'_> {
             !holders.is_shadowed(endpoint) && self.tag.is_none_or(is_tagged)
         };
         Ok(endpoints.iter().map(is_match).collect())
+    }
+
+    /// Those of `addresses` that are in a container network to which this machine has no route.
+    pub(super) async fn without_route<'a>(&self, mut addresses: Vec<&'a str>) -> Result<Vec<&'a str>, SdkError> {
+        let all = format!("{}/{INSTANCES_DIR}", self.directory);
+        let mut instances = read_instances(self.store, &format!("{all}/{}", self.service), false).await?;
+        if instances.is_empty() {
+            instances = read_instances(self.store, &all, false).await?;
+        }
+        addresses.retain(|address| {
+            let is_bridged = |one: &&Instance| one.ports.iter().any(|port| port.bridge && port.address == *address);
+            let found = instances
+                .iter()
+                .find(is_bridged)
+                .zip(address.parse::<SocketAddrV4>().ok());
+            found.is_some_and(|(owner, address)| {
+                bridge_reachability(&owner.network, &[*address.ip()]) == [Reachability::NoRoute]
+            })
+        });
+        Ok(addresses)
     }
 
     fn needs_instance_documents(&self, endpoints: &[ServiceEndpoint], instances: &[Instance]) -> bool {

@@ -3,7 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use berth_sdk::{KeysCall, SdkError};
+use berth_cluster::grants::KEYS_PORT;
+use berth_sdk::{Endpoint, KeysCall, SdkError};
 use serde::Serialize;
 
 use super::StoreSession;
@@ -90,6 +91,7 @@ pub(crate) async fn lookup(session: &StoreSession, args: LookupArgs) -> Outcome 
         )));
     }
     print(&query.render(&endpoints)?)?;
+    query.warn_without_route(&endpoints).await;
     Ok(0)
 }
 
@@ -159,8 +161,29 @@ impl LookupQuery<'_> {
             retry.reset();
             if last.as_ref() != Some(&endpoints) {
                 print(&format!("{}\n", self.render(&endpoints)?))?;
+                self.warn_without_route(&endpoints).await;
                 last = Some(endpoints);
             }
+        }
+    }
+
+    /// A machine that uses a grant is usually outside the containers' networks.
+    async fn warn_without_route(&self, endpoints: &[LookupEndpoint]) {
+        let is_access_port = |store: &Endpoint| matches!(store, Endpoint::Tcp { port: KEYS_PORT, .. });
+        if endpoints.is_empty() || !self.session.client().endpoints().any(is_access_port) {
+            return;
+        }
+        let lines = address_lines(endpoints);
+        let addresses = self
+            .filter
+            .without_route(lines.lines().collect())
+            .await
+            .unwrap_or_default();
+        if !addresses.is_empty() {
+            print_diagnostic(&format!(
+                "warning: this machine has no route to the container network of {}: publish the port to reach it from here",
+                addresses.join(", ")
+            ));
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use berth_cluster::grants::KEYS_PORT;
 use berth_sdk::{Endpoint, MembersError, Method, SdkError, key_path};
+use berth_wire::access::KEYS_URL;
 use berth_wire::etcd::{Health, Member, Standing, StandingsBody};
 
 use super::{CliStyle, KeyFormat, StoreSession, failures};
@@ -213,6 +215,12 @@ async fn check_cluster_health(session: &StoreSession) -> Outcome {
             });
         }
     };
+    if members
+        .first()
+        .is_some_and(|member| member.client_urls == [KEYS_URL] && member.peer_urls.is_empty())
+    {
+        return check_health_from_container(session).await;
+    }
     // Skip the cluster ID check if the server does not report one, which may be the case with etcd.
     let cluster = session.client().cluster_id(None).await.ok().flatten();
     let mut healthy = 0;
@@ -224,7 +232,12 @@ async fn check_cluster_health(session: &StoreSession) -> Outcome {
             .any(|other| other.id != member.id && other.client_urls == member.client_urls);
         let shares_urls = shares_urls && !member.client_urls.is_empty();
         let (id, urls) = (&member.id, member.peer_urls.join(" "));
-        if shares_urls && !is_peer_port_responsive(member).await {
+        // A person behind NAT or a tunnel reaches no peer port.
+        let is_access_port = member
+            .client_urls
+            .iter()
+            .any(|url| url.ends_with(&format!(":{KEYS_PORT}")));
+        if shares_urls && !is_access_port && !is_peer_port_responsive(member).await {
             print_line(&format!("member {id} is unreachable: [{urls}] are all unreachable"))?;
         } else if shares_urls && let Some(fault) = remote_health_problem(session, member).await {
             print_line(&format!("member {id} is {fault} host {}", member.name))?;
@@ -237,6 +250,22 @@ async fn check_cluster_health(session: &StoreSession) -> Outcome {
         0 => ("unavailable", CLUSTER_UNHEALTHY),
         _ => ("degraded", CLUSTER_UNHEALTHY),
     };
+    print_line(&format!("cluster is {verdict}"))?;
+    Ok(code)
+}
+
+/// A container cannot choose a member, so it learns only whether the store serves it.
+async fn check_health_from_container(session: &StoreSession) -> Outcome {
+    let mut is_available = false;
+    for endpoint in session.client().endpoints() {
+        is_available |= session.client().health(endpoint).await.unwrap_or(false);
+    }
+    let (verdict, code) = if is_available {
+        ("available", 0)
+    } else {
+        ("unavailable", CLUSTER_UNHEALTHY)
+    };
+    print_line("a container cannot check each member: run berth cluster-health on a host")?;
     print_line(&format!("cluster is {verdict}"))?;
     Ok(code)
 }

@@ -4,24 +4,29 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::routing::get;
+use berth_access::audit;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
-use berth_discovery::follow::{KeyValueMap, collect_values};
-use berth_etcd3::kv::{RangeRequest, RangeResponse};
 use berth_scheduler::Feature;
 use berth_sdk::{EtcdClient, GetOptions};
 use berth_wire::access::CONTAINER_ACCESS_KEY;
+use berth_wire::registration::key_segment_error;
 use berth_wire::transaction::{Transaction, Write};
+use http::HeaderMap;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::access_change::{MAX_ATTEMPTS, client_of, commit, first_use_warning, read, read_after_upgrades, read_error};
 use super::{ApiResult, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::membership::protection::DEFAULT_DIRECTORIES;
-use crate::state::commit::{is_conflict, write_error};
-use crate::state::view::QuorumView;
+use crate::state::change_rejected_error;
+use crate::state::key_count::KeyCount;
+
+const OLD_CONTAINERS_WARNING: &str =
+    "containers and tasks that an older version created get only lookups until you recreate them";
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,39 +37,66 @@ struct Change {
 }
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
-    Router::new().route("/berth/access/containers", get(show).post(change))
+    Router::new()
+        .route("/berth/access/containers", get(show).post(change))
+        .route("/berth/projects/{name}/keys", get(count_project_keys))
 }
 
 async fn show(State(cluster): State<Arc<Cluster>>) -> ApiResult {
-    json_response(&json!({ "enabled": is_enabled(&store_of(&cluster)).await? }))
+    let store = store_of(&cluster);
+    let enabled = is_enabled(&store).await?;
+    let mut warnings = Vec::new();
+    if enabled && cluster.joined().is_some() {
+        let view = read(&store).await?;
+        warnings.extend(Feature::Access.hosts_without(&view).map(|host| {
+            format!(
+                "host {:?}: its containers have no keys.berth.internal: upgrade berth there",
+                host.name
+            )
+        }));
+        warnings.sort();
+    }
+    json_response(&json!({ "enabled": enabled, "warnings": warnings }))
 }
 
-async fn change(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
+async fn change(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: Bytes) -> ApiResult {
     let Change { enabled, force } = parse(&body)?;
-    let store = store_of(&cluster);
-    let mut transaction = Transaction {
-        conditions: Vec::new(),
-        writes: vec![Write::set(CONTAINER_ACCESS_KEY, if enabled { "on" } else { "off" })],
-    };
+    let (store, client) = (store_of(&cluster), client_of(&headers));
     if let Some(joined) = cluster.joined() {
         joined.identity.require_not_cloned()?;
+    }
+    let audited = audit::Request::new(&client, "access.containers", if enabled { "on" } else { "off" });
+    for _ in 0..MAX_ATTEMPTS {
+        let was_enabled = is_enabled(&store).await?;
+        let (mut transaction, mut warnings) = (Transaction::default(), Vec::new());
         if enabled {
-            let view = QuorumView::read(&store)
-                .await
-                .map_err(|error| read_error(&error.chain()))?;
-            Feature::Access.require(&view, "container access", &mut transaction)?;
+            transaction.writes.push(Write::set(CONTAINER_ACCESS_KEY, "on"));
+            if cluster.joined().is_some() {
+                let view = read_after_upgrades(&store).await?;
+                Feature::Access.require(&view, "container access", &mut transaction)?;
+                warnings.extend(first_use_warning(&view));
+            }
+            if !was_enabled && !force {
+                require_no_keys(&store).await?;
+            }
+            let is_first = !was_enabled || !warnings.is_empty();
+            warnings.extend(is_first.then(|| OLD_CONTAINERS_WARNING.to_owned()));
+        } else if was_enabled {
+            // A full store still takes deletions.
+            transaction.writes.push(Write::delete(CONTAINER_ACCESS_KEY));
+        }
+        if transaction.writes.is_empty() || commit(&store, &transaction, audited).await? {
+            return json_response(&json!({ "enabled": enabled, "warnings": warnings }));
         }
     }
-    if enabled && !force && !is_enabled(&store).await? {
-        require_no_keys(&store).await?;
+    Err(change_rejected_error())
+}
+
+async fn count_project_keys(State(cluster): State<Arc<Cluster>>, Path(name): Path<String>) -> ApiResult {
+    if let Some(reason) = key_segment_error(&name) {
+        return Err(ClusterError::bad_request(format!("project {name:?}: {reason}")));
     }
-    match store.transaction(&transaction).await {
-        Ok(_) => json_response(&json!({ "enabled": enabled })),
-        Err(error) if is_conflict(&error) => Err(ClusterError::Conflict(
-            "a host has joined meanwhile: try again".to_owned(),
-        )),
-        Err(error) => Err(write_error(&error)),
-    }
+    json_response(&KeyCount::read(&store_of(&cluster), &format!("/projects/{name}")).await?)
 }
 
 fn store_of(cluster: &Cluster) -> EtcdClient {
@@ -74,26 +106,26 @@ fn store_of(cluster: &Cluster) -> EtcdClient {
 }
 
 async fn is_enabled(store: &EtcdClient) -> Result<bool, ClusterError> {
-    let found = read_keys(store, CONTAINER_ACCESS_KEY).await?;
-    Ok(found.get(CONTAINER_ACCESS_KEY).is_some_and(|value| value == "on"))
+    let options = GetOptions {
+        quorum: true,
+        ..GetOptions::default()
+    };
+    match store.get(CONTAINER_ACCESS_KEY, options).await {
+        Ok(response) => Ok(response.event.node.value.as_deref() == Some("on")),
+        Err(error) if error.store_code() == Some(KEY_NOT_FOUND) => Ok(false),
+        Err(error) => Err(read_error(&error)),
+    }
 }
 
 async fn require_no_keys(store: &EtcdClient) -> Result<(), ClusterError> {
     let mut exposed = Vec::new();
     for directory in DEFAULT_DIRECTORIES {
-        let range = RangeRequest {
-            key: format!("{directory}/").into(),
-            // `0` is the byte after `/`.
-            range_end: format!("{directory}0").into(),
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        let v3: RangeResponse = store
-            .v3("kv/range", &range)
-            .await
-            .map_err(|error| read_error(&error.chain()))?;
-        match v3.count.unsigned_abs() + read_keys(store, directory).await?.len() as u64 {
-            0 => {}
+        let count = KeyCount::read(store, directory).await?;
+        match count.v2 + count.v3 {
+            0 if count.directories == 0 => {}
+            0 => exposed.push(format!(
+                "any hidden keys (_NAME) in the existing directory {directory}/"
+            )),
             1 => exposed.push(format!("1 existing key under {directory}/")),
             count => exposed.push(format!("{count} existing keys under {directory}/")),
         }
@@ -105,27 +137,4 @@ async fn require_no_keys(store: &EtcdClient) -> Result<(), ClusterError> {
         "containers could read {}: move them, or pass --force",
         exposed.join(" and ")
     )))
-}
-
-async fn read_keys(store: &EtcdClient, key: &str) -> Result<KeyValueMap, ClusterError> {
-    let mut keys = KeyValueMap::new();
-    match store
-        .get(
-            key,
-            GetOptions {
-                recursive: true,
-                quorum: true,
-            },
-        )
-        .await
-    {
-        Ok(response) => collect_values(response.event.node, &mut keys),
-        Err(error) if error.store_code() == Some(KEY_NOT_FOUND) => {}
-        Err(error) => return Err(read_error(&error.chain())),
-    }
-    Ok(keys)
-}
-
-fn read_error(reason: &str) -> ClusterError {
-    ClusterError::unavailable(format!("cannot read the store: {reason}"))
 }

@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::routing::{delete, get};
+use berth_access::audit;
 use berth_scheduler::grants::{self, Grant, GrantResponse};
-use berth_wire::cluster::HostDocument;
-use berth_wire::transaction::Transaction;
+use berth_wire::access::Identity;
+use http::HeaderMap;
+use serde::Deserialize;
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::access_change::{MAX_ATTEMPTS, client_of, commit, first_use_warning, read, read_after_upgrades};
 use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -20,13 +24,19 @@ use crate::identity::machine::now;
 use crate::membership::protection::Protection;
 use crate::membership::store_flags::ClientPorts;
 use crate::state::change_rejected_error;
-use crate::state::commit::{is_conflict, write_error};
-use crate::state::view::QuorumView;
 
 /// How long a host may take to serve a new grant, before the command warns about it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
-/// After this many conflicts with other writers, the command fails.
-const MAX_ATTEMPTS: usize = 5;
+/// The same for a revocation.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
+
+const UNCONFIRMED_REVOCATION: &str = "has not confirmed the revocation, and may accept the grant for up to 30 s";
+
+#[derive(Debug, Deserialize)]
+struct WarningsQuery {
+    #[serde(default)]
+    revoked: bool,
+}
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -35,81 +45,94 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/berth/certificates/{fingerprint}/warnings", get(local_warnings))
 }
 
-async fn read(joined: &JoinedHost) -> Result<QuorumView, ClusterError> {
-    let view = QuorumView::read(&joined.store.client).await;
-    view.map_err(|error| ClusterError::unavailable(format!("the cluster's store: {}", error.chain())))
-}
-
-async fn commit(
-    joined: &JoinedHost,
-    decide: impl Fn(&QuorumView) -> Result<Transaction, ClusterError>,
-) -> Result<(), ClusterError> {
-    for _ in 0..MAX_ATTEMPTS {
-        let view = read(joined).await?;
-        match joined.store.client.transaction(&decide(&view)?).await {
-            Err(error) if is_conflict(&error) => {}
-            outcome => return outcome.map(drop).map_err(|error| write_error(&error)),
-        }
-    }
-    Err(change_rejected_error())
-}
-
 async fn list(InCluster(joined): InCluster) -> ApiResult {
-    let view = read(&joined).await?;
+    let view = read(&joined.store.client).await?;
     let mut all: Vec<&Grant> = view.grants.values().map(|grant| &**grant).collect();
     all.sort_by_key(|grant| (&grant.name, grant.expires));
     json_response(&all)
 }
 
-async fn add(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+async fn add(InCluster(joined): InCluster, headers: HeaderMap, body: Bytes) -> ApiResult {
     let grant: Grant = parse(&body)?;
-    commit(&joined, |view| {
+    let (store, client) = (&joined.store.client, client_of(&headers));
+    let object = format!("{} role={} fingerprint={}", grant.name, grant.role, grant.fingerprint);
+    let audited = audit::Request::new(&client, "access.grant", &object);
+    for _ in 0..MAX_ATTEMPTS {
+        let view = read_after_upgrades(store).await?;
         if view.is_rotating_ca {
             let message = "the cluster's CA is being replaced: berth up --new-authority must succeed first";
             return Err(ClusterError::Conflict(message.to_owned()));
         }
-        Ok(grants::add(view, &grant, now())?)
-    })
-    .await?;
+        if commit(store, &grants::add(&view, &grant, now())?, audited).await? {
+            let target = format!("/berth/certificates/{}/warnings", grant.fingerprint);
+            let silent = "no response, so its ports may be closed";
+            let mut warnings = collect_warnings(&joined, &target, 2 * OPEN_TIMEOUT, silent).await;
+            warnings.extend(first_use_warning(&view));
+            return json_response(&GrantResponse {
+                ca: joined.identity.dir.ca_certificate()?,
+                address: joined.identity.local_config().address,
+                warnings,
+            });
+        }
+    }
+    Err(change_rejected_error())
+}
+
+async fn revoke(InCluster(joined): InCluster, Path(name): Path<String>, headers: HeaderMap) -> ApiResult {
+    let (store, client) = (&joined.store.client, client_of(&headers));
+    for _ in 0..MAX_ATTEMPTS {
+        let view = read(store).await?;
+        let transaction = grants::revoke(&view, &name)?;
+        let revoked: Vec<_> = view.grants.values().filter(|grant| grant.name == name).collect();
+        let role = revoked.first().map(|grant| grant.role.to_string()).unwrap_or_default();
+        let fingerprints = Vec::from_iter(revoked.iter().map(|grant| grant.fingerprint.as_str())).join(",");
+        let object = format!("{name} role={role} fingerprint={fingerprints}");
+        let audited = audit::Request::new(&client, "access.revoke", &object);
+        if commit(store, &transaction, audited).await? {
+            // The caller's own connection closes too soon to wait for the hosts.
+            let warnings = if matches!(&client.identity, Identity::Person(person) if person.name == name) {
+                vec!["a host that is cut off may accept the grant for up to 30 s".to_owned()]
+            } else {
+                let target = format!("/berth/certificates/{fingerprints}/warnings?revoked=true");
+                collect_warnings(&joined, &target, 2 * REVOKE_TIMEOUT, UNCONFIRMED_REVOCATION).await
+            };
+            return json_response(&json!({ "warnings": warnings }));
+        }
+    }
+    Err(change_rejected_error())
+}
+
+/// Calls [`local_warnings`] on every host. `silent` is the warning for one that does not respond.
+async fn collect_warnings(joined: &JoinedHost, target: &str, limit: Duration, silent: &'static str) -> Vec<String> {
     let mut calls = JoinSet::new();
     for host in joined.store.snapshot().hosts.values() {
-        calls.spawn(warnings_of(
-            Arc::clone(&joined),
-            Arc::clone(host),
-            grant.fingerprint.clone(),
-        ));
+        let (engines, host, target) = (Arc::clone(&joined.engines), Arc::clone(host), target.to_owned());
+        calls.spawn(async move {
+            let response = engines.get(&host.id, &target, limit).await;
+            let warnings = response.ok().and_then(|response| response.json().ok());
+            let warnings = warnings.unwrap_or_else(|| vec![silent.to_owned()]);
+            Vec::from_iter(warnings.iter().map(|text| format!("host {:?}: {text}", host.name)))
+        });
     }
     let mut warnings = calls.join_all().await.concat();
     warnings.sort();
-    json_response(&GrantResponse {
-        ca: joined.identity.dir.ca_certificate()?,
-        address: joined.identity.local_config().address,
-        warnings,
-    })
-}
-
-async fn revoke(InCluster(joined): InCluster, Path(name): Path<String>) -> ApiResult {
-    json_response(&commit(&joined, |view| Ok(grants::revoke(view, &name)?)).await?)
-}
-
-async fn warnings_of(joined: Arc<JoinedHost>, host: Arc<HostDocument>, fingerprint: String) -> Vec<String> {
-    let target = format!("/berth/certificates/{fingerprint}/warnings");
-    let response = joined.engines.get(&host.id, &target, 2 * OPEN_TIMEOUT).await;
-    let warnings = response.ok().and_then(|response| response.json().ok());
-    let warnings = warnings.unwrap_or_else(|| vec!["no response, so its ports may be closed".to_owned()]);
     warnings
-        .iter()
-        .map(|text| format!("host {:?}: {text}", host.name))
-        .collect()
 }
 
-/// Waits until this host serves a grant, and lists what its holder should know.
+/// Waits until this host serves a grant, and lists what its holder should know. With `revoked`, waits until it serves
+/// none of the comma-separated fingerprints.
 async fn local_warnings(
     State(cluster): State<Arc<Cluster>>,
     InCluster(joined): InCluster,
     Path(fingerprint): Path<String>,
+    Query(query): Query<WarningsQuery>,
 ) -> ApiResult {
     let mut status = joined.access.subscribe();
+    if query.revoked {
+        let ended = status.wait_for(|status| !fingerprint.split(',').any(|one| status.admitted.contains(one)));
+        let is_late = timeout(REVOKE_TIMEOUT, ended).await.is_err();
+        return json_response(&Vec::from_iter(is_late.then_some(UNCONFIRMED_REVOCATION)));
+    }
     let admitted = status.wait_for(|status| status.admitted.contains(&fingerprint));
     let mut warnings = match timeout(OPEN_TIMEOUT, admitted).await {
         Ok(Ok(status)) => status.problems.clone(),

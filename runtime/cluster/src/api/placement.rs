@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
+use crate::identity::ca::labelled_access_names;
 use crate::state::commit::{CommitOutcome, unconfirmed_write_error, write_error};
 use crate::state::view::View;
 use crate::state::{ClusterStore, change_rejected_error};
@@ -100,6 +101,7 @@ impl ClusterStore {
             settings.moves_volumes &= !sets_availability;
             settings.availability_index = view.availability_index(host).filter(|_| !sets_availability);
             settings.host.labels.keys().try_for_each(|name| check_label(name))?;
+            labelled_access_names(&settings.host.labels)?;
             let value = serde_json::to_string(&settings).unwrap_or_default();
             if value.len() > MAX_LABEL_BYTES {
                 return Err(ClusterError::bad_request(format!(

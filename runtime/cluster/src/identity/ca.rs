@@ -1,6 +1,6 @@
 //! The cluster CA. A host certificate contains the host's ID rather than its address, which may change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
@@ -57,6 +57,25 @@ pub(crate) fn generate_ca() -> Result<CaKeyPair, ClusterError> {
     self_sign(&KeyPair::generate().map_err(|error| certificate_error(&error))?)
 }
 
+fn is_access_name(name: &str) -> bool {
+    ServerName::try_from(name).is_ok() && !name.trim_end_matches('.').eq_ignore_ascii_case(TLS_SERVER_NAME)
+}
+
+/// The names and addresses that a host's labels add to the certificate of its access ports.
+pub(crate) fn labelled_access_names(labels: &BTreeMap<String, String>) -> Result<Vec<String>, ClusterError> {
+    const LABEL: &str = "berth.access.names";
+    /// More are rejected, so that the request for the certificate stays small.
+    const MAX_NAMES: usize = 16;
+    let names = labels.get(LABEL).into_iter().flat_map(|list| list.split(','));
+    let names: Vec<String> = names.map(|name| name.trim().to_owned()).collect();
+    if names.len() > MAX_NAMES || !names.iter().all(|name| is_access_name(name)) {
+        return Err(ClusterError::bad_request(format!(
+            "label {LABEL}: it takes up to {MAX_NAMES} DNS names or IP addresses, separated by commas"
+        )));
+    }
+    Ok(names)
+}
+
 fn self_sign(key: &KeyPair) -> Result<CaKeyPair, ClusterError> {
     let mut params = CertificateParams::default();
     set_validity(&mut params, CA_CERT_VALIDITY);
@@ -97,8 +116,7 @@ impl CaKeyPair {
     /// matches [`TLS_SERVER_NAME`]. Invalid names and wildcards are left out.
     pub(crate) fn sign_server(&self, request: &ServerCertificateRequest) -> Result<String, ClusterError> {
         let names = request.names.iter().map(|name| name.trim_end_matches('.'));
-        let names =
-            names.filter(|name| ServerName::try_from(*name).is_ok() && !name.eq_ignore_ascii_case(TLS_SERVER_NAME));
+        let names = names.filter(|name| is_access_name(name));
         let uses = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self.issue(
             "berth access port",

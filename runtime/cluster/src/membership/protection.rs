@@ -194,6 +194,10 @@ impl JoiningStore {
                     format!("this host requires client certificates, but {name:?} may serve the same keys without them")
                 })
             }
+            (Some(ClientPorts::Loopback), _, Some(open)) if admits_anonymous => Some(format!(
+                "this host serves keys only on loopback, but {open:?} serves the same keys to anonymous clients on the \
+                 network: restrict its --listen-client, or enable authentication"
+            )),
             (_, Some(strict), _) => Some(format!(
                 "host {strict:?} requires client certificates, but this host's --listen-client serves the same keys \
                  without them"

@@ -291,3 +291,6 @@ impl Upstreams {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use berth_access_port::CLIENT_HEADER;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
@@ -68,6 +69,9 @@ pub(super) struct ForwardedRequest {
     /// The `User-Agent` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     user_agent: Option<String>,
+    /// The person of a request that the cluster socket passes on, for the audit log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    audited_client: Option<String>,
     /// Build secrets (`X-Berth-Secrets`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secrets: Option<String>,
@@ -214,6 +218,7 @@ impl ForwardedRequest {
             registries: text(REGISTRY_CONFIG_HEADER),
             accept: text(ACCEPT.as_str()),
             user_agent: text(USER_AGENT.as_str()),
+            audited_client: text(CLIENT_HEADER),
             secrets: text(SECRETS_HEADER),
             session: text(SESSION_ID_HEADER),
             cluster: request.extensions().get::<ForCluster>().is_some(),
@@ -263,6 +268,7 @@ impl ForwardedRequest {
             (SESSION_ID_HEADER, self.session),
             (ACCEPT.as_str(), self.accept),
             (USER_AGENT.as_str(), self.user_agent),
+            (CLIENT_HEADER, self.audited_client),
         ];
         for (name, value) in others {
             if let Some(value) = value {

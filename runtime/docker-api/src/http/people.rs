@@ -59,7 +59,7 @@ pub(super) async fn serve(api: &Arc<Api>, caller: &FromPerson, request: Request<
         None => path.to_owned(),
     };
     let audited = audit::Request::new(&caller.client, &action, &object);
-    let request = match authorize(caller, request.method().as_str(), path) {
+    let mut request = match authorize(caller, request.method().as_str(), path) {
         Ok(Role::Admin) => request,
         Ok(Role::ReadOnly) => plain_read(&request, minor, path)?,
         Err(cause) => {
@@ -67,6 +67,9 @@ pub(super) async fn serve(api: &Arc<Api>, caller: &FromPerson, request: Request<
             return Err(Failure::Denied(format!("person {:?}: {cause}", audited.who.1)));
         }
     };
+    let client = serde_json::to_vec(&caller.client).unwrap_or_default();
+    let client = HeaderValue::from_bytes(&client).map_err(|error| Failure::Denied(error.to_string()))?;
+    request.headers_mut().insert(berth_access_port::CLIENT_HEADER, client);
     let is_change = !request.method().is_safe() || request.headers().contains_key(header::UPGRADE);
     let mut change = is_change.then(|| AuditedChange {
         request: audited,
@@ -130,6 +133,7 @@ fn is_read(method: &str, path: &str) -> bool {
                 "hosts" | "crashed" | "placements" | "moves" | "authority" | "network" | "stacks"
             ]
             | ["berth", "placements" | "stacks" | "drains", _]
+            | ["berth", "access", "containers"]
             | ["berth", "network", "local" | "path"]
     );
     matches!((method, path), ("GET", _) | ("HEAD", "/_ping")) && is_listed && segments.iter().all(is_plain)

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::expression::Expression::{self, DnatByAddress, Ipv4, ReplaceDestinationPort, ReplaceSourcePort};
 use super::published::{ADDRESS_MAP, PortForward};
-use super::transaction::{Hook, TableOwner, Transaction, open_netfilter_socket, table_owner};
+use super::transaction::{Hook, TableOwner, Transaction, list_chains_and_sets, open_netfilter_socket, table_owner};
 use super::{OUTPUT_HOOK, base_chain_hook};
 use crate::netlink::{NetworkError, Protocol};
 
@@ -14,6 +14,8 @@ use crate::netlink::{NetworkError, Protocol};
 const DNS_TABLE: &str = "berth_names";
 const SERVICES_TABLE: &str = "berth_services";
 const KEYS_TABLE: &str = "berth_keys";
+/// The real port follows, for the next engine to read.
+const KEYS_CHAIN_PREFIX: &str = "requests_to_";
 
 /// The hooks next to the socket, so that conntrack and the container's own firewall see only the advertised port.
 const LAST_INPUT_HOOK: Hook = base_chain_hook("filter", 1, 1000);
@@ -43,14 +45,24 @@ pub(crate) fn redirect_services(ports: &[PortForward]) -> Result<(), NetworkErro
     )
 }
 
-/// Redirects a TCP port of `address` in the calling thread's network namespace, unless an earlier engine has.
+/// The real port in the stateless rules of [`redirect_keys`], if the calling thread's network namespace has them.
+pub(crate) fn redirected_keys_port() -> Result<Option<u16>, NetworkError> {
+    let (chains, _) = list_chains_and_sets(&mut open_netfilter_socket()?, KEYS_TABLE)
+        .map_err(NetworkError::kernel("reading the rules of the keys socket"))?;
+    Ok(chains
+        .iter()
+        .find_map(|name| name.strip_prefix(KEYS_CHAIN_PREFIX)?.parse().ok()))
+}
+
+/// Redirects a TCP port of `address` in the calling thread's network namespace, replacing an earlier redirect.
 ///
 /// The rules are stateless, since DNAT would make the kernel track all of the container's connections.
 pub(crate) fn redirect_keys(address: Ipv4Addr, advertised: u16, real: u16) -> Result<(), NetworkError> {
     const DOING: &str = "redirecting the container's traffic to the keys socket";
     let mut socket = open_netfilter_socket()?;
+    let mut transaction = Transaction::new(KEYS_TABLE);
     if table_owner(&mut socket, KEYS_TABLE).map_err(NetworkError::kernel(DOING))? != TableOwner::Missing {
-        return Ok(());
+        transaction.delete_table();
     }
     let (to, from) = (
         Expression::To(address.octets(), u32::MAX),
@@ -58,9 +70,8 @@ pub(crate) fn redirect_keys(address: Ipv4Addr, advertised: u16, real: u16) -> Re
     );
     let requests = vec![Ipv4, to, ReplaceDestinationPort(advertised, real)];
     let responses = vec![Ipv4, from, ReplaceSourcePort(real, advertised)];
-    let mut transaction = Transaction::new(KEYS_TABLE);
     transaction.ensure_table();
-    transaction.replace_chain("requests", LAST_INPUT_HOOK, &[requests]);
+    transaction.replace_chain(&format!("{KEYS_CHAIN_PREFIX}{real}"), LAST_INPUT_HOOK, &[requests]);
     transaction.replace_chain("responses", FIRST_OUTPUT_HOOK, &[responses]);
     transaction.commit(&mut socket).or_else(|error| {
         // A kernel may forbid rules that write to packets in a user namespace.

@@ -10,7 +10,7 @@ use crate::cluster::JoinedHost;
 use crate::cluster::addresses::external_addresses;
 use crate::cluster::renewal::is_valid_for;
 use crate::error::ClusterError;
-use crate::identity::ca::{HOST_CERT_RENEW_BEFORE, ServerCertificateRequest, generate_key_pair};
+use crate::identity::ca::{HOST_CERT_RENEW_BEFORE, ServerCertificateRequest, generate_key_pair, labelled_access_names};
 use crate::membership::join::{PemResponse, SERVER_CERTIFICATE_PATH};
 use crate::transport::http::post_json;
 use crate::transport::tls::PeerService;
@@ -56,6 +56,9 @@ fn server_names(joined: &JoinedHost, bridge: &str) -> BTreeSet<String> {
     let addresses = external_addresses(bridge).into_iter().take(MAX_ADDRESSES);
     let mut names: BTreeSet<String> = addresses.map(|address| address.to_string()).collect();
     names.extend([own.name, own.address]);
+    if let Some(settings) = joined.store.snapshot().settings.get(&joined.identity.id) {
+        names.extend(labelled_access_names(&settings.host.labels).unwrap_or_default());
+    }
     // For an SSH tunnel.
     names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     names

@@ -51,7 +51,8 @@ fn wider_guest_role_rejects_a_join_and_warns_of_a_leave() {
 #[test]
 fn keys_behind_certificates_reach_the_network_only_behind_passwords() {
     for (own, other, keys, open, closed) in [
-        (Loopback, Network, 1, Some(0), 0),
+        (Loopback, Loopback, 1, Some(0), 0),
+        (Loopback, Network, 1, Some(1), 0),
         (Certified, Certified, 1, Some(0), 0),
         (Network, Loopback, 0, Some(1), 0),
         (Loopback, Certified, 0, Some(1), 1),
