@@ -206,6 +206,8 @@ fn admin_changes_everything(admin: &Laptop<'_>) {
     admin.expect("berth set /a two >&2; ETCDCTL_API=2 etcdctl get /a", "two");
     admin.expect("etcdctl put /b three; etcdctl get /b", "three");
     assert_eq!(admin.run("etcdctl get /b").stderr, "");
+    admin.expect("printenv BERTH_PREFIX", "/services");
+    admin.run("docker swarm ca --rotate -d").assert_fails("--new-authority");
     admin.expect("berth -H cluster ps", "web");
     admin.expect("berth lookup web 2>&1", "this machine has no route");
     admin.ok("berth access grant two --role admin --dir \"$1/$$\"; berth access revoke two");

@@ -82,7 +82,8 @@ async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Resul
              keys    {keys}\n  web UI  {keys}/ui\n  Docker  {docker}\n\
              For docker, etcdctl and berth, on any machine with a copy of the directory: . {dir}/env\n\
              For curl: curl --cacert {dir}/ca.pem --cert {dir}/cert.pem --key {dir}/key.pem {keys}/v2/keys/\n\
-             For a browser, import {dir}/browser.p12. Its password is shown only now: {password}",
+             For a browser, use a separate profile, since the cluster's CA could sign for any site.\n\
+             There, trust {dir}/ca.pem and import {dir}/browser.p12. Its password is shown only now: {password}",
             grant.name,
             grant.role,
             format_expiry(&grant)
@@ -100,13 +101,17 @@ async fn fill_directory(
 ) -> Result<(Grant, String, GrantResponse), Failure> {
     let failed = |error: anyhow::Error| Failure::new(FAILED, error);
     let (grant, password) = write_credentials(args, dir).map_err(failed)?;
+    let hosts = engine.hosts().await.unwrap_or_default();
+    let own = hosts.iter().find(|row| row.is_own);
+    let prefix = own.and_then(|row| berth_cluster::host_prefix(&row.host));
     let response: GrantResponse = serde_json::from_value(engine.post_value(GRANTS_PATH, &json!(grant)).await?)?;
     let env = include_str!("access/env.sh")
         .replace("{fingerprint}", &grant.fingerprint)
         .replace("{name}", &grant.name)
         .replace("{keys_port}", &KEYS_PORT.to_string())
         .replace("{docker_port}", &DOCKER_PORT.to_string())
-        .replace("{host}", &shlex::try_quote(&url_host(&response.address))?);
+        .replace("{host}", &shlex::try_quote(&url_host(&response.address))?)
+        .replace("{prefix}", &shlex::try_quote(prefix.unwrap_or("/services"))?);
     create_private_file(&dir.join("ca.pem"), &response.ca).map_err(failed)?;
     create_private_file(&dir.join("env"), env).map_err(failed)?;
     Ok((grant, password, response))

@@ -8,7 +8,7 @@ mod tls;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use berth_access::Connecting;
@@ -37,6 +37,17 @@ pub struct Admission {
     pub server_pem: String,
     /// The holders of valid grants, by [`fingerprint`].
     pub people: BTreeMap<String, Person>,
+    /// When the last confirmation by a quorum runs out. The front does not learn it.
+    #[serde(skip)]
+    pub deadline: Option<Instant>,
+}
+
+impl Admission {
+    /// Whether the person has a grant that is still confirmed, even if this process has stalled.
+    #[must_use]
+    pub fn confirms(&self, person: &Person) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() < deadline) && self.people.values().any(|one| one == person)
+    }
 }
 
 impl fmt::Debug for Admission {
@@ -76,13 +87,17 @@ impl AccessPort {
     async fn accept(mut self, protocols: &[&str], server: Arc<Server>) -> io::Result<()> {
         let listener = TcpListener::from_std(self.listener.try_clone()?)?;
         let mut unidentified = UnauthenticatedConnections::new(MAX_CONNECTIONS / 2, MAX_CONNECTIONS);
-        let mut config = tls::server_config(&self.admission.borrow_and_update().server_pem, protocols)?;
+        let mut pem = self.admission.borrow_and_update().server_pem.clone();
+        let mut config = tls::server_config(&pem, protocols)?;
         loop {
             let accepted = tokio::select! {
                 biased;
                 changed = self.admission.changed() => {
                     let Ok(()) = changed else { return Ok(()) };
-                    config = tls::server_config(&self.admission.borrow().server_pem, protocols)?;
+                    if pem != self.admission.borrow().server_pem {
+                        pem.clone_from(&self.admission.borrow().server_pem);
+                        config = tls::server_config(&pem, protocols)?;
+                    }
                     continue;
                 }
                 accepted = listener.accept() => accepted,

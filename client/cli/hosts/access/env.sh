@@ -19,7 +19,7 @@ fi
 
 export DOCKER_HOST="tcp://$berth_host:{docker_port}" DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH="$berth_dir"
 export BERTH_HOST="$DOCKER_HOST" BERTH_TLS_VERIFY=1 BERTH_CERT_PATH="$berth_dir"
-export BERTH_ENDPOINTS="https://$berth_host:{keys_port}"
+export BERTH_ENDPOINTS="https://$berth_host:{keys_port}" BERTH_PREFIX={prefix}
 export ETCDCTL_ENDPOINTS="$BERTH_ENDPOINTS"
 export ETCDCTL_CACERT="$berth_dir/ca.pem" ETCDCTL_CERT="$berth_dir/cert.pem" ETCDCTL_KEY="$berth_dir/key.pem"
 # For berth, and for etcdctl with ETCDCTL_API=2.

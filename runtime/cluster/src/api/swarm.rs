@@ -128,7 +128,14 @@ pub(super) async fn update(
     State(cluster): State<Arc<Cluster>>,
     _: InCluster,
     Query(query): Query<UpdateQuery>,
+    body: Bytes,
 ) -> ApiResult {
+    let spec: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let ca = &spec["CAConfig"];
+    if ca["ForceRotate"].as_u64() > Some(0) || ca["SigningCACert"].as_str().is_some_and(|pem| !pem.is_empty()) {
+        let message = "to replace the cluster's CA, run berth up --new-authority on a host";
+        return Err(ClusterError::NotImplemented(message.to_owned()));
+    }
     if query.rotate_worker_token.0 || query.rotate_manager_token.0 {
         cluster.issue_join_token(true).await?;
     }

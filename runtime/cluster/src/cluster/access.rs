@@ -90,13 +90,19 @@ impl Ports {
     ) {
         loop {
             let view = self.joined.store.snapshot();
+            let started = confirmation.borrow().as_ref().map(|read| read.started);
             let people = admitted_people(&view, confirmation.borrow().as_ref());
             let pem = server_pem.borrow().clone();
             let mut status = AccessStatus::default();
             match (people, pem) {
                 (Some(people), Some(server_pem)) if !people.is_empty() => {
                     status.admitted = people.keys().cloned().collect();
-                    let admission = Admission { server_pem, people };
+                    let deadline = started.map(|started| (started + QUORUM_LOSS_TIMEOUT).into_std());
+                    let admission = Admission {
+                        server_pem,
+                        people,
+                        deadline,
+                    };
                     for port in [KEYS_PORT, DOCKER_PORT] {
                         if let Err(error) = self.open(port, &admission).await {
                             status.problems.push(format!("cannot listen on port {port}: {error}"));

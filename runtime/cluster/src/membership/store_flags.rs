@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use berth_scheduler::State;
+use berth_scheduler::{Feature, State};
 use berth_wire::cluster::HostDocument;
 
 const PREFIX_ATTRIBUTE: &str = "store.prefix";
@@ -102,6 +102,18 @@ pub(crate) fn conflicts(state: &State) -> Vec<String> {
         conflicts.push(format!(
             "host {strict:?} requires client certificates, but {open:?} serves the same keys to the network without them"
         ));
+    }
+    for HostDocument { name, .. } in Feature::Access.hosts_without(state) {
+        if Feature::Access.is_used(state) {
+            conflicts.push(format!(
+                "host {name:?} is too old to enforce the cluster's access rules: upgrade berth there"
+            ));
+        } else if let Some(strict) = ClientPorts::Certified.find(&hosts) {
+            conflicts.push(format!(
+                "host {strict:?} requires client certificates, but {name:?} is too old to report whether it does: \
+                 upgrade berth there"
+            ));
+        }
     }
     conflicts
 }

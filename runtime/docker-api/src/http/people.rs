@@ -59,7 +59,7 @@ pub(super) async fn serve(api: &Arc<Api>, caller: &FromPerson, request: Request<
         None => path.to_owned(),
     };
     let audited = audit::Request::new(&caller.client, &action, &object);
-    let mut request = match authorize(caller, request.method().as_str(), path) {
+    let mut request = match authorize(api, caller, request.method().as_str(), path) {
         Ok(Role::Admin) => request,
         Ok(Role::ReadOnly) => plain_read(&request, minor, path)?,
         Err(cause) => {
@@ -92,10 +92,15 @@ pub(super) async fn serve(api: &Arc<Api>, caller: &FromPerson, request: Request<
 }
 
 /// Returns the role that allows a request, or the cause of its denial. `path` is decoded and has no version.
-fn authorize(caller: &FromPerson, method: &str, path: &str) -> Result<Role, String> {
+fn authorize(api: &Api, caller: &FromPerson, method: &str, path: &str) -> Result<Role, String> {
     let Identity::Person(person) = &caller.client.identity else {
         return Err("this port needs a grant".to_owned());
     };
+    // The front goes on admitting people while the engine stalls.
+    let port = api.access_port().borrow().clone();
+    if !port.is_some_and(|port| port.admission.borrow().confirms(person)) {
+        return Err("the grant is revoked or expired, or this host cannot confirm it".to_owned());
+    }
     match (person.role, method, path) {
         _ if caller.is_cross_site => Err("requests from other sites are rejected".to_owned()),
         (Role::ReadOnly, ..) if !is_read(method, path) => Err(format!(
