@@ -136,7 +136,10 @@ fn a_registration_is_followed_until_its_container_stops(hosts: &Hosts, client: &
     assert_eq!(client.etcdctl("2", &format!("--no-sync get {key}")).ok(), address);
     let lookup = ["--endpoints", &SOCKET.to_string(), "lookup", "api"];
     assert_eq!(client.inside(|| berth().run(&lookup)).ok(), address);
-    let names = docker_ok(&hosts.docker(GATEWAY)[0], "exec in-bridge busybox nslookup -type=a api.berth");
+    let names = docker_ok(
+        &hosts.docker(GATEWAY)[0],
+        "exec in-bridge busybox nslookup -type=a api.berth",
+    );
     let has_record = |address: &str| names.split_whitespace().any(|ip| address == format!("{ip}:80"));
     assert!(
         has_record(&address) && !has_record(&hidden.get(key).unwrap()),
