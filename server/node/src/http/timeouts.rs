@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn slow_trickle_does_not_clear_stall() {
         let budget = std::sync::Arc::new(MemoryBudget::new(MemoryShares::new(1 << 30, 0)));
-        let state = ConnectionState::new(Clock::new(), budget.open_account(), Client::default());
+        let state = ConnectionState::new(Clock::new(), budget.open_account(), super::Client::default());
         state.record_sent(Some(10));
         assert!(!state.is_stalled());
         state.record_sent(None);
