@@ -153,15 +153,7 @@ impl View {
         }
         changes.sort_by_key(|(_, change)| change.store_index());
         for (name, change) in changes {
-            self.index = change.store_index().max(self.index + 1);
-            let since = self.complete_since.unwrap_or_default();
-            let service = self
-                .services
-                .entry(name.clone())
-                .or_insert_with(|| ServiceView::new(since));
-            let (stored, chosen) = service.apply(change, self.index);
-            self.history.stored.push_back(stored);
-            self.history.chosen.extend(chosen);
+            self.record(&name, change);
             self.drop_if_empty(&name);
         }
         for events in [&mut self.history.stored, &mut self.history.chosen] {
@@ -171,6 +163,32 @@ impl View {
                 self.history.cleared = self.history.cleared.max(oldest.node.modified_index);
             }
         }
+    }
+
+    fn record(&mut self, name: &str, change: service::Change) {
+        let since = self.complete_since.unwrap_or_default();
+        let service = self
+            .services
+            .entry(name.to_owned())
+            .or_insert_with(|| ServiceView::new(since));
+        let mut next_index = |wanted: u64| {
+            self.index = wanted.max(self.index + 1);
+            self.index
+        };
+        let (mut departure, index) = (service.departure_before(&change), change.store_index());
+        if let Some(event) = &mut departure {
+            event.node.modified_index = next_index(index.saturating_sub(1));
+        }
+        let (mut stored, chosen) = service.apply(change, next_index(index));
+        stored.prev_node = stored.prev_node.filter(|_| departure.is_none());
+        let mut survivor = service.survivor_of(&stored);
+        if let Some(event) = &mut survivor {
+            event.node.modified_index = next_index(index);
+        }
+        self.history
+            .stored
+            .extend(departure.into_iter().chain([stored]).chain(survivor));
+        self.history.chosen.extend(chosen);
     }
 
     fn drop_if_empty(&mut self, name: &str) {

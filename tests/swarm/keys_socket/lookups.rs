@@ -152,13 +152,15 @@ fn a_registration_is_followed_until_its_container_stops(hosts: &Hosts, client: &
     assert_eq!(hidden.get(key), None);
     assert_eq!(next_event(&mut watch)["node"]["key"], format!("/{key}"));
     assert!(next_event(&mut watch)["node"]["value"].is_null());
+    let event = next_event(&mut watch);
+    assert!(event["action"] == "set" && event["node"]["value"] == address, "{event}");
 
     let open = [api.watch("containers/api/a", ""), hidden.watch("services/none", "")];
     docker_ok(near, "stop api hidden");
     open.into_iter().for_each(expect_closed);
     let event = next_event(&mut watch);
     assert!(
-        event["action"] == "compareAndDelete" && event["node"]["key"] == format!("/{key}"),
+        event["action"] == "delete" && event["node"]["key"] == format!("/{key}"),
         "{event}"
     );
     for directory in ["/v2/keys/services/api", "/v2/keys/services/_instances/api"] {

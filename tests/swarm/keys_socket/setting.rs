@@ -112,7 +112,7 @@ fn an_engine_with_etcd_offers_only_lookups_and_registration() {
     let written = app.put("services/api/80-tcp", "ttl=600");
     assert_eq!(next_event(&mut watch)["node"]["value"], written["value"]);
     app.put("services/api/80-tcp", "ttl=1&refresh=true");
-    assert_eq!(next_event(&mut watch)["action"], "compareAndDelete");
+    assert_eq!(next_event(&mut watch)["action"], "delete");
     app.expect_denied("PUT", "containers/api/a", "value=1", "only lookups and registration");
     app.etcdctl("3", "get /containers/api/a")
         .assert_fails("only lookups and registration");

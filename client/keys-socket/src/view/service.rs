@@ -16,7 +16,13 @@ pub(super) fn primary_key(key: &str) -> &str {
     key[name..].find('.').map_or(key, |dot| &key[..name + dot])
 }
 
+/// The announcer's writes are conditional, but many watchers know only the plain actions.
 fn event(key: String, value: Option<String>, written: &LastWrite) -> Event {
+    let action = match value {
+        Some(_) => "set",
+        None if written.action == "expire" => "expire",
+        None => "delete",
+    };
     let node = Node {
         key,
         value,
@@ -25,7 +31,7 @@ fn event(key: String, value: Option<String>, written: &LastWrite) -> Event {
         ..Node::default()
     };
     Event {
-        action: written.action.clone(),
+        action: action.to_owned(),
         node,
         prev_node: None,
     }
@@ -159,6 +165,41 @@ impl ServiceView {
             }
         }
         changes
+    }
+
+    /// Where else an address is while its instance moves between `PORT-PROTOCOL.ID` and `PORT-PROTOCOL`.
+    fn twin_of(&self, node: &Node) -> Option<&Event> {
+        let primary = primary_key(&node.key);
+        self.keys
+            .range(primary.to_owned()..)
+            .take_while(|(key, _)| *key == primary || primary_key(key) == node.key)
+            .map(|(_, change)| &change.event)
+            .find(|other| other.node.key != node.key && other.node.value == node.value)
+    }
+
+    /// If a change hands a key to another instance: the deletion of the one that had it.
+    pub(super) fn departure_before(&self, change: &Change) -> Option<Event> {
+        let new = &change.event.node;
+        let known = self.keys.get(&new.key)?;
+        let old = &known.event.node;
+        let has_left = new.value.is_some()
+            && new.value != old.value
+            && (known.instance != change.instance || self.twin_of(new).is_some())
+            && self.twin_of(old).is_none();
+        has_left.then(|| Event {
+            action: "delete".to_owned(),
+            node: Node {
+                value: None,
+                ..old.clone()
+            },
+            prev_node: Some(old.clone()),
+        })
+    }
+
+    /// If a deleted key's instance has only moved: its write again, for watchers that remove by address.
+    pub(super) fn survivor_of(&self, event: &Event) -> Option<Event> {
+        let deleted = event.prev_node.as_ref().filter(|_| event.node.value.is_none())?;
+        self.twin_of(deleted).cloned()
     }
 
     /// Returns the event of the changed key, and that of its `PORT-PROTOCOL` key if the choice is affected.

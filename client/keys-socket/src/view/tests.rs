@@ -162,3 +162,22 @@ fn a_watch_replays_the_stores_indexes_until_the_history_is_cleared() {
     assert_eq!(scene.poll("/s/db", 1100).unwrap_err().body.error_code, 401);
     assert_eq!(scene.list("/s/db").1, 5);
 }
+
+#[test]
+fn a_handover_deletes_the_old_address_and_ends_with_the_new_one() {
+    let mut scene = Scene::new();
+    scene.write(10, "/s/db/80-tcp", Some(2));
+    scene.write(11, "/s/db/80-tcp.a", Some(4));
+    let listed = scene.list("/s/db").1;
+    scene.write(20, "/s/db/80-tcp", Some(4));
+    scene.write(21, "/s/db/80-tcp.a", None);
+    for (key, expected) in [("/s/db", "delete:2 set:4 expire:4 set:4"), ("/s/db/80-tcp", "set:4")] {
+        let (mut seen, mut events) = (listed, Vec::new());
+        while let Some(event) = scene.poll(key, seen + 1).unwrap() {
+            seen = event.node.modified_index;
+            let address = event.node.value.or_else(|| event.prev_node?.value).unwrap();
+            events.push(address.replace("192.0.2.1", &event.action));
+        }
+        assert_eq!(events.join(" "), expected);
+    }
+}
