@@ -60,6 +60,10 @@ impl<'a> ServicePort<'a> {
         })
     }
 
+    fn matches(&self, other: &SelfRegisteredPort) -> bool {
+        other.service == self.service && other.address.port() == self.port && other.protocol == self.protocol
+    }
+
     /// Its name in the ledger.
     fn name(&self) -> String {
         format!("{}/{}-{}", self.service, self.port, self.protocol)

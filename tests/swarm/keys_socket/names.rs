@@ -17,6 +17,7 @@ fn lookups_keep_projects_apart_and_labels_only_add_rights() {
     let labelled = App::run(&docker, "side", &format!("{stage} -l berth.keys.write=/services/"));
     no_other_project_stands_in(&docker, [&plain, &labelled]);
     a_label_adds_other_keys(&plain, &labelled);
+    a_task_registers_under_both_names(&docker, &plain);
     errors_are_the_stores(&plain);
     an_index_of_the_previous_store_is_rejected(&mut hosts, &plain);
 }
@@ -108,6 +109,21 @@ fn a_label_adds_other_keys(plain: &App, labelled: &App) {
     ] {
         plain.expect_denied("PUT", "services/plain/host1", "value=1", advice);
     }
+}
+
+fn a_task_registers_under_both_names(docker: &DockerCli, outsider: &App) {
+    let flags = "-l com.docker.stack.namespace=shop -l berth.service=api \
+        -l com.docker.swarm.service.name=shop_api -l com.docker.swarm.task.name=shop_api.1.a";
+    let task = App::run(docker, "shop_api.1.a", flags);
+    let (short, long) = ("services/api/80-tcp", "services/shop_api/80-tcp");
+    let address = task.put(short, "ttl=600")["value"].take();
+    assert_eq!(address, outsider.expect_reachable(long));
+    task.put(long, "ttl=600");
+    assert_eq!(task.request("DELETE", short, "").status, 200);
+    assert_eq!(address, task.expect_reachable(short));
+    assert_eq!(task.request("DELETE", long, "").status, 200);
+    assert_eq!(task.get(&format!("{short}?quorum=true")), None);
+    docker_ok(docker, "stop shop_api.1.a");
 }
 
 fn errors_are_the_stores(app: &App) {

@@ -3,18 +3,39 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use berth_wire::registration::{RegisteredPort, Registration};
+use berth_wire::registration::{RegisteredPort, Registration, SelfRegisteredPort};
 
 use super::documents::{INSTANCES_SUBDIR, STATE_HEALTHY, describe_instance};
 use super::instances::{Instance, SHORT_ID_LEN, address_to_register};
 use super::key_cache::ContainerKeys;
 use super::layouts::{HostSettings, SingleWriterKey};
-use super::service_settings::{ServiceSettings, task_service};
+use super::service_settings::{ServiceSettings, other_stack_name, task_service};
 
-/// The self-registered ports that the engine would not register anyway.
-fn ports_by_service(container: &Registration) -> BTreeMap<String, Vec<RegisteredPort>> {
-    let mut services: BTreeMap<String, Vec<RegisteredPort>> = BTreeMap::new();
+/// The self-registered ports. A stack's task has them under both names of its service, like exposed ones.
+pub fn ports_under_all_names(container: &Registration) -> Vec<SelfRegisteredPort> {
+    let mut ports: Vec<SelfRegisteredPort> = container.self_registered().collect();
     for own in container.self_registered() {
+        if let Some(name) = other_stack_name(container, &own)
+            && !ports.iter().any(|found| {
+                found.service == name && found.address.port() == own.address.port() && found.protocol == own.protocol
+            })
+        {
+            ports.push(SelfRegisteredPort {
+                service: name.to_owned(),
+                ..own
+            });
+        }
+    }
+    ports
+}
+
+/// Those of `ports` that the engine would not register anyway.
+fn ports_by_service(
+    container: &Registration,
+    ports: impl IntoIterator<Item = SelfRegisteredPort>,
+) -> BTreeMap<String, Vec<RegisteredPort>> {
+    let mut services: BTreeMap<String, Vec<RegisteredPort>> = BTreeMap::new();
+    for own in ports {
         let (port, protocol) = (own.address.port(), own.protocol);
         if !engine_registers(container, &own.service, port, &protocol) {
             let exposed = container
@@ -58,7 +79,7 @@ pub(super) fn layout_keys(
     build: impl Fn(&[Registration]) -> Vec<SingleWriterKey>,
 ) -> Vec<SingleWriterKey> {
     let mut keys = build(std::slice::from_ref(container));
-    for (service, ports) in ports_by_service(container) {
+    for (service, ports) in ports_by_service(container, container.self_registered()) {
         // A port with two names has only one Traefik router.
         let taken: HashSet<String> = keys.iter().map(|own| own.key.clone()).collect();
         let more = build(&[as_exposed(container, &service, &ports)]);
@@ -71,7 +92,7 @@ pub(super) fn layout_keys(
 pub(super) fn self_registered_keys(container: &Registration, host_settings: HostSettings<'_>) -> ContainerKeys {
     let mut keys = ContainerKeys::default();
     let id = container.container_id.get(..SHORT_ID_LEN).unwrap_or_default();
-    for (service, ports) in ports_by_service(container) {
+    for (service, ports) in ports_by_service(container, ports_under_all_names(container)) {
         let exposed = as_exposed(container, &service, &ports);
         for port in &ports {
             let key = format!("{}/{service}/{}-{}", host_settings.prefix, port.port, port.protocol);

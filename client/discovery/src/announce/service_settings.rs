@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::keys_labels::PROJECT_LABEL;
 pub use berth_wire::registration::key_segment_error;
-use berth_wire::registration::{MAX_NAME_BYTES, Registration};
+use berth_wire::registration::{MAX_NAME_BYTES, Registration, SelfRegisteredPort};
 
 /// The container label that sets its service name.
 const SERVICE_LABEL: &str = "berth.service";
@@ -208,6 +208,20 @@ pub(super) fn task_service(container: &Registration) -> Option<&str> {
     task_label(container, TASK_SERVICE_LABEL).filter(|name| key_segment_error(name).is_none())
 }
 
+/// A stack's task is both `NAME` and `STACK_NAME`. If it has registered a port as one of them, returns the other.
+pub(super) fn other_stack_name<'a>(container: &'a Registration, own: &SelfRegisteredPort) -> Option<&'a str> {
+    let (long, settings) = (
+        task_service(container)?,
+        ServiceSettings::new(container, own.address.port()),
+    );
+    let short = long.strip_prefix(settings.project())?.strip_prefix('_')?;
+    if own.service == short {
+        Some(long)
+    } else {
+        (own.service == long && settings.name() == Ok(Some(short))).then_some(short)
+    }
+}
+
 /// Whether `name` is a container's name or service name, ignoring case.
 pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     let mut ports = container.endpoints.iter().map(|endpoint| endpoint.port);
@@ -218,9 +232,10 @@ pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     container.name.eq_ignore_ascii_case(name)
         || task_service(container).is_some_and(|service| service.eq_ignore_ascii_case(name))
         || ports.any(is_called)
-        || container
-            .self_registered()
-            .any(|port| port.service.eq_ignore_ascii_case(name))
+        || container.self_registered().any(|port| {
+            port.service.eq_ignore_ascii_case(name)
+                || other_stack_name(container, &port).is_some_and(|other| other.eq_ignore_ascii_case(name))
+        })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_discovery::announce::self_document_key;
+use berth_discovery::announce::{ports_under_all_names, self_document_key};
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_discovery::services::{Endpoint, Host, Services};
 use berth_sdk::{GetOptions, SdkError};
@@ -71,10 +71,7 @@ pub(super) async fn wait_for_cache(caller: &Caller, port: &SelfRegisteredPort, i
 }
 
 fn is_announced(own: Option<&Registration>, port: ServicePort<'_>, expected: Expected<'_>) -> bool {
-    let is_match = |found: &SelfRegisteredPort| {
-        found.service == port.service && found.address.port() == port.port && found.protocol == port.protocol
-    };
-    let found = own.and_then(|own| own.self_registered().find(is_match));
+    let found = own.and_then(|own| own.self_registered().find(|found| port.matches(found)));
     match expected {
         Expected::Present(record) if record.is_automatic => own.is_some(),
         Expected::Present(record) => found.as_ref() == Some(&record.port),
@@ -91,7 +88,9 @@ async fn index_if_stored(
     let key = port.own_key(caller);
     let (Expected::Present(record), Some(own)) = (expected, own) else {
         let (document, index) = read(caller, &self_document_key(&key).unwrap_or(key)).await?;
-        return Ok(document.is_none().then_some(index));
+        // A task may have registered the port under its other name too.
+        let remains = own.is_some_and(|own| ports_under_all_names(own).iter().any(|found| port.matches(found)));
+        return Ok((remains || document.is_none()).then_some(index));
     };
     // The engine may have registered a published address.
     let is_exposed = own.endpoints.iter().any(|exposed| exposed.port == port.port);
