@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_discovery::announce::{CHANGE_LOG_SUBDIR, parse_endpoint_key};
 use berth_discovery::follow::{KeyValueMap, collect_values, index_from_not_found_error};
 use berth_discovery::services::{LookupClient, Services, is_registration, is_service_name, load_earlier_deletions};
 use berth_dns::QueryingContainer;
@@ -129,7 +130,7 @@ pub(crate) async fn is_for_store(caller: &Caller, key: &str) -> Result<bool, Key
     let is_primary = is_primary(directory, key);
     match with_view(caller, |view, source| view.get(key, false, source).0).flatten() {
         Some(node) if !node.dir => return Ok(false),
-        None if !is_primary => return Ok(own_node(caller, key).is_none()),
+        None if !is_primary && !names_project_service(caller, key).await? => return Ok(true),
         Some(_) | None => caller.admit(REQUEST_COST).await?,
     }
     match caller.host.store.get(key, GetOptions::default()).await {
@@ -139,17 +140,40 @@ pub(crate) async fn is_for_store(caller: &Caller, key: &str) -> Result<bool, Key
     }
 }
 
+/// Whether `key` is the directory `PROJECT_NAME` of a service that has run. Any other name with an underscore may be
+/// an app's own directory, whose first key only the store would report.
+async fn names_project_service(caller: &Caller, key: &str) -> Result<bool, KeysError> {
+    let directory = caller.host.services.directory();
+    let name = &key[directory.len() + 1..];
+    if caller.container().project.is_none() || name.contains('/') {
+        return Ok(false);
+    }
+    let logs: Vec<String> = splits(name)
+        .filter(|(_, stored)| is_service_name(stored))
+        .map(|(_, stored)| format!("{directory}/{CHANGE_LOG_SUBDIR}/{stored}"))
+        .collect();
+    for log in logs {
+        caller.admit(REQUEST_COST).await?;
+        match caller.host.store.get(&log, GetOptions::default()).await {
+            Ok(_) => return Ok(true),
+            Err(error) if error.is_store_refusal() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(false)
+}
+
 fn hint_for_missing(caller: &Caller, key: &str) -> String {
     let directory = caller.host.services.directory();
     let name = service_in(directory, key).unwrap_or_default();
-    let mut hint = format!(
-        "lookups show only the {directory}/NAME/PORT-PROTOCOL keys whose address this container reaches; \
-         other keys need the label berth.keys.read={directory}/{name}/"
-    );
-    if caller.container().project.is_some() {
-        hint.extend(["; another project's service is PROJECT_", name]);
-    }
-    hint
+    let last = key.rsplit('/').next().unwrap_or_default();
+    // With the label, it would take other projects' instances for its own.
+    let advice = if caller.container().project.is_some() && (last == name || parse_endpoint_key(last).is_some()) {
+        format!("another project's service is PROJECT_{name}")
+    } else {
+        format!("other keys need the label berth.keys.read={directory}/{name}/")
+    };
+    format!("lookups show only the {directory}/NAME/PORT-PROTOCOL keys whose address this container reaches; {advice}")
 }
 
 pub(crate) async fn respond(

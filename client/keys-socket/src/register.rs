@@ -73,6 +73,16 @@ impl<'a> ServicePort<'a> {
         format!("{}/{}", caller.host.services.directory(), self.name())
     }
 
+    /// Whether an instance of the caller's own service has this shared key. A plain write would hit that instance.
+    pub(crate) fn is_held_by_replica(&self, caller: &Caller) -> bool {
+        let (name, key) = (self.service.to_ascii_lowercase(), self.primary_key(caller));
+        self.id.is_none()
+            && caller.container().service_names.iter().any(|own| own == self.service)
+            && caller.host.services.with_cached_services(|services| {
+                services.is_some_and(|services| services.instance_infos(&name, Some(&key)).next().is_some())
+            })
+    }
+
     /// The key with the caller's ID. At its socket, that works even while the store has it under the primary key.
     fn own_key(&self, caller: &Caller) -> String {
         format!("{}.{}", self.primary_key(caller), short_id(&caller.container()))

@@ -117,7 +117,13 @@ async fn write_port(
         || parameters.flag("dir")?
         || parameters.text("value").is_some_and(|value| !value.is_empty());
     let upstream = match (register::respond(caller, port, head, &form).await, upstream) {
-        (Err(error), Some(upstream)) if is_plain_write && matches!(error.status.as_u16(), 400 | 401 | 404) => upstream,
+        (Err(error), Some(upstream))
+            if is_plain_write
+                && matches!(error.status.as_u16(), 400 | 401 | 404)
+                && !port.is_held_by_replica(caller) =>
+        {
+            upstream
+        }
         (result, _) => return result,
     };
     let response = upstream.forward(caller, head.clone(), full(form.clone())).await?;

@@ -63,6 +63,21 @@ fn no_other_project_stands_in(docker: &DockerCli, clients: [&App; 2]) {
         event["node"]["value"].is_null() && event["prevNode"]["value"] == prod,
         "{event}"
     );
+
+    // The store has neither directory, and will never have the first.
+    let mut watches = ["services/prod_pg", "services/my_app"].map(|key| clients[1].watch(key, "recursive=true"));
+    docker_ok(docker, "start prod-pg-1");
+    clients[1].put("services/my_app/host1", "value=1");
+    for watch in &mut watches {
+        assert_eq!(next_event(watch)["action"], "set");
+    }
+    assert_eq!(
+        clients[1]
+            .request("DELETE", "services/my_app?recursive=true", "")
+            .status,
+        200
+    );
+    docker_ok(docker, "stop prod-pg-1");
 }
 
 fn berths_commands_get_names_and_tags(app: &App, address: &str) {
@@ -95,11 +110,11 @@ fn a_label_adds_other_keys(plain: &App, labelled: &App) {
         labelled.put(key, "value=text");
         assert_eq!(labelled.get(key).unwrap(), "text");
         assert!(labelled.request("GET", "services/side", "").text().contains(key));
-        assert!(
-            plain
-                .request("GET", key, "")
-                .text()
-                .contains("berth.keys.read=/services/side/")
+        let error = plain.request("GET", key, "").text();
+        assert_eq!(
+            error.contains("berth.keys.read=/services/side/"),
+            key.ends_with("host1"),
+            "{error}"
         );
         assert_eq!(labelled.request("DELETE", key, "").status, 200);
     }

@@ -16,7 +16,11 @@ fn expect_instances(hosts: &Hosts, service: &str, count: usize) {
 pub(super) fn check(hosts: &Hosts) {
     let docker = &hosts.docker(0)[0];
     let first = App::run(docker, "orders1", "-e SERVICE_NAME=orders");
-    let second = App::run(&hosts.docker(1)[0], "orders2", "-l SERVICE_80_NAME=orders");
+    let second = App::run(
+        &hosts.docker(1)[0],
+        "orders2",
+        "-l SERVICE_80_NAME=orders -l berth.keys.write=/services/orders/",
+    );
     let values = [&first, &second].map(|app| app.put(KEY, "ttl=600")["value"].take());
     let stored =
         |key: &str| store_request(hosts, 0, "GET", &format!("/v2/keys/{key}?quorum=true"), "").unwrap()["node"].take();
@@ -38,6 +42,7 @@ pub(super) fn check(hosts: &Hosts) {
     second.put(KEY, "ttl=1&refresh=true");
     expect_instances(hosts, "orders", 1);
     expect_berth_why_contains(hosts, 0, "orders", "no longer registers 80-tcp");
+    a_replica_leaves_the_others_key_alone(&second);
     docker_ok(docker, "network connect overlay1 orders1");
     docker_ok(docker, "network disconnect bridge orders1");
     let moved = docker.inspect("orders1", "/NetworkSettings/Networks/overlay1/IPAddress");
@@ -66,6 +71,12 @@ pub(super) fn check(hosts: &Hosts) {
     assert_eq!(late.get("services/late/81-tcp"), None);
     docker_ok(docker, "rm -f late");
     expect_instances(hosts, "late", 0);
+}
+
+fn a_replica_leaves_the_others_key_alone(app: &App) {
+    app.expect_reachable(&format!("{KEY}?quorum=true"));
+    assert_eq!(app.request("PUT", KEY, "ttl=900&refresh=true").status, 404);
+    assert_eq!(app.request("DELETE", KEY, "").status, 404);
 }
 
 fn what_was_read_can_be_written_back(app: &App, key: &str) {
