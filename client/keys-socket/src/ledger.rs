@@ -104,13 +104,18 @@ impl Ledger {
         }
     }
 
-    /// Changes nothing on an error. A plain renewal does not touch the disk.
+    /// Changes nothing on an error. A plain renewal does not touch the disk, and no renewal needs it.
     pub(crate) fn put(&self, name: &str, record: Record) -> io::Result<()> {
         let mut records = lock(&self.records);
         if serde_json::to_vec(&records.get(name))? != serde_json::to_vec(&record)? {
             let mut planned = records.clone();
             planned.insert(name.to_owned(), record.clone());
-            save(&self.engine.file, &planned)?;
+            if let Err(error) = save(&self.engine.file, &planned) {
+                if records.get(name).is_none_or(|known| known.port != record.port) {
+                    return Err(error);
+                }
+                tracing::warn!(file = %self.engine.file.display(), %error, "cannot record a renewal");
+            }
         }
         records.insert(name.to_owned(), record);
         self.publish(&records);
@@ -160,4 +165,38 @@ fn save(file: &Path, records: &Records) -> io::Result<()> {
     let temporary = file.with_extension("new");
     fs::write(&temporary, serde_json::to_vec(records)?)?;
     fs::rename(temporary, file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_renewal_succeeds_without_the_file() {
+        let record = |index| Record {
+            port: SelfRegisteredPort {
+                service: "a".to_owned(),
+                protocol: "tcp".to_owned(),
+                address: ([192, 0, 2, 1], 80).into(),
+            },
+            is_automatic: false,
+            has_default_address: true,
+            ttl: 9,
+            renewed: Instant::now(),
+            index,
+            looked_up_index: 0,
+        };
+        let ledger = Ledger {
+            engine: SelfRegistrations {
+                file: "/dev/null/ledger".into(),
+                ports: watch::Sender::default(),
+            },
+            records: Mutex::new([("known".to_owned(), record(1))].into()),
+            turn: tokio::sync::Mutex::default(),
+            written: Notify::new(),
+        };
+        ledger.put("known", record(2)).unwrap();
+        assert_eq!(ledger.get("known").unwrap().index, 2);
+        ledger.put("new", record(3)).unwrap_err();
+    }
 }

@@ -25,7 +25,7 @@ use crate::ledger::Record;
 use crate::rate::REGISTRATION_COST;
 use crate::request::Parameters;
 use crate::response::{KeysError, Response, full, json_line, keys_response};
-use confirm::{Expected, wait_for_cache, wait_for_store};
+use confirm::{Expected, is_stored, wait_for_cache, wait_for_store};
 use operation::Operation;
 use read::node_of;
 pub(crate) use read::{add_ttls, own_node};
@@ -108,13 +108,10 @@ pub(crate) async fn respond(
     let parameters = Parameters::new(form, head.uri.query());
     let automatic = state_if_automatic(caller, port);
     check_name(&caller.container(), port, automatic.is_some()).map_err(|reason| caller.deny(&reason))?;
-    let operation = Operation::parse(caller, port, &head.method, &parameters)?;
+    let operation = Operation::parse(caller, port, &head.method, &parameters, automatic.is_some())?;
     // An app that deregisters as it is stopped asks for what is already true.
     if operation.put.is_none() && automatic.is_some_and(|state| state != InstanceState::Draining) {
-        let ServicePort { port, protocol, .. } = port;
-        return Err(caller.deny(&format!(
-            "the engine registers its port {port}/{protocol}: add the label SERVICE_{port}_IGNORE=1 to take that over"
-        )));
+        return Err(caller.deny(&takeover_advice(port)));
     }
     caller.admit(REGISTRATION_COST).await?;
     let event = write(caller, port, &operation, automatic.is_some()).await?;
@@ -126,10 +123,32 @@ pub(crate) async fn respond(
     let body = if operation.is_brief {
         json_line(&serde_json::json!({ "action": event.action }))
     } else {
-        json_line(&event)
+        let hint = automatic.map(|_| takeover_advice(port)).or_else(|| warning(caller));
+        json_line(&HintedEvent { event: &event, hint })
     };
     let headers = caller.host.setting.store_headers();
     Ok(keys_response(status, headers, event.node.modified_index, full(body)))
+}
+
+#[derive(serde::Serialize)]
+struct HintedEvent<'a> {
+    #[serde(flatten)]
+    event: &'a Event,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<String>,
+}
+
+fn takeover_advice(ServicePort { port, protocol, .. }: ServicePort<'_>) -> String {
+    format!(
+        "the engine registers its port {port}/{protocol}, without a TTL: \
+         add the label SERVICE_{port}_IGNORE=1 to take that over"
+    )
+}
+
+/// The engine's warning about a container that counts as healthy.
+fn warning(caller: &Caller) -> Option<String> {
+    let own = find_caller(caller, &caller.host.announced.borrow())?;
+    (own.is_found() && !own.reason.is_empty()).then(|| own.reason.clone())
 }
 
 fn short_id(container: &CallingContainer) -> &str {
@@ -209,7 +228,11 @@ async fn write(
             index: kept.map_or(0, |kept| kept.index),
             looked_up_index: kept.map_or(0, |kept| kept.looked_up_index),
         };
-        node_of(&key, &put(caller, port, record).await?)
+        if operation.prev_exist == Some(false) && port.id.is_none() && !is_automatic {
+            node_of(&key, &put_if_first(caller, port, record).await?)
+        } else {
+            node_of(&key, &put(caller, port, record).await?)
+        }
     } else {
         ledger.retain(|other, _| other != name);
         let modified_index = wait_for_store(caller, port, Expected::Absent).await?;
@@ -228,6 +251,21 @@ async fn write(
         node,
         prev_node: before.map(|before| node_of(&key, &before)),
     })
+}
+
+/// Fails if another instance has the primary key. The announcer decides a race: the loser gets the key with its ID.
+async fn put_if_first(caller: &Caller, port: ServicePort<'_>, record: Record) -> Result<Record, KeysError> {
+    let (primary, own) = (port.primary_key(caller), port.own_key(caller));
+    if !is_stored(caller, &primary).await? {
+        let record = put(caller, port, record).await?;
+        if !is_stored(caller, &own).await? {
+            return Ok(record);
+        }
+        caller.ledger.retain(|other, _| other != port.name());
+        wait_for_store(caller, port, Expected::Absent).await?;
+    }
+    let hint = format!("another instance has this key: to register beside it, omit prevExist or PUT {own}");
+    Err(operation::already_exists(primary).with_hint(hint))
 }
 
 async fn put(caller: &Caller, port: ServicePort<'_>, mut record: Record) -> Result<Record, KeysError> {

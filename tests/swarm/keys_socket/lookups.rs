@@ -85,7 +85,11 @@ fn nobody_writes_for_another(hosts: &Hosts, web: &App, app: &App) {
     ] {
         app.expect_denied(method, key, form, cause);
     }
-    assert_eq!(web.request("PUT", "services/web/80-tcp", "ttl=1").status, 200);
+    for form in ["ttl=1", ""] {
+        let body = web.request("PUT", "services/web/80-tcp", form).json();
+        assert!(body["action"] == "set" && body["node"]["ttl"].is_null(), "{body}");
+        assert!(body["hint"].as_str().unwrap().contains("SERVICE_80_IGNORE"));
+    }
     web.expect_denied("DELETE", "services/web/80-tcp", "", "the engine registers");
     let address = hosts.docker(0)[0].inspect("web", "/NetworkSettings/IPAddress");
     for (header, cause) in [

@@ -15,7 +15,7 @@ fn expect_instances(hosts: &Hosts, service: &str, count: usize) {
 
 pub(super) fn check(hosts: &Hosts) {
     let docker = &hosts.docker(0)[0];
-    let first = App::run(docker, "orders1", "-e SERVICE_NAME=orders");
+    let first = App::run(docker, "orders1", "-e SERVICE_NAME=orders -e SERVICE_CHECK_HTTP=/");
     let second = App::run(
         &hosts.docker(1)[0],
         "orders2",
@@ -32,6 +32,9 @@ pub(super) fn check(hosts: &Hosts) {
         what_was_read_can_be_written_back(app, &format!("{KEY}.{}", app.short_id));
     }
     bad_input_gets_the_codes_of_etcd(&first);
+    assert!(first.request("PUT", KEY, "ttl=600").text().contains("SERVICE_80_CHECK"));
+    expect_berth_why_contains(hosts, 0, "orders", "a check is ignored");
+    only_one_replica_creates_a_key([&first, &second]);
 
     docker_ok(docker, "pause orders1");
     expect_instances(hosts, "orders", 1);
@@ -71,6 +74,19 @@ pub(super) fn check(hosts: &Hosts) {
     assert_eq!(late.get("services/late/81-tcp"), None);
     docker_ok(docker, "rm -f late");
     expect_instances(hosts, "late", 0);
+}
+
+fn only_one_replica_creates_a_key(apps: [&App; 2]) {
+    let key = "services/orders/90-tcp";
+    let statuses = std::thread::scope(|scope| {
+        apps.map(|app| scope.spawn(move || app.request("PUT", key, "ttl=600&prevExist=false").status))
+            .map(|thread| thread.join().unwrap())
+    });
+    assert!(matches!(statuses, [201, 412] | [412, 201]), "{statuses:?}");
+    for (app, status) in apps.into_iter().zip(statuses) {
+        let deleted = app.request("DELETE", &format!("{key}.{}", app.short_id), "");
+        assert_eq!(deleted.status, if status == 201 { 200 } else { 404 });
+    }
 }
 
 fn a_replica_leaves_the_others_key_alone(app: &App) {

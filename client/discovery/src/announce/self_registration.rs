@@ -128,6 +128,9 @@ fn document(
     if document.state == STATE_HEALTHY && document.reason.is_empty() {
         "it registered itself".clone_into(&mut document.reason);
     }
+    if document.state == STATE_HEALTHY && !container.reason.is_empty() {
+        document.reason.extend(["; ", container.reason.as_str()]);
+    }
     serde_json::to_string(&document).ok()
 }
 

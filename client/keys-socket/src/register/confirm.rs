@@ -105,6 +105,11 @@ async fn index_if_stored(
     Ok(None)
 }
 
+pub(super) async fn is_stored(caller: &Caller, key: &str) -> Result<bool, KeysError> {
+    let found = timeout(CONFIRM_TIMEOUT, read(caller, key)).await;
+    Ok(found.map_err(KeysError::unavailable)??.0.is_some())
+}
+
 async fn read(caller: &Caller, key: &str) -> Result<(Option<String>, u64), KeysError> {
     let options = GetOptions {
         quorum: true,

@@ -23,7 +23,7 @@ pub(super) struct Operation<'a> {
     pub(super) is_refresh: bool,
     /// `noValueOnSuccess`.
     pub(super) is_brief: bool,
-    prev_exist: Option<bool>,
+    pub(super) prev_exist: Option<bool>,
     prev_value: Option<&'a str>,
     prev_index: Option<u64>,
 }
@@ -32,12 +32,17 @@ fn invalid(cause: &str) -> KeysError {
     KeysError::bad_request(209, "Invalid field", cause)
 }
 
+pub(super) fn already_exists(key: String) -> KeysError {
+    KeysError::new(StatusCode::PRECONDITION_FAILED, KEY_EXISTS, "Key already exists", key)
+}
+
 impl<'a> Operation<'a> {
     pub(super) fn parse(
         caller: &Caller,
         port: ServicePort<'_>,
         method: &Method,
         parameters: &'a Parameters<'_>,
+        is_automatic: bool,
     ) -> Result<Self, KeysError> {
         if !is_service_name(port.service) {
             return Err(invalid(NAME_RULE));
@@ -47,7 +52,9 @@ impl<'a> Operation<'a> {
         }
         let is_put = method == Method::PUT;
         Ok(Self {
-            put: is_put.then(|| parse_put(caller, port.port, parameters)).transpose()?,
+            put: is_put
+                .then(|| parse_put(caller, port.port, parameters, is_automatic))
+                .transpose()?,
             has_value: parameters.text("value").is_some_and(|value| !value.is_empty()),
             is_refresh: parameters.flag("refresh")?,
             is_brief: is_put && parameters.flag("noValueOnSuccess")?,
@@ -77,13 +84,12 @@ impl<'a> Operation<'a> {
     }
 
     pub(super) fn check_conditions(&self, key: &str, record: Option<&Record>) -> Result<(), KeysError> {
-        let failed = |code, message, cause| Err(KeysError::new(StatusCode::PRECONDITION_FAILED, code, message, cause));
         let record = match (record, self.prev_exist) {
             (None, exists) if exists == Some(true) || self.is_refresh || self.compares() => {
                 return Err(KeysError::not_found(key, 0));
             }
             (None, _) => return Ok(()),
-            (Some(_), Some(false)) => return failed(KEY_EXISTS, "Key already exists", key.to_owned()),
+            (Some(_), Some(false)) => return Err(already_exists(key.to_owned())),
             (Some(record), _) => record,
         };
         let (value, indexes) = (record.port.address.to_string(), [record.index, record.looked_up_index]);
@@ -97,15 +103,26 @@ impl<'a> Operation<'a> {
         if causes.is_empty() {
             return Ok(());
         }
-        failed(COMPARE_FAILED, "Compare failed", causes.join(" "))
+        Err(KeysError::new(
+            StatusCode::PRECONDITION_FAILED,
+            COMPARE_FAILED,
+            "Compare failed",
+            causes.join(" "),
+        ))
     }
 }
 
-fn parse_put(caller: &Caller, port: u16, parameters: &Parameters<'_>) -> Result<(SocketAddr, u32), KeysError> {
+fn parse_put(
+    caller: &Caller,
+    port: u16,
+    parameters: &Parameters<'_>,
+    is_automatic: bool,
+) -> Result<(SocketAddr, u32), KeysError> {
     if parameters.flag("dir")? {
         return Err(invalid("a registration cannot be a directory"));
     }
     let ttl = parameters.text("ttl").and_then(|ttl| ttl.parse().ok());
+    let ttl = ttl.or(is_automatic.then_some(MAX_TTL_SECONDS));
     let ttl = ttl.filter(|ttl| (1..=MAX_TTL_SECONDS).contains(ttl));
     let ttl = ttl.ok_or_else(|| caller.deny(&format!("a registration needs ttl=1 to {MAX_TTL_SECONDS}")))?;
     Ok((

@@ -13,11 +13,24 @@ use crate::ledger::Record;
 pub(super) fn node_of(key: &str, record: &Record) -> Node {
     let left = record.expires().saturating_duration_since(Instant::now());
     let expiration = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + left;
+    // An exposed port stays registered without renewals.
+    let expires = !record.is_automatic;
     Node {
         key: key.to_owned(),
         value: Some(record.port.address.to_string()),
-        expiration: expiration.as_nanos().try_into().ok().map(clock::render),
-        ttl: left.as_millis().div_ceil(1000).max(1).try_into().ok(),
+        expiration: expiration
+            .as_nanos()
+            .try_into()
+            .ok()
+            .filter(|_| expires)
+            .map(clock::render),
+        ttl: left
+            .as_millis()
+            .div_ceil(1000)
+            .max(1)
+            .try_into()
+            .ok()
+            .filter(|_| expires),
         created_index: record.index,
         modified_index: record.index,
         ..Node::default()

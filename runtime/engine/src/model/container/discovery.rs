@@ -120,10 +120,23 @@ impl Container {
             reason,
             since: clock::render(self.state_since()),
         };
-        for port in self_registered {
+        self.add_self_registered(&mut registration, self_registered);
+        Some(registration)
+    }
+
+    /// Also warns of an ignored check: checks start with the container, before these ports are known.
+    fn add_self_registered(&self, registration: &mut Registration, ports: &[SelfRegisteredPort]) {
+        for port in ports {
             registration.add_self_registered(port);
         }
-        Some(registration)
+        if let Some(port) = ports.first().map(|own| own.address.port())
+            && registration.is_found()
+            && let Some(invalid) = self.service_checks().1.first()
+        {
+            registration.reason = format!(
+                "a check is ignored: {invalid}; name a port that is not exposed, as in SERVICE_{port}_CHECK_HTTP"
+            );
+        }
     }
 
     fn registered_labels(&self) -> BTreeMap<String, String> {
