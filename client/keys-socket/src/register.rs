@@ -274,11 +274,21 @@ async fn put(caller: &Caller, port: ServicePort<'_>, mut record: Record) -> Resu
         saved.map_err(|error| KeysError::unavailable(format!("this host cannot record the registration: {error}")))
     };
     save(&record)?;
-    let index = wait_for_store(caller, port, Expected::Present(&record)).await?;
-    if std::mem::replace(&mut record.index, index) == 0 {
+    let confirmed = wait_for_store(caller, port, Expected::Present(&record)).await;
+    if let Ok(index) = confirmed
+        && std::mem::replace(&mut record.index, index) == 0
+    {
         wait_for_cache(caller, &record.port, true).await;
     }
+    // Also after a failure: the app could not renew while it waited.
     record.renewed = Instant::now();
     save(&record)?;
-    Ok(record)
+    match confirmed {
+        Ok(_) => Ok(record),
+        Err(error) if record.is_automatic => Err(error.with_hint(format!(
+            "if the host's --registry-layout lacks plain, add the label SERVICE_{}_IGNORE=1",
+            port.port
+        ))),
+        Err(error) => Err(error),
+    }
 }

@@ -18,7 +18,12 @@ fn containers_find_and_register_only_what_is_theirs() {
     a_project_finds_its_own_service(&hosts);
     registrations_and_watches_span_an_engine_restart(&mut hosts, &client);
 
+    let own = format!("services/in-bridge/80-tcp.{}", client.short_id);
+    client.put(&own, "ttl=600");
     (0..3).for_each(|member| hosts.process(member).kill());
+    assert_eq!(client.request("PUT", &own, "ttl=600").status, 503);
+    let node = client.request("GET", &own, "").json()["node"].take();
+    assert!(node["ttl"].as_u64() > Some(597), "the wait counted against {node}");
     assert!(client.get("services/web/80-tcp").is_some(), "no lookup without quorum");
     hosts.start_host(0, "host0");
     web.expect_reachable("services/web/80-tcp");

@@ -65,6 +65,8 @@ pub(super) fn check(hosts: &Hosts) {
     docker_ok(docker, "exec late sh -c :>/ready");
     expect_instances(hosts, "late", 1);
     assert_eq!(registered_addresses(hosts, 0, "late"), ["192.0.2.1:8001"]);
+    late.expect_reachable("services/late/80-tcp");
+    what_was_read_can_be_written_back(&late, "services/late/80-tcp");
 
     let line = format!("--endpoints {SOCKET} register --name late --addr :81 -- sh -c");
     let script = format!("until curl -sf --noproxy '*' {SOCKET}/v2/keys/services/late/81-tcp; do :; done");

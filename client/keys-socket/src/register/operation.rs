@@ -7,6 +7,7 @@ use berth_discovery::services::is_service_name;
 use http::{Method, StatusCode};
 
 use super::ServicePort;
+use super::read::is_shown_at;
 use crate::caller::Caller;
 use crate::ledger::Record;
 use crate::request::Parameters;
@@ -53,7 +54,7 @@ impl<'a> Operation<'a> {
         let is_put = method == Method::PUT;
         Ok(Self {
             put: is_put
-                .then(|| parse_put(caller, port.port, parameters, is_automatic))
+                .then(|| parse_put(caller, port, parameters, is_automatic))
                 .transpose()?,
             has_value: parameters.text("value").is_some_and(|value| !value.is_empty()),
             is_refresh: parameters.flag("refresh")?,
@@ -114,7 +115,7 @@ impl<'a> Operation<'a> {
 
 fn parse_put(
     caller: &Caller,
-    port: u16,
+    port: ServicePort<'_>,
     parameters: &Parameters<'_>,
     is_automatic: bool,
 ) -> Result<(SocketAddr, u32), KeysError> {
@@ -125,10 +126,12 @@ fn parse_put(
     let ttl = ttl.or(is_automatic.then_some(MAX_TTL_SECONDS));
     let ttl = ttl.filter(|ttl| (1..=MAX_TTL_SECONDS).contains(ttl));
     let ttl = ttl.ok_or_else(|| caller.deny(&format!("a registration needs ttl=1 to {MAX_TTL_SECONDS}")))?;
-    Ok((
-        own_address(caller, parameters.text("value").unwrap_or_default(), port)?,
-        ttl,
-    ))
+    let value = parameters.text("value").unwrap_or_default();
+    let address = match own_address(caller, value, port.port) {
+        Err(_) if is_shown_at(caller, port, value) => own_address(caller, "", port.port),
+        result => result,
+    };
+    Ok((address?, ttl))
 }
 
 /// Checks a value, which is empty, `IP` or `IP:PORT`. Only for IPv4 do other hosts know who reaches an address.

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::{ServicePort, short_id};
 use crate::caller::Caller;
 use crate::ledger::Record;
+use crate::lock;
 
 pub(super) fn node_of(key: &str, record: &Record) -> Node {
     let left = record.expires().saturating_duration_since(Instant::now());
@@ -53,11 +54,22 @@ fn own_record<'a>(caller: &Caller, key: &'a str) -> Option<(ServicePort<'a>, Rec
     is_own.then_some((port, record))
 }
 
+/// Whether the caller's lookups show it at this address, which for a published port is the host's.
+pub(super) fn is_shown_at(caller: &Caller, port: ServicePort<'_>, address: &str) -> bool {
+    let (key, container) = (port.primary_key(caller), caller.container());
+    lock(&caller.view).container_at(&key, address) == Some(short_id(&container))
+}
+
 /// Completes the result of a lookup.
 pub(crate) fn add_ttls(caller: &Caller, node: &mut Node) {
     if let Some((port, record)) = own_record(caller, &node.key) {
         let own = node_of(&node.key, &record);
-        if own.value == node.value {
+        if own.value == node.value
+            || node
+                .value
+                .as_ref()
+                .is_some_and(|value| is_shown_at(caller, port, value))
+        {
             caller.ledger.note_lookup(&port.name(), node.modified_index);
             (node.ttl, node.expiration) = (own.ttl, own.expiration);
         }

@@ -17,6 +17,11 @@ pub(crate) fn described_key(directory: &str, key: &str) -> Option<String> {
 }
 
 impl View {
+    /// The short ID of the container that lookups show with this address at the port of `key`.
+    pub(crate) fn container_at(&self, key: &str, address: &str) -> Option<&str> {
+        Some(&self.service_of(key)?.instance_at(key, address)?.id)
+    }
+
     /// Turns the result of a lookup into its documents.
     pub(crate) fn describe(&self, node: &mut Node) {
         if let Some(address) = node.value.take() {
