@@ -29,6 +29,8 @@ use crate::view::{Source, View, Watch, described_key, is_primary, service_in, sp
 
 /// How long a request waits for the service cache to catch up with the store.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long it then waits for the listing that an overdue instance document causes.
+const RELIST_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long after a lookup each change is recorded. A later watch gets only the last change of each key.
 const RECORDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// After a longer update of a view, the runtime first polls its timers and sockets, which carry Raft too.
@@ -105,7 +107,7 @@ pub(crate) async fn catch_up(
         view.track(key, source);
         if reached_at.is_none() && is_current(source.services) {
             // Later changes do not prolong the wait.
-            reached_at = Some(view.deadline_of(key));
+            reached_at = Some(view.deadline_of(key).map(|deadline| deadline + RELIST_TIMEOUT));
         }
         (view.deadline_of(key).is_none() || reached_at?.is_none_or(|deadline| deadline <= Instant::now()))
             .then_some(reached_at?)

@@ -106,6 +106,9 @@ fn a_label_adds_other_keys(plain: &App, labelled: &App) {
         assert_eq!(written["value"], app.expect_reachable("services/side/80-tcp"));
         app.expect_denied("PUT", "services/ext/2-tcp", "ttl=9", "berth.keys.register=ext");
     }
+    // This looks like an engine's key, but no document follows.
+    labelled.put("services/ext/3-tcp", "value=192.0.2.9:3&ttl=600&prevExist=false");
+    eventually("a key without a document", TIMEOUT, || plain.get("services/ext/3-tcp"));
     for key in ["services/side/host1", "services/side/81-tcp"] {
         labelled.put(key, "value=text");
         assert_eq!(labelled.get(key).unwrap(), "text");

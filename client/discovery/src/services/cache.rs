@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use berth_sdk::KeyAnswer;
 use berth_wire::etcd::Node;
 use hickory_resolver::proto::rr::Name;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
 use super::instances::{Instance, Instances, ReachabilityMap, parse_healthy_instances};
@@ -18,8 +18,9 @@ use super::lookup::InstanceInfo;
 use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
 use crate::network::{self, Client, Network, Target};
 
-/// A key and its instance document arrive through separate watches. After this long, the key counts without one.
-const DOCUMENT_TIMEOUT: Duration = Duration::from_millis(250);
+/// A key and its instance document arrive through separate watches. After this long, the key counts without one,
+/// but for a project only once a listing has confirmed that.
+pub(super) const DOCUMENT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Shared handle to the service cache, which one task keeps up to date.
 #[derive(Debug, Clone)]
@@ -42,6 +43,8 @@ pub struct Services {
     by_name: BTreeMap<Vec<u8>, Service>,
     pub(super) instances: Instances,
     pub(super) journal: Journal,
+    /// Asks for a listing of the instance documents.
+    pub(super) document_overdue: Arc<Notify>,
     stale_since: Option<SystemTime>,
 }
 
@@ -307,6 +310,16 @@ impl Services {
         &self.journal
     }
 
+    /// Stops waiting for the documents that a listing at this store index did not have.
+    pub(super) fn confirm_absent_documents(&mut self, index: u64) {
+        for (key, endpoint) in self.by_name.values_mut().flat_map(|service| &mut service.0) {
+            if endpoint.has_unknown_project() && endpoint.written.modified <= index {
+                endpoint.document = DocumentState::Absent;
+                self.journal.touch(key);
+            }
+        }
+    }
+
     /// Removes a key or directory, and returns whether it had a registration.
     fn remove(&mut self, directory: &str, key: &str) -> bool {
         let Some((name, _)) = split_key(directory, key) else {
@@ -464,6 +477,10 @@ impl Endpoint {
             Host::Address(address) => Some(self.claim.unreachable_reason(SocketAddr::new(*address, self.host_port))),
             Host::Name(_) => None,
         }
+    }
+
+    pub(super) fn has_unknown_project(&self) -> bool {
+        self.instance.is_none() && matches!(self.document, DocumentState::Awaited(_))
     }
 
     /// What a lookup takes from the instance document, apart from the claim.

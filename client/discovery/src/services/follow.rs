@@ -1,12 +1,13 @@
 //! Keeps the service cache in sync with the store by listing and watching.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use berth_sdk::{EtcdClient, Failures, GetOptions, KeyAnswer, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use tokio::time::{sleep, timeout};
 
-use super::cache::{SharedServiceCache, is_deletion, split_key};
+use super::cache::{DOCUMENT_TIMEOUT, SharedServiceCache, is_deletion, split_key};
 use super::instances::{ReachabilityMap, check_reachability};
 use super::journal::Deletion;
 use crate::announce::{MAX_REQUEST_TIMEOUT, parse_endpoint_key};
@@ -52,7 +53,10 @@ impl WatchedDirectory {
     fn replace(self, services: &SharedServiceCache, directory: Option<&Node>, index: u64) {
         match self {
             Self::Services => services.replace_at_index(directory, index),
-            Self::Instances => services.replace_instances(directory),
+            Self::Instances => {
+                services.replace_instances(directory);
+                services.lock_for_update().confirm_absent_documents(index);
+            }
         }
     }
 
@@ -116,12 +120,20 @@ pub async fn load_earlier_deletions(store: &EtcdClient, services: &SharedService
 async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: &SharedServiceCache) {
     let mut backoff = INITIAL_BACKOFF;
     let mut is_unavailable = false;
+    let overdue = Arc::clone(&services.lock_for_update().document_overdue);
     loop {
         // List the directory, then watch it from the listing's store index.
         let followed = match list(part, store, services).await {
             Ok(index) => {
                 let listed = Instant::now();
-                let watched = watch(part, store, services, index).await;
+                let relist = async {
+                    sleep(DOCUMENT_TIMEOUT).await;
+                    overdue.notified().await;
+                };
+                let watched = tokio::select! {
+                    watched = watch(part, store, services, index) => watched,
+                    () = relist, if part == WatchedDirectory::Instances => Ok(()),
+                };
                 // Keep backing off if listing succeeds but the watch fails right away.
                 if watched.is_ok() || listed.elapsed() > MAX_BACKOFF {
                     (backoff, is_unavailable) = (INITIAL_BACKOFF, false);

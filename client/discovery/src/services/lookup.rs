@@ -12,7 +12,7 @@ use berth_wire::access::is_within;
 use berth_wire::etcd::Node;
 
 use super::address_choice::Viewpoint;
-use super::cache::{DocumentState, Endpoint, Host, Service, Services, parse_endpoint, split_key};
+use super::cache::{DOCUMENT_TIMEOUT, DocumentState, Endpoint, Host, Service, Services, parse_endpoint, split_key};
 use super::claims::LocalContainers;
 use super::journal::LastWrite;
 use crate::follow::KeyValueMap;
@@ -91,10 +91,26 @@ impl Services {
             .map(|(key, endpoint)| FoundKey {
                 key,
                 written: &endpoint.written,
-                visibility: visibility(endpoint, &viewpoint, client.has_ipv6),
+                visibility: match self.document_deadline(endpoint, client.project.is_some(), Instant::now()) {
+                    Some(deadline) => Visibility::Undecided(Some(deadline)),
+                    None => visibility(endpoint, &viewpoint, client.has_ipv6),
+                },
                 instance: endpoint.instance.as_ref(),
             })
             .collect()
+    }
+
+    /// Until when a client waits for the document. One in a project keeps waiting, since the key may be another's.
+    fn document_deadline(&self, endpoint: &Endpoint, has_project: bool, now: Instant) -> Option<Instant> {
+        if let DocumentState::Awaited(deadline) = endpoint.document
+            && now < deadline
+        {
+            return Some(deadline);
+        }
+        (has_project && endpoint.has_unknown_project()).then(|| {
+            self.document_overdue.notify_one();
+            now + DOCUMENT_TIMEOUT
+        })
     }
 
     fn endpoints_of<'a>(&'a self, name: &str, only: Option<&str>) -> Range<'a, String, Endpoint> {
@@ -136,11 +152,6 @@ impl Services {
 }
 
 fn visibility(endpoint: &Endpoint, viewpoint: &Viewpoint<'_>, has_ipv6: bool) -> Visibility {
-    if let DocumentState::Awaited(deadline) = endpoint.document
-        && Instant::now() < deadline
-    {
-        return Visibility::Undecided(Some(deadline));
-    }
     let Some(chosen) = viewpoint.choose(endpoint) else {
         return Visibility::Hidden;
     };
@@ -163,5 +174,35 @@ fn visibility(endpoint: &Endpoint, viewpoint: &Viewpoint<'_>, has_ipv6: bool) ->
         Host::Address(address) if has_exited(address) => Visibility::Undecided(None),
         Host::Address(address) => Visibility::At(SocketAddr::new(address, chosen.port).to_string()),
         Host::Name(name) => Visibility::At(format!("{}:{}", name.to_ascii().trim_end_matches('.'), chosen.port)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::SharedServiceCache;
+
+    #[test]
+    fn a_project_waits_until_a_listing_lacks_the_document() {
+        let key = Node {
+            key: "/s/db/80-tcp".to_owned(),
+            value: Some("192.0.2.1:80".to_owned()),
+            ttl: Some(30),
+            modified_index: 7,
+            ..Node::default()
+        };
+        let parent = |node| Node {
+            nodes: vec![node],
+            ..Node::default()
+        };
+        let cache = SharedServiceCache::new("/s");
+        cache.replace_at_index(Some(&parent(parent(key))), 7);
+        let (mut services, late) = (cache.lock_for_update(), Instant::now() + DOCUMENT_TIMEOUT);
+        for (index, waits) in [(6, true), (7, false)] {
+            services.confirm_absent_documents(index);
+            let (_, endpoint) = services.endpoints_of("db", None).next().unwrap();
+            assert_eq!(services.document_deadline(endpoint, true, late).is_some(), waits);
+            assert_eq!(services.document_deadline(endpoint, false, late), None);
+        }
     }
 }

@@ -136,6 +136,17 @@ async fn report_changes(
     }
 }
 
+/// The project under which an older version's container is registered. It narrows lookups, and grants no keys.
+fn labelled_project(container: &Container) -> Option<String> {
+    let label = |name: &str| container.config.labels.get(name).filter(|value| !value.is_empty());
+    let is_task = label("com.docker.swarm.task.name") == Some(&container.name);
+    let is_inherited = label("com.docker.compose.version").is_some() && label("com.docker.compose.oneoff").is_none();
+    let stack = label("com.docker.stack.namespace").filter(|_| is_task);
+    stack
+        .or(label("com.docker.compose.project").filter(|_| !is_inherited))
+        .cloned()
+}
+
 fn describe(container: &Container, is_adopted: bool) -> CallingContainer {
     let (name, identity) = (&container.name, container.keys.as_ref());
     let endpoints = || container.run.place.iter().flat_map(NetworkState::addresses);
@@ -149,7 +160,7 @@ fn describe(container: &Container, is_adopted: bool) -> CallingContainer {
         service_names: identity.map_or_else(Vec::new, |identity| identity.service_names(name)),
         addresses: endpoints().flat_map(Address::ip_addresses).collect(),
         is_on_default_network: endpoints().any(Address::is_default_bridge),
-        project: identity.and_then(|identity| identity.project.clone()),
+        project: identity.map_or_else(|| labelled_project(container), |identity| identity.project.clone()),
         is_adopted,
     }
 }
