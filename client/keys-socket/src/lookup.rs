@@ -285,21 +285,37 @@ async fn catch_up_with_service(caller: &Caller, name: Option<&str>) -> Result<()
     .await
 }
 
-/// Whether this store can have given out the index before `since`.
-async fn store_has_reached(caller: &Caller, since: u64) -> Result<bool, KeysError> {
+/// The store's index, for comparison with a `waitIndex`; `None` if it cannot be read.
+async fn store_index(caller: &Caller, since: u64) -> Result<Option<u64>, KeysError> {
     caller.admit(REQUEST_COST).await?;
     let key = format!("{}/_index", caller.host.services.directory());
-    // The first read works without quorum, but its member may be behind.
-    for quorum in [false, true] {
-        let index = match caller.host.store.send(&KeysCall::get(&key, false, false, quorum)).await {
-            Ok(response) => Some(response.index),
-            Err(failures) => index_from_not_found_error(&failures),
-        };
-        if index.is_some_and(|index| since <= index + 1) {
-            return Ok(true);
+    let read = async {
+        let mut index = None;
+        // The first read works without quorum, but its member may be behind.
+        for quorum in [false, true] {
+            index = match caller.host.store.send(&KeysCall::get(&key, false, false, quorum)).await {
+                Ok(response) => Some(response.index),
+                Err(failures) => index_from_not_found_error(&failures),
+            };
+            if index.is_some_and(|index| since <= index + 1) {
+                break;
+            }
         }
+        index
+    };
+    Ok(timeout(CACHE_TIMEOUT, read).await.ok().flatten())
+}
+
+/// Rejects a watch from an index of the store before a join, leave or restore. This one would skip events until then.
+pub(crate) async fn check_wait_index(caller: &Caller, query: Option<&str>) -> Result<(), KeysError> {
+    let parameters = Parameters::new(&[], query);
+    if let (Ok(true), Ok(Some(since))) = (parameters.flag("wait"), parameters.index("waitIndex"))
+        && let Some(index) = store_index(caller, since).await?
+        && since > index + 1
+    {
+        return Err(KeysError::history_cleared(index + 1, since, index));
     }
-    Ok(false)
+    Ok(())
 }
 
 /// Returns the current index. `since` is the client's `waitIndex`.
@@ -312,9 +328,9 @@ async fn open_watch(caller: &Caller, watch: &mut Watch, since: Option<u64>) -> R
     }
     let index = with_view(caller, |view, source| view.open(watch, source)).ok_or_else(cache_is_behind)??;
     if let Some(since) = since.filter(|since| *since > index + 1)
-        && !timeout(CACHE_TIMEOUT, store_has_reached(caller, since))
-            .await
-            .unwrap_or(Ok(false))?
+        && store_index(caller, since)
+            .await?
+            .is_none_or(|reached| since > reached + 1)
     {
         return Err(KeysError::history_cleared(index + 1, since, index));
     }

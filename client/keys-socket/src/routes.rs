@@ -95,6 +95,9 @@ async fn route(caller: &Arc<Caller>, upstream: &Upstream, head: &Parts, body: In
         }
         _ => {}
     }
+    if head.method == Method::GET && scope.is_some() {
+        Box::pin(lookup::check_wait_index(caller, head.uri.query())).await?;
+    }
     Box::pin(upstream.forward(caller, head.clone(), metered(caller, body))).await
 }
 

@@ -180,6 +180,8 @@ fn an_index_of_the_previous_store_is_rejected(hosts: &mut Hosts, app: &App) {
     }
     hosts.join_all();
     eventually("the new store's index", TIMEOUT, || (index() < before).then_some(()));
-    let resumed = app.request("GET", &format!("services/ext?wait=true&waitIndex={before}"), "");
-    assert_eq!(resumed.json()["errorCode"], 401);
+    for key in ["services/ext", "projects/stage/a"] {
+        let resumed = app.request("GET", &format!("{key}?wait=true&waitIndex={before}"), "");
+        assert_eq!(resumed.json()["errorCode"], 401, "{key}");
+    }
 }

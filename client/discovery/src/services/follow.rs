@@ -251,17 +251,21 @@ pub async fn check_quorum(store: &EtcdClient, key: &str) -> Result<(), SdkError>
 
 /// Loads a watched store directory into the service cache and returns the store index of the listing.
 async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServiceCache) -> Result<u64, Failures> {
-    let call = KeysCall::get(&part.directory(services), true, true, false);
-    match store.send(&call).await {
-        Ok(response) => {
-            part.replace(services, Some(&response.event.node), response.index);
-            Ok(response.index)
-        }
-        Err(failures) => {
-            let index = index_from_not_found_error(&failures).ok_or(failures)?;
-            part.replace(services, None, index);
-            Ok(index)
-        }
+    let directory = part.directory(services);
+    let known = services.with_cached_services(|cached| cached.map_or(0, |cached| cached.journal.index()));
+    let (mut node, mut index) = read_directory(store, &directory, false).await?;
+    if index < known {
+        // Either the store was replaced, or this member is behind and must not take the cache back.
+        (node, index) = read_directory(store, &directory, true).await?;
+    }
+    part.replace(services, node.as_ref(), index);
+    Ok(index)
+}
+
+async fn read_directory(store: &EtcdClient, directory: &str, quorum: bool) -> Result<(Option<Node>, u64), Failures> {
+    match store.send(&KeysCall::get(directory, true, true, quorum)).await {
+        Ok(response) => Ok((Some(response.event.node), response.index)),
+        Err(failures) => Ok((None, index_from_not_found_error(&failures).ok_or(failures)?)),
     }
 }
 
