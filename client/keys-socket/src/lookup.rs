@@ -22,7 +22,7 @@ use tokio::time::{timeout, timeout_at};
 use crate::caller::Caller;
 use crate::lock;
 use crate::rate::{KEYS_PER_REQUEST, REGISTRATION_COST, REQUEST_COST};
-use crate::register::{add_ttls, own_node};
+use crate::register::{NAME_RULE, add_ttls, own_node};
 use crate::request::Parameters;
 use crate::response::{KeysError, Response, full, json_line, keys_response};
 use crate::view::{Source, View, Watch, described_key, is_primary, service_in, splits};
@@ -168,6 +168,9 @@ async fn names_project_service(caller: &Caller, key: &str) -> Result<bool, KeysE
 fn hint_for_missing(caller: &Caller, key: &str) -> String {
     let directory = caller.host.services.directory();
     let name = service_in(directory, key).unwrap_or_default();
+    if !is_service_name(name) {
+        return NAME_RULE.to_owned();
+    }
     let last = key.rsplit('/').next().unwrap_or_default();
     // With the label, it would take other projects' instances for its own.
     let advice = if caller.container().project.is_some() && (last == name || parse_endpoint_key(last).is_some()) {

@@ -26,6 +26,7 @@ use crate::rate::REGISTRATION_COST;
 use crate::request::Parameters;
 use crate::response::{KeysError, Response, full, json_line, keys_response};
 use confirm::{Expected, is_stored, wait_for_cache, wait_for_store};
+pub(crate) use operation::NAME_RULE;
 use operation::Operation;
 use read::node_of;
 pub(crate) use read::{add_ttls, own_node};
@@ -180,7 +181,7 @@ fn check_name(container: &CallingContainer, port: ServicePort<'_>, is_automatic:
         } else if is_service_name(service) {
             format!("add the label berth.keys.register={service}")
         } else {
-            operation::NAME_RULE.to_owned()
+            NAME_RULE.to_owned()
         };
         return Err(format!("cannot register as {service:?}: {advice}"));
     }

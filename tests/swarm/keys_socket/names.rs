@@ -145,6 +145,11 @@ fn a_task_registers_under_both_names(docker: &DockerCli, outsider: &App) {
 }
 
 fn errors_are_the_stores(app: &App) {
+    assert!(
+        app.request("GET", "services/a.test", "")
+            .text()
+            .contains("berth.service")
+    );
     for (key, code, cause) in [
         ("services/none/80-tcp", 100, "/services/none"),
         ("services/ext/1-tcp/a", 104, "/services/ext/1-tcp"),

@@ -15,7 +15,8 @@ use crate::response::KeysError;
 
 /// The longest time that a registration outlives the app that renewed it.
 const MAX_TTL_SECONDS: u32 = 3600;
-pub(super) const NAME_RULE: &str = "a name has at most 63 bytes, no dot and no leading _";
+pub(crate) const NAME_RULE: &str =
+    "a name has at most 63 bytes, no dot and no leading _: choose one with the label berth.service";
 
 pub(super) struct Operation<'a> {
     /// The address and the TTL; `None` for a DELETE.
