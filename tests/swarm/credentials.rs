@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use berth_harness::{Hosts, Scratch, need_root, run, until};
+use berth_harness::{Hosts, Process, Scratch, need_root, run, until};
 use serde_json::Value;
 
 use crate::{TIMEOUT, berth, cluster_docker_cli, run_sleep_container};
@@ -184,22 +184,36 @@ fn host_that_serves_only_https_registers_containers_and_admits_hosts() {
 }
 
 #[test]
-fn gateway_stays_protected_and_current_while_it_becomes_a_member() {
-    let fixture = Fixture::start();
+fn host_stays_protected_and_current_while_it_becomes_a_member_and_restarts() {
+    let mut fixture = Fixture::start();
     let poll = format!(
-        "until [ -e stop ]; do curl -s -m 9 -XPUT {PLAIN}/v2/keys/anonymous; curl -s -m 9 -u ops:pw {PLAIN}/v2/keys/k; done"
+        "while :; do curl -s -m 9 -XPUT {PLAIN}/v2/keys/anonymous; curl -s -m 9 -u ops:pw {PLAIN}/v2/keys/k; [ -e stop ] && break; done"
     );
-    let responses = std::thread::scope(|scope| {
-        let polling = scope.spawn(|| fixture.shell(GATEWAY, &poll));
-        fixture.hosts.run_berth(2, &["leave"]).ok();
+    let mut command = Command::new("sh");
+    command.args(["-c", &poll]).current_dir(fixture.files.path());
+    let mut polling = fixture.hosts.lan.on_host(GATEWAY, || {
+        Process::start(&mut command, &fixture.files.join("responses"))
+    });
+    let wait_for_member = |fixture: &Fixture| {
         until("the new member", TIMEOUT, || {
             let script = format!("curl -s {PLAIN}/v2/stats/self; curl -s -u ops:pw {PLAIN}/v2/keys/k?quorum=true");
             let state = fixture.shell(GATEWAY, &script);
             (state.contains("host3") && state.contains(r#""value":"1""#)).then_some(())
-        });
-        std::fs::write(fixture.files.join("stop"), "").unwrap();
-        polling.join().unwrap()
-    });
+        })
+    };
+    fixture
+        .hosts
+        .run_berth(2, &["-u", "ops:pw", "set", "/projects/shop/a", "1"])
+        .ok();
+    let left = fixture.hosts.run_berth(2, &["leave"]);
+    assert!(left.stderr.contains("/containers/ stay in the cluster"), "{left:?}");
+    wait_for_member(&fixture);
+    assert!(fixture.hosts.process(GATEWAY).stop().success());
+    fixture.hosts.start_host(GATEWAY, "host3");
+    wait_for_member(&fixture);
+    std::fs::write(fixture.files.join("stop"), "").unwrap();
+    polling.wait(TIMEOUT);
+    let responses = polling.output();
     assert!(
         responses.contains(r#""value":"1""#) && responses.contains("Insufficient"),
         "{responses}"

@@ -285,12 +285,14 @@ fn directory_ttl_survives_a_join() {
     hosts.run_berth(1, &["mkdir", "/longest", "--ttl", "9223372036"]).ok();
     put_key(&hosts, 1, "session/inner/owner", "b");
     put_key(&hosts, 1, "both/second", "b");
-    hosts
-        .run_berth(
-            1,
-            &["join", "--keep-keys", join_command.trim_start_matches("berth join ")],
-        )
-        .ok();
+    put_key(&hosts, 0, "taken", "a");
+    put_key(&hosts, 1, "taken", "b");
+    let joined = hosts.run_berth(
+        1,
+        &["join", "--keep-keys", join_command.trim_start_matches("berth join ")],
+    );
+    joined.ok();
+    assert!(joined.stderr.contains("were not copied"), "{joined:?}");
     let session = store_request(&hosts, 0, "GET", "/v2/keys/session?recursive=true&quorum=true", "").unwrap();
     let inner = &session["node"]["nodes"][0];
     assert!(session["node"]["ttl"].is_u64() && inner["ttl"].is_u64(), "{session}");

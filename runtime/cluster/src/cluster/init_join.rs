@@ -317,7 +317,7 @@ impl Cluster {
         };
         let entered = async { Ok((confirmed?, self.complete_join(&own, listener, request).await?)) };
         match entered.await {
-            Ok((warnings, Ok(()))) => Ok(warnings),
+            Ok((warnings, Ok(skipped))) => Ok(warnings.into_iter().chain(skipped).collect()),
             Ok((warnings, Err(error))) => Err(incomplete_key_copy_error(&error, &warnings)),
             Err(error) => Err(self.abort_join(&own, &token.addresses, error).await),
         }
@@ -355,7 +355,7 @@ impl Cluster {
         own: &LocalHostConfig,
         listener: TcpListener,
         request: &JoinRequest,
-    ) -> Result<Result<(), ClusterError>, ClusterError> {
+    ) -> Result<Result<Option<String>, ClusterError>, ClusterError> {
         check_any_member_reachable(&PeerTransport::open(self.dir.clone())?, &own.peers).await?;
         // Pause service registration: the local client port is about to serve the cluster's store, in which
         // containers must be registered under different addresses.

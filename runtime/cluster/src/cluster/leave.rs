@@ -15,10 +15,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::init_join::not_joined_error;
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
-use crate::membership::protection::Protection;
+use crate::membership::protection::{DEFAULT_DIRECTORIES, Protection};
 use crate::membership::roles::StoreRole;
 use crate::membership::store_flags::ClientPorts;
 use crate::state::commit::{is_conflict, write_error};
+use crate::state::key_count::KeyCount;
 use crate::state::view::QuorumView;
 
 /// How long a store operation is retried while removing a host. Long enough for a leader election.
@@ -103,7 +104,10 @@ impl Cluster {
     pub(crate) async fn leave(&self, force: bool) -> Result<LeaveReport, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
-        let protection = timeout(SETTINGS_TIMEOUT, Protection::read(&joined.store.client, false)).await;
+        let (protection, has_container_keys) = tokio::join!(
+            timeout(SETTINGS_TIMEOUT, Protection::read(&joined.store.client, false)),
+            timeout(SETTINGS_TIMEOUT, has_container_keys(&joined.store.client)),
+        );
         let protection = protection.ok().and_then(Result::ok);
         let mut warning = None;
         let was_last = match self.deregister_local_host(&joined, force).await {
@@ -138,7 +142,12 @@ impl Cluster {
         };
         let summary = format!("this host is on its own again; {containers}");
         let notes = std::iter::once(summary).chain(notes).collect();
-        let report = self.compare_protection(protection.as_ref()).await;
+        let mut report = self.compare_protection(protection.as_ref()).await;
+        if has_container_keys == Ok(true) && !was_last {
+            let warning =
+                "the keys under /projects/ and /containers/ stay in the cluster: containers here no longer have them";
+            report.warnings.push(warning.to_owned());
+        }
         Ok(LeaveReport { notes, ..report })
     }
 
@@ -413,4 +422,16 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
         store.transaction(&transaction).await?;
     }
     Ok(())
+}
+
+async fn has_container_keys(store: &berth_sdk::EtcdClient) -> bool {
+    for directory in DEFAULT_DIRECTORIES {
+        if KeyCount::read(store, directory)
+            .await
+            .is_ok_and(|count| count.directories + count.v3 > 0)
+        {
+            return true;
+        }
+    }
+    false
 }

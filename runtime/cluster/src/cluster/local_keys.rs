@@ -104,8 +104,8 @@ impl LocalKeys {
         self.names().filter(|key| is_within(key, directory.as_bytes())).count()
     }
 
-    /// Writes the keys that do not yet exist in the cluster's store.
-    pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<(), ClusterError> {
+    /// Writes the keys that do not yet exist in the cluster's store, and returns a warning about the others.
+    pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<Option<String>, ClusterError> {
         let mut taken = Vec::new();
         for directory in self.directories {
             let key = directory.node.key.clone();
@@ -115,25 +115,28 @@ impl LocalKeys {
         }
         let copy = |entry: V2Entry| {
             let needs_ttl = taken.iter().any(|key| Path::new(&entry.node.key).starts_with(key));
-            let copied = copy_v2(store.clone(), entry, needs_ttl);
-            async { copied.await.map(drop) }
+            copy_v2(store.clone(), entry, needs_ttl)
         };
-        run_concurrently(self.v2.into_values().map(copy)).await?;
-        run_concurrently(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await
+        let skipped = run_concurrently(self.v2.into_values().map(copy)).await?
+            + run_concurrently(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await?;
+        Ok((skipped > 0).then(|| format!("{skipped} of this host's keys had expired or are taken in the cluster, and were not copied: see the log. berth leave brings them back")))
     }
 }
 
-/// Runs writes concurrently so that they share fsyncs. Stops at the first error.
-async fn run_concurrently<F>(mut writes: impl Iterator<Item = F>) -> Result<(), ClusterError>
+/// Runs writes concurrently so that they share fsyncs, and counts the skipped ones. Stops at the first error.
+async fn run_concurrently<F>(mut writes: impl Iterator<Item = F>) -> Result<usize, ClusterError>
 where
-    F: Future<Output = Result<(), ClusterError>> + Send + 'static,
+    F: Future<Output = Result<bool, ClusterError>> + Send + 'static,
 {
-    let mut running = JoinSet::new();
+    let (mut running, mut skipped) = (JoinSet::new(), 0);
     loop {
         running.extend(writes.by_ref().take(CONCURRENT_WRITES - running.len()));
         match running.join_next().await {
-            Some(ended) => ended.map_err(|error| ClusterError::internal(COPY_ERROR_CONTEXT, &error))??,
-            None => return Ok(()),
+            Some(ended) => {
+                let is_copied = ended.map_err(|error| ClusterError::internal(COPY_ERROR_CONTEXT, &error))??;
+                skipped += usize::from(!is_copied);
+            }
+            None => return Ok(skipped),
         }
     }
 }
@@ -178,7 +181,7 @@ async fn copy_v2(
     }
 }
 
-async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> {
+async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<bool, ClusterError> {
     let name = describe_v3_key(&pair);
     let is_free = Compare {
         key: pair.key.clone(),
@@ -195,13 +198,11 @@ async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> 
         })
     };
     let response: Result<TxnResponse, V3Error> = store.v3("kv/txn", &request).await;
-    if !response
-        .map_err(|error| ClusterError::internal(COPY_ERROR_CONTEXT, &error))?
-        .succeeded
-    {
+    let response = response.map_err(|error| ClusterError::internal(COPY_ERROR_CONTEXT, &error))?;
+    if !response.succeeded {
         warn_key_exists(&name);
     }
-    Ok(())
+    Ok(response.succeeded)
 }
 
 fn warn_key_exists(key: &str) {
