@@ -370,11 +370,8 @@ impl State {
             }
             "evictions" => {
                 let (host, id) = rest.split_once('.').unwrap_or_default();
-                insert_or_remove(
-                    &mut self.evictions,
-                    (host.to_owned(), id.to_owned()),
-                    parse_document(value, index),
-                );
+                let key = (host.to_owned(), id.to_owned());
+                insert_or_remove(&mut self.evictions, key, parse_document(value, index));
             }
             "volume-moves" => insert_or_remove(&mut self.volume_moves, id, parse_document(value, index)),
             "volume-drains" => insert_or_remove(&mut self.volume_drains, id, parse_document(value, index)),

@@ -49,7 +49,7 @@ pub(crate) struct Handle {
     pub(crate) identity: Identity,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) clock: Clock,
-    free_space: FreeSpace,
+    pub(crate) free_space: FreeSpace,
     pub(crate) metrics: Arc<DiskMetrics>,
     /// Lock that lets only one task at a time trim the v2 event history.
     trimming: Arc<tokio::sync::Mutex<()>>,

@@ -110,11 +110,7 @@ impl Node {
             shared: Arc::clone(&handle.shared),
             keys: hosts.keys.clone(),
         });
-        let mut tasks: JoinSet<()> = access
-            .clone()
-            .map(HostAccess::close_revoked_clients)
-            .into_iter()
-            .collect();
+        let mut tasks = JoinSet::from_iter(access.clone().map(HostAccess::close_revoked_clients));
         let starting = Arc::clone(&app);
         tasks.spawn(async move { starting.catch_up.run(&starting.handle).await });
         tasks.spawn(v3::run_auto_compaction(handle.clone(), config.auto_compaction));

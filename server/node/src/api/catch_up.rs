@@ -60,6 +60,11 @@ impl CatchUp {
             }
             // Containers start with their host, and would take a missing key for a first start.
             (Identity::Container(_), _) | (_, None) => {}
+            // With a full log it would never catch up, and its copy may be needed for a backup.
+            (_, Some(deadline)) if !handle.free_space.accepts_maintenance_writes() => {
+                poll_until(deadline, has_applied).await;
+                return Ok(());
+            }
             (_, Some(deadline)) => {
                 if !poll_until(deadline, || has_leader(handle)).await && has_applied() {
                     return Ok(());

@@ -113,7 +113,7 @@ pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
         return false;
     };
     let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    !site.is_some_and(|(_, site)| headers.get(header::HOST).is_some_and(|host| host == site))
+    site.is_none_or(|(_, site)| headers.get(header::HOST).is_none_or(|host| host != site))
 }
 
 fn json_response(status: StatusCode, body: Body) -> ApiResponse {
