@@ -62,6 +62,8 @@ impl EventLoop {
         LabelChecks::from_labels(&resolved.config.labels, None)?;
         let keys = KeysIdentity::from_request(&spec.request, &name, &mut resolved.warnings);
         let keys = keys.map_err(InvalidRequest::KeysLabel)?;
+        let warning = self.shared_keys_warning(&resolved.host_config, keys.project.as_deref());
+        resolved.warnings.extend(warning);
         let (attachments, links) = self.resolve_networks_and_links(&spec.request)?;
         resolved.host_config.links = self.link_targets().inspect_links(&name, &links);
         name_anonymous_volumes(&mut resolved.spec)?;

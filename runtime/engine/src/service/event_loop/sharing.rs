@@ -67,6 +67,20 @@ impl EventLoop {
         Ok(&self.containers[&id].container)
     }
 
+    /// Warns a container of one project that shares the network, and so the keys socket, of another project's.
+    pub(super) fn shared_keys_warning(&self, host: &HostConfig, project: Option<&str>) -> Option<String> {
+        let owner = self
+            .referenced_container(host.network_mode.strip_prefix("container:")?)
+            .ok()?;
+        let other = owner.keys.as_ref()?.project.as_deref()?;
+        (project? != other).then(|| {
+            format!(
+                "in the network of {:?}, it has that container's access to keys, such as /projects/{other}/",
+                owner.name
+            )
+        })
+    }
+
     /// Rewrites `container:NAME` modes to use IDs, since names can change.
     pub(super) fn resolve_namespace_mode_ids(&self, given: &ResolveContext, host: &mut HostConfig) {
         for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
