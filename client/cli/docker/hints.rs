@@ -33,6 +33,14 @@ fn connection_error_hint(error: &SdkError) -> Option<String> {
     if [KEYS_PORT, DOCKER_PORT].iter().any(is_closed) {
         return Some(ACCESS_PORT_HINT.to_owned());
     }
+    let is_lost = |port: &u16| {
+        ["no route to host", "timed out"]
+            .iter()
+            .any(|end| error.chain().ends_with(&format!(":{port}: {end}")))
+    };
+    if [KEYS_PORT, DOCKER_PORT].iter().any(is_lost) {
+        return Some("for another host, set BERTH_ACCESS_HOST and read the grant's env again".to_owned());
+    }
     if let SdkError::NoEndpoint(texts) = error {
         let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
         return texts

@@ -2,6 +2,7 @@
 # To use another host, first set BERTH_ACCESS_HOST to its address.
 
 berth_host=${BERTH_ACCESS_HOST:-{host}}
+case $berth_host in \[*) ;; *:*) berth_host="[$berth_host]" ;; esac
 berth_dir=
 # bash and zsh name this file; dash and ash only hold it open.
 for berth_file in "${BASH_SOURCE:-$0}" /proc/$$/fd/10 /proc/$$/fd/11 /proc/$$/fd/12 ./{name}/env ./env; do
