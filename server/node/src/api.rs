@@ -85,7 +85,7 @@ impl AppState {
         let cluster_id = format!("{:x}", handle.identity.cluster);
         let joins = config.initial_cluster.as_ref().is_some_and(|initial| initial.existing);
         AppState {
-            catch_up: catch_up::CatchUp::new(joins && !is_restart),
+            catch_up: catch_up::CatchUp::new(joins && !is_restart, config.data_dir.clone()),
             name: config.name.clone(),
             member_id: format!("{:x}", handle.identity.member),
             // Hexadecimal digits are always a valid header value, so the fallback is never used.

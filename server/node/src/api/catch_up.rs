@@ -3,8 +3,10 @@
 
 use crate::api::error::KeysError;
 use crate::client::Client;
+use crate::disk::Disk;
 use crate::handle::Handle;
 use berth_wire::access::Identity;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -18,11 +20,13 @@ pub(crate) struct CatchUp {
     is_done: AtomicBool,
     /// When reads stop waiting for a leader; never for a member that has joined with an empty store.
     deadline: Option<Instant>,
+    data_dir: PathBuf,
 }
 
 impl CatchUp {
-    pub(crate) fn new(has_just_joined: bool) -> CatchUp {
+    pub(crate) fn new(has_just_joined: bool, data_dir: PathBuf) -> CatchUp {
         CatchUp {
+            data_dir,
             is_done: AtomicBool::new(false),
             deadline: (!has_just_joined).then(|| Instant::now() + LEADER_TIMEOUT),
         }
@@ -66,7 +70,9 @@ impl CatchUp {
                 return Ok(());
             }
             (_, Some(deadline)) => {
-                if !poll_until(deadline, || has_leader(handle)).await && has_applied() {
+                // A removed member finds no leader although its cluster has one, and maybe other users.
+                let is_alone = !poll_until(deadline, || has_leader(handle)).await;
+                if is_alone && has_applied() && !Disk::is_marked_removed(&self.data_dir) {
                     return Ok(());
                 }
             }
