@@ -54,7 +54,7 @@ fn engine_registers_containers_with_store_credentials() {
             let mut dig = std::process::Command::new("dig");
             dig.args(["@127.0.0.1", "-p", "8601", "+short", "_status.berth", "txt"]);
             let status = berth_harness::run(&mut dig, Duration::from_secs(30)).stdout;
-            (status.starts_with('"') && !status.contains("current")).then_some(())
+            status.contains("state=old").then_some(())
         },
     );
     bench.finish();
