@@ -190,12 +190,13 @@ fn a_command_keeps_its_terminal() {
     bash.args(["--norc", "--noprofile", "-i"])
         .env("PS1", "<\\#>")
         .env("berth", berth().program())
-        .env("BERTH_ENDPOINTS", store.url());
+        .env("BERTH_ENDPOINTS", store.url())
+        .env("pids", scratch.path());
     let mut shell = PtyClient::start(&bash);
     shell.expect_output("<1>");
     // Both commands in the shell pipeline read from the terminal. The `""` keeps the terminal's echo of the
     // typed command from matching the expected output.
-    let reads = |name: &str| format!("sh -c 'read a </dev/tty; echo {name}\"\"=$a; exec cat'");
+    let reads = |name: &str| format!("sh -c 'echo $$ >$pids/{name}; read a </dev/tty; echo {name}\"\"=$a; exec cat'");
     shell.send_keys(&format!(
         "$berth lock --ttl 60 /l {} | {}\n",
         reads("left"),
@@ -206,6 +207,12 @@ fn a_command_keeps_its_terminal() {
     shell.expect_output("right=x");
     shell.send_keys("\x1a");
     shell.expect_output("<2>");
+    // The shell waits only for its own children to stop. A grandchild that still reads would take the next line.
+    let pid = std::fs::read_to_string(scratch.join("left")).unwrap();
+    until("the command to stop", TIMEOUT, || {
+        let status = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap();
+        status.contains(") T ").then_some(())
+    });
     shell.send_keys("fg\n");
     until("the job to resume", TIMEOUT, || {
         shell.send_keys("y\n");
