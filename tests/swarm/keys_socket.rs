@@ -1,5 +1,6 @@
 //! The keys API as containers see it. Clients run in a container's network namespace, which is its identity.
 
+mod boot;
 mod flood;
 mod lookups;
 mod names;

@@ -97,6 +97,11 @@ impl HostStore {
         Arc::clone(&self.process_store) as _
     }
 
+    /// See [`Cluster::wait_for_routes`].
+    pub(crate) fn wait_for_routes(&self) -> impl Future<Output = ()> + use<> {
+        self.cluster.wait_for_routes()
+    }
+
     /// The handler for Docker's cluster API endpoints.
     pub(crate) fn cluster_api_backend(&self) -> Arc<dyn ClusterBackend> {
         Arc::new(ClusterApi(

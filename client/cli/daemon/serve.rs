@@ -321,7 +321,8 @@ async fn start_engine(
         }
     };
     if let Some(keys) = &keys {
-        keys.start(EngineRoutes(daemon.engine().container_addresses()));
+        let routes = EngineRoutes(daemon.engine().container_addresses());
+        keys.start(routes, host.map(HostStore::wait_for_routes));
     }
     if !daemon.tcp_addrs().is_empty() {
         let addresses: Vec<String> = daemon.tcp_addrs().iter().map(ToString::to_string).collect();

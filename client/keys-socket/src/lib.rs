@@ -67,11 +67,18 @@ impl KeysServer {
         }
     }
 
-    /// Starts to respond.
-    pub fn start(&self, routes: impl ContainerRoutes + 'static) {
+    /// Starts to respond, once `ready` resolves. Apps that start with their host often look up only once.
+    pub fn start(
+        &self,
+        routes: impl ContainerRoutes + 'static,
+        ready: Option<impl Future<Output = ()> + Send + 'static>,
+    ) {
         self.host.routes.get_or_init(|| Box::new(routes));
         let host = Arc::clone(&self.host);
         lock(&self.tasks).spawn(async move {
+            if let Some(ready) = ready {
+                ready.await;
+            }
             host.setting.follow(&host.store, host.connector.is_none()).await;
         });
     }

@@ -23,7 +23,23 @@ use crate::transport::tls::PeerService;
 /// A host that has not renewed its lease for this long asks whether it was removed.
 const RENEWAL_TIMEOUT: Duration = LEASE_HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(1));
 
+/// How long after a start containers wait for their first lookup. Without a quorum, they then get what is known.
+const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Cluster {
+    /// Waits until this host has read the cluster's state, and knows which addresses its containers reach.
+    pub fn wait_for_routes(&self) -> impl Future<Output = ()> + use<> {
+        let joined = self.joined();
+        async move {
+            let Some(joined) = joined else { return };
+            let known = async {
+                joined.store.wait_for_initial_sync().await;
+                joined.network.wait_until_connected().await;
+            };
+            drop(timeout(FIRST_LOOKUP_TIMEOUT, known).await);
+        }
+    }
+
     /// Lets the network's loops start. The engine must have reported all its attachments.
     pub fn set_engine_network(&self, engine: Arc<dyn EngineNetwork>) {
         self.local_network.engine.send_replace(Some(engine));
