@@ -8,14 +8,27 @@ use crate::{assert_no_violations, read_repository_file, repository_files};
 /// The engine's layers, lowest first. Each may depend only on itself and lower layers.
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
 
+/// The scheduler's layers, lowest first.
+const SCHEDULER_LAYERS: [&[&str]; 8] = [
+    &["model"],
+    &["network"],
+    &["placement"],
+    &["containers", "services"],
+    &["volumes", "grants", "restore"],
+    &["scheduler"],
+    &["report"],
+    &["tests"],
+];
+
 /// Crates whose module dependencies must be acyclic, each with the module depth to check (1 means top-level modules).
-const ACYCLIC_CRATES: [(&str, usize); 7] = [
+const ACYCLIC_CRATES: [(&str, usize); 8] = [
     ("client/cli", 1),
     ("client/compose/src", 1),
     ("runtime/cluster/src", 1),
     ("runtime/engine/src", 2),
     ("runtime/buildkit/src", 1),
     ("runtime/docker-api/src", 1),
+    ("runtime/scheduler/src", 1),
     ("server/node/src", 1),
 ];
 
@@ -82,6 +95,20 @@ fn engine_layers_depend_only_on_lower_layers() {
     };
     let mut violations = Vec::new();
     for (module, deps) in module_graph("runtime/engine/src", 2) {
+        let above = deps.into_iter().filter(|dep| rank(dep) > rank(&module));
+        violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
+    }
+    assert_no_violations("modules that depend on a higher layer", &violations);
+}
+
+#[test]
+fn scheduler_layers_depend_only_on_lower_layers() {
+    let rank = |module: &str| {
+        let layer = SCHEDULER_LAYERS.iter().position(|layer| layer.contains(&module));
+        layer.unwrap_or_else(|| panic!("{module} is in no layer"))
+    };
+    let mut violations = Vec::new();
+    for (module, deps) in module_graph("runtime/scheduler/src", 1) {
         let above = deps.into_iter().filter(|dep| rank(dep) > rank(&module));
         violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
     }

@@ -26,7 +26,7 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
-use berth_scheduler::services::docker::Filters;
+use berth_scheduler::report::docker::Filters;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;

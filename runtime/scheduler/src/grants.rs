@@ -1,20 +1,13 @@
 //! Grants: the pinned client certificates with which people use the access ports of every host.
 
-use berth_wire::access::Role;
-use berth_wire::cluster::DIRECTORY;
 use berth_wire::network::NetworkRejection;
 use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
 
+pub use crate::model::grants::{DOCKER_PORT, Grant, KEYS_PORT, directory};
+use crate::model::{Feature, State, TransactionBuilder, keys};
 use crate::services::commands::service_on_port;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
-use crate::{Feature, keys};
 
-/// The access port of the keys API and the web UI.
-pub const KEYS_PORT: u16 = 3379;
-/// The access port of the Docker API for all hosts.
-pub const DOCKER_PORT: u16 = 3377;
 /// Further grants are rejected, since every host rereads all of them regularly.
 const MAX_GRANTS: usize = 256;
 /// Further ones of a name are rejected, so that one transaction revokes them all.
@@ -22,27 +15,6 @@ const MAX_GRANTS_PER_NAME: usize = 32;
 /// The longest common name that X.509 allows.
 const MAX_NAME_BYTES: usize = 64;
 const FINGERPRINT_DIGITS: usize = 64;
-
-/// One certificate of a person.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
-    /// The person's name.
-    pub name: String,
-    /// What the person may do.
-    pub role: Role,
-    /// The certificate's SHA-256, in lower-case hex.
-    pub fingerprint: String,
-    /// The end of the grant, in Unix seconds.
-    pub expires: i64,
-}
-
-impl Grant {
-    /// The grant's key in the store.
-    #[must_use]
-    pub fn key(&self) -> String {
-        format!("{}/{}", directory(), self.fingerprint)
-    }
-}
 
 /// The response to a new grant.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -53,12 +25,6 @@ pub struct GrantResponse {
     pub address: String,
     /// Names the hosts that do not serve the grant, or that serve keys without one.
     pub warnings: Vec<String>,
-}
-
-/// The store directory of all grants.
-#[must_use]
-pub fn directory() -> String {
-    format!("{DIRECTORY}/access")
 }
 
 fn rejection<T>(status: u16, message: String) -> Result<T, NetworkRejection> {
@@ -149,6 +115,7 @@ pub fn revoke(state: &State, name: &str) -> Result<Transaction, NetworkRejection
 
 #[cfg(test)]
 mod tests {
+    use berth_wire::access::Role;
     use berth_wire::transaction::Write;
 
     use super::*;

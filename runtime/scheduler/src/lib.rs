@@ -13,52 +13,53 @@
 //!
 //! An agent stops a container only on an explicit eviction, never because a key is missing. Otherwise,
 //! restoring a backup would stop every container created after the backup.
+//!
+//! A module imports only from the lines below its own:
+//!
+//! ```text
+//!   report                     explanations, previews, Docker's documents
+//!   scheduler                  the round
+//!   volumes  grants  restore
+//!   containers  services
+//!   placement                  ledger, filters
+//!   network
+//!   model                      all documents, keys, features, State, transactions
+//! ```
 #![forbid(unsafe_code)]
 
-mod documents;
-mod explain;
-mod features;
+mod containers;
 pub mod grants;
-mod group;
-mod host_selection;
-pub mod keys;
-mod lease_clock;
-mod ledger;
+mod model;
 pub mod network;
-mod networks;
-mod rebalance;
-mod reconcile;
+mod placement;
+pub mod report;
 mod restore;
-mod rule;
 mod scheduler;
 pub mod services;
-mod state;
 pub mod volumes;
-mod writes;
 
 #[cfg(test)]
 mod tests;
 
-pub use documents::{
-    CompletedMove, ContainerReport, ContainerStatus, DEFAULT_PEER_PORT, Eviction, Handover, Health, HostFaults,
-    HostMonitoring, Image, LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, PEER_PORT_ATTRIBUTE, Placement,
-    PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, ResourceLocation, RunState,
-    SchedulerIdentity, StoredHostSettings, StoredStatus, UploadedArchive, peer_port,
-};
-pub use explain::{explain_placement, explain_placements, explain_rejection};
-pub use features::Feature;
-pub use group::{failover_dependencies_on, pinned_containers_on};
-pub use host_selection::meets_constraints;
-pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_INSTANCE_LABEL};
-pub use ledger::reservations_by_host;
-pub use networks::{endpoint_has_static_ip, must_keep_subnet};
-pub use rebalance::propose_rebalance;
-pub use reconcile::{Agent, Instance, LocalState, ReconcileStep, is_superseded, may_run_on_host, recorded_generation};
-pub use restore::writes_after_restore;
-pub use rule::{Rule, RuleError};
-pub use scheduler::Scheduler;
-pub use state::{Container, ContainerState, State, Stored};
-pub use writes::{
+pub use containers::commands::{
     cancel_start, force_remove_container, placement_precondition, release_from_cluster, save_uploaded_archive,
     submit_create_request, submit_move_order, withdraw_request,
 };
+pub use containers::group::{failover_dependencies_on, pinned_containers_on};
+pub use containers::host_selection::meets_constraints;
+pub use containers::lease_clock::{LeaseClock, LeaseWrite};
+pub use containers::networks::{endpoint_has_static_ip, must_keep_subnet};
+pub use containers::rebalance::propose_rebalance;
+pub use containers::reconcile::{
+    Instance, LocalState, ReconcileStep, is_superseded, may_run_on_host, recorded_generation,
+};
+pub use model::{
+    Agent, CompletedMove, Container, ContainerReport, ContainerState, ContainerStatus, DEFAULT_PEER_PORT, Eviction,
+    Feature, Handover, Health, HostFaults, HostMonitoring, Image, LEASE_DAEMON_STOPPED, LocalResource, MoveOrder,
+    PEER_PORT_ATTRIBUTE, Placement, PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy,
+    ResourceLocation, Rule, RuleError, RunState, SINGLE_INSTANCE_LABEL, SchedulerIdentity, State, Stored,
+    StoredHostSettings, StoredStatus, UploadedArchive, keys, peer_port,
+};
+pub use placement::reservations_by_host;
+pub use restore::writes_after_restore;
+pub use scheduler::Scheduler;

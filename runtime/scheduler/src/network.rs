@@ -11,25 +11,23 @@
 //! always written last.
 
 mod address_tables;
-mod claim_index;
 mod claims;
 mod cleanup;
-mod documents;
 mod host_network;
 mod mtu_search;
 mod overlay_request;
 mod overlays;
-pub(crate) mod placement;
 mod prober;
 mod setting;
 
 use berth_wire::network::NetworkRejection;
 
+pub use crate::model::network::{Attachments, Balancer, BalancerTask, Claim, NetworkState, TunnelDocument};
 pub use address_tables::AddressTables;
 pub(crate) use claims::claim_virtual_address;
 pub use claims::{claim, is_settled, reconcile_claims};
 pub(crate) use cleanup::{correct_restored_claims, delete_orphans};
-pub use documents::{Attachments, Balancer, BalancerTask, Claim, NetworkState, TunnelDocument};
+pub(crate) use host_network::usable_tunnels;
 pub use host_network::{desired, keep_used_overlays, max_mtu, stale_overlays};
 pub use overlays::{check_overlays_allowed, create_overlay, is_being_released, remove_overlay};
 pub use prober::Prober;

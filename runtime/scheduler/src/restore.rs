@@ -6,11 +6,8 @@ use std::collections::BTreeMap;
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 
-use crate::documents::StoredHostSettings;
-use crate::keys;
+use crate::model::{State, StoredHostSettings, TransactionBuilder, keys};
 use crate::network::correct_restored_claims;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
 
 /// Returns the store writes to apply after restoring `backup`. They delete each host's lease and mark the
 /// host as restored, so that the scheduler ignores its containers until the host has corrected their records.

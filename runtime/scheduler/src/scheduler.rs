@@ -22,10 +22,7 @@ mod volumes;
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Transaction;
 
-use crate::documents::SchedulerIdentity;
-use crate::keys;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::{SchedulerIdentity, State, TransactionBuilder, keys};
 use round::SchedulingRound;
 use timers::{Timer, Timers};
 

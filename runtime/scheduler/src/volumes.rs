@@ -10,7 +10,6 @@
 //! target unlocks its own, so that not even a restored store can lead to two usable copies.
 
 pub mod commands;
-mod documents;
 pub mod mover;
 
-pub use documents::{MovePhase, VolumeDrain, VolumeMove, old_copy_name, original_name};
+pub use crate::model::volumes::*;

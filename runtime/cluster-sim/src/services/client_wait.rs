@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 
 use berth_scheduler::State;
+use berth_scheduler::report::docker::{Filters, list_tasks, service_document};
 use berth_scheduler::services::Service;
-use berth_scheduler::services::docker::{Filters, list_tasks, service_document};
 use serde_json::Value;
 
 use super::bugs::ServiceBug;

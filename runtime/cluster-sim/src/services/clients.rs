@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use berth_scheduler::report::docker::service_document;
 use berth_scheduler::services::commands::{Deploy, create_service, remove_service, roll_back_service, update_service};
-use berth_scheduler::services::docker::service_document;
 use berth_scheduler::services::parse::parse_spec;
 use berth_scheduler::services::secrets::{put_secret, remove_secret};
 use berth_scheduler::services::{ID_LEN, Secret, SecretKind, Service, ServiceError};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use berth_scheduler::State;
-use berth_scheduler::services::docker::task_document;
+use berth_scheduler::report::docker::task_document;
 use berth_scheduler::services::{Desired, Phase, RestartCondition, Service, TaskRef, TaskState};
 use berth_wire::cluster::Availability;
 

@@ -4,7 +4,7 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
 use serde_json::{Map, Value};
 
-pub(crate) use berth_scheduler::volumes::mover::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_volume_reported};
+pub(crate) use berth_scheduler::volumes::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_volume_reported};
 
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub(crate) const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_scheduler::State;
-use berth_scheduler::services::docker::service_document;
+use berth_scheduler::report::docker::service_document;
 use berth_scheduler::services::{Phase, Service};
 
 use super::AgentState;

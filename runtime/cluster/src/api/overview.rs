@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::services::stacks::summaries;
+use berth_scheduler::report::stacks::summaries;
 use berth_scheduler::{Container, ContainerState, StoredStatus};
 use berth_wire::cluster::{HostDetails, HostRow};
 use berth_wire::docker::ContainerSummary;

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use berth_scheduler::services::explain::{explain_service, explain_slots};
+use berth_scheduler::report::{explain_placements, explain_rejection, explain_service, explain_slots};
 use berth_scheduler::services::rebalance::{order_move, propose_moves};
 use berth_scheduler::volumes::commands::check_drainable;
-use berth_scheduler::{
-    StoredHostSettings, explain_placements, explain_rejection, keys, propose_rebalance, submit_move_order,
-};
+use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_order};
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};

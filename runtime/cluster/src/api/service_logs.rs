@@ -15,7 +15,7 @@ use axum::extract::{Path, Query};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use berth_scheduler::State;
-use berth_scheduler::services::docker::find_task;
+use berth_scheduler::report::docker::find_task;
 use berth_scheduler::services::{Desired, TaskRef, TaskState};
 use berth_wire::clock;
 use berth_wire::docker::Stream;

@@ -10,9 +10,10 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::routing::{get, post};
 use berth_scheduler::State;
+use berth_scheduler::report::{docker, plan_deploy};
 use berth_scheduler::services::commands::{self, Deploy};
 use berth_scheduler::services::parse::{ParsedSpec, parse_spec};
-use berth_scheduler::services::{ServiceError, docker, guard, swarm_id};
+use berth_scheduler::services::{ServiceError, guard, swarm_id};
 use berth_wire::transaction::Transaction;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
@@ -192,7 +193,7 @@ async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body
         Some(service) => commands::update_service(&view, &id, service.generation, &deploy)?,
         None => commands::create_service(&view, &id, &deploy)?,
     };
-    json_response(&commands::plan_deploy(&view, &id, &transaction, query.hosts.0)?)
+    json_response(&plan_deploy(&view, &id, &transaction, query.hosts.0)?)
 }
 
 async fn remove(InCluster(joined): InCluster, Path(reference): Path<String>) -> Result<(), ClusterError> {

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::{Path, Query};
 use axum::routing::get;
 use berth_scheduler::Feature;
-use berth_scheduler::services::stacks;
+use berth_scheduler::report::stacks;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use berth_scheduler::{Container, explain_placement};
+use berth_scheduler::Container;
+use berth_scheduler::report::explain_placement;
 use berth_wire::docker::FrameDecoder;
 use http::Request;
 use http_body_util::Full;

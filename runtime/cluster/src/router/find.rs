@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::Container;
-use berth_scheduler::services::stacks::find_slot_task;
+use berth_scheduler::services::names::find_slot_task;
 use berth_wire::docker::ContainerSummary;
 use serde_json::Value;
 use tokio::time::timeout;

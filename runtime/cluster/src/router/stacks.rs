@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use berth_scheduler::State;
-use berth_scheduler::services::docker::Filters;
-use berth_scheduler::services::stacks::{find_slot_task, is_compose_stack};
+use berth_scheduler::report::docker::Filters;
+use berth_scheduler::services::names::{find_slot_task, is_compose_stack};
 
 use crate::agent::documents::COMPOSE_PROJECT_LABEL;
 use crate::error::ClusterError;

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use berth_wire::network::{Cidr, OverlayAddress, OverlayNames, SharedMap};
 
 use super::Claim;
-use crate::state::Stored;
+use crate::model::Stored;
 
 /// The overlay IDs and names that services give to each address.
 pub(super) type ServiceNames = SharedMap<Ipv4Addr, Vec<(String, String)>>;

@@ -12,9 +12,7 @@ use berth_wire::transaction::Transaction;
 use super::overlay_request::{address_count, is_assignable, not_in_subnet};
 use super::overlays::{require_overlay, write_back};
 use super::{Attachments, CONFLICT, Claim, offsets_from_hash, rejection};
-use crate::keys;
-use crate::state::{ContainerState, State, Stored};
-use crate::writes::TransactionBuilder;
+use crate::model::{ContainerState, State, Stored, TransactionBuilder, keys};
 
 /// Returns a container's address in an overlay and, if it is new, the transaction that claims it.
 ///

@@ -4,9 +4,7 @@ use berth_wire::transaction::Transaction;
 
 use super::claims::is_retired_task;
 use super::{Claim, TunnelDocument};
-use crate::keys;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::{State, TransactionBuilder, keys};
 
 /// Deletes the numbers and unplaced claims of removed hosts, and the claims of containers that were removed or
 /// retired while their host was lost. `begin` starts a transaction of the scheduler.

@@ -9,7 +9,7 @@ use super::address_tables::{AddressTables, Inputs, Layout, ServiceNames};
 use super::claims::is_owner;
 use super::mtu_search::MIN_MTU;
 use super::{Attachments, Balancer, BalancerTask, TunnelDocument};
-use crate::state::State;
+use crate::model::State;
 
 /// What VXLAN leaves of a 1500-byte IPv4 path.
 const PLAIN_MTU: u32 = 1450;
@@ -19,7 +19,7 @@ const ENCRYPTED_MTU: u32 = 1390;
 const IPV6_OVERHEAD: u32 = 20;
 
 /// The hosts that a tunnel can lead to. One incomplete document must not make the other hosts fail to apply.
-pub(super) fn usable_tunnels(state: &State) -> impl Iterator<Item = (u8, &TunnelDocument)> {
+pub(crate) fn usable_tunnels(state: &State) -> impl Iterator<Item = (u8, &TunnelDocument)> {
     let tunnels = state
         .network
         .tunnels

@@ -8,7 +8,7 @@ use berth_wire::docker::{IpamConfig, NetworkCreate};
 use berth_wire::network::{Cidr, NetworkRejection, Overlay};
 
 use super::{BAD_REQUEST, FORBIDDEN, NOT_FOUND, rejection};
-use crate::writes::to_json;
+use crate::model::to_json;
 
 /// Size limit of a request as JSON, since every host keeps every overlay. Larger ones are refused.
 const MAX_REQUEST_BYTES: usize = 16 * 1024;

@@ -7,11 +7,8 @@ use berth_wire::transaction::Transaction;
 use super::overlay_request::{address_count, parse_request, requires_encryption};
 use super::setting::{build_guarded, overlapping_route};
 use super::{CONFLICT, FORBIDDEN, NOT_FOUND, offsets_from_hash, rejection};
-use crate::features::Feature;
-use crate::keys;
-use crate::services::{self, Service};
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::services::{self, Service};
+use crate::model::{Feature, State, TransactionBuilder, keys};
 
 /// Each overlay needs rules on every host. Further ones are refused.
 const MAX_OVERLAYS: usize = 512;

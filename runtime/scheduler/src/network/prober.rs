@@ -7,7 +7,7 @@ use berth_wire::network::Probe;
 
 use super::host_network::{max_mtu, usable_tunnels};
 use super::mtu_search::{MIN_MTU, MtuSearch};
-use crate::state::State;
+use crate::model::State;
 
 /// A ping without a reply for this long is a miss, and is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

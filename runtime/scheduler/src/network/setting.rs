@@ -9,9 +9,7 @@ use berth_wire::transaction::Transaction;
 
 use super::overlay_request::{is_usable, requires_encryption};
 use super::{BAD_REQUEST, CONFLICT, TunnelDocument, rejection};
-use crate::keys;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::{State, TransactionBuilder, keys};
 
 /// Prefix lengths of a range. A /16 still gives each host a /25; longer ones are refused.
 const RANGE_PREFIX_LENGTHS: RangeInclusive<u8> = 8..=16;

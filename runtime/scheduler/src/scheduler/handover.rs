@@ -6,11 +6,9 @@ use std::collections::BTreeMap;
 
 use super::moves::{MAX_MOVES_PER_TRANSACTION, REASON_NO_RESTART_POLICY, Relocation};
 use super::round::SchedulingRound;
-use crate::documents::{MoveOrder, RunState};
-use crate::group::{ColocationGroup, GroupMember};
-use crate::host_selection::HostCheck;
-use crate::keys;
-use crate::state::Stored;
+use crate::containers::group::{ColocationGroup, GroupMember};
+use crate::containers::host_selection::HostCheck;
+use crate::model::{MoveOrder, RunState, Stored, keys};
 
 /// User-facing reasons why containers stay on a drained host.
 const REASON_STOPPED: &str = "it does not run";

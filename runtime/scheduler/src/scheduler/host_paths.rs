@@ -6,9 +6,8 @@ use std::path::Path;
 
 use berth_wire::host_paths::holds_files;
 
-use crate::documents::Request;
-use crate::host_selection::{HostCheck, PlacementQuery, meets_constraints};
-use crate::state::State;
+use crate::containers::host_selection::{HostCheck, PlacementQuery, meets_constraints};
+use crate::model::{Request, State};
 
 /// The labels that identify a Compose container, from the widest to the narrowest.
 const IDENTITY_LABELS: [&str; 3] = [

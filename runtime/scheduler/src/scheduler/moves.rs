@@ -12,13 +12,10 @@ use berth_wire::cluster::{Availability, LEFT_DATA};
 
 use super::round::SchedulingRound;
 use super::timers::Timer;
-use crate::documents::{Health, Placement, Plan};
-use crate::group::{ColocationGroup, GroupMember};
-use crate::host_selection::{HostCheck, HostSelection, PlacementQuery};
-use crate::keys;
-use crate::state::{ContainerState, State, Stored};
+use crate::containers::group::{ColocationGroup, GroupMember};
+use crate::containers::host_selection::{HostCheck, HostSelection, PlacementQuery};
+use crate::model::{ContainerState, Health, Placement, Plan, State, Stored, TransactionBuilder, keys};
 use crate::volumes::VolumeMove;
-use crate::writes::TransactionBuilder;
 
 /// Maximum containers moved per transaction. The store allows 100 conditions and writes, and a container
 /// needs at most eight.

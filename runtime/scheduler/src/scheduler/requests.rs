@@ -5,10 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::host_paths::follow_host_paths;
 use super::round::SchedulingRound;
 use super::timers::Timer;
-use crate::documents::{LocalResource, Placement, Plan, Rejection, Request, ResourceLocation};
-use crate::host_selection::{HostCheck, PlacementQuery};
-use crate::keys;
-use crate::state::{Container, Stored};
+use crate::containers::host_selection::{HostCheck, PlacementQuery};
+use crate::model::{Container, LocalResource, Placement, Plan, Rejection, Request, ResourceLocation, Stored, keys};
 use crate::volumes::commands::check_not_moving;
 
 /// Milliseconds that a create request waits for capacity before it is rejected. This lets the scheduler see

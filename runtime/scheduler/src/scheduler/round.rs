@@ -6,14 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::transaction::Transaction;
 
 use super::timers::{HostLosses, Timer, Timers};
-use crate::documents::Plan;
-use crate::features::Feature;
-use crate::group::colocation_groups;
-use crate::keys;
-use crate::ledger::ResourceLedger;
+use crate::containers::group::colocation_groups;
+use crate::model::{Container, ContainerState, Feature, Plan, State, TransactionBuilder, keys};
 use crate::network::delete_orphans;
-use crate::state::{Container, ContainerState, State};
-use crate::writes::TransactionBuilder;
+use crate::placement::ResourceLedger;
 
 /// Maximum transactions per scheduling pass; the rest are deferred to the next pass.
 const MAX_TRANSACTIONS: usize = 1_000;

@@ -22,12 +22,10 @@ use berth_wire::transaction::{Transaction, Write};
 
 use super::round::SchedulingRound;
 use super::timers::Timer;
-use crate::features::Feature;
+use crate::model::{Feature, Stored, TransactionBuilder};
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
 use crate::services::{Service, ServiceState, TaskRef, keys};
-use crate::state::Stored;
-use crate::writes::TransactionBuilder;
 use rollout::Rollout;
 use slots::{Demand, Slot};
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::State;
+use crate::model::State;
 
 /// Milliseconds between a lease expiry and the first move, because leases that expire together are observed
 /// one at a time.

@@ -12,13 +12,11 @@ use berth_wire::cluster::Availability;
 
 use super::round::SchedulingRound;
 use super::services::task_id;
-use crate::group::ColocationGroup;
-use crate::keys;
+use crate::containers::group::ColocationGroup;
+use crate::model::{State, Stored, keys};
 use crate::services::constraints::slots_have_followed;
-use crate::state::{State, Stored};
 use crate::volumes::commands::{current_drain, main_volume};
-use crate::volumes::mover::MAX_INVENTORY_ITEMS;
-use crate::volumes::{MovePhase, VolumeDrain, VolumeMove};
+use crate::volumes::{MAX_INVENTORY_ITEMS, MovePhase, VolumeDrain, VolumeMove};
 use sets::{Obstacle, VolumeSet, volume_sets};
 
 /// A change of a host's move.

@@ -14,10 +14,7 @@ use berth_wire::transaction::{Condition, Transaction};
 
 use super::constraints::SlotId;
 use super::{Desired, Port, Task, TaskRef, TaskReport, TaskState, keys};
-use crate::documents::RunState;
-use crate::reconcile::Agent;
-use crate::state::State;
-use crate::writes::{TransactionBuilder, to_json};
+use crate::model::{Agent, RunState, State, TransactionBuilder, to_json};
 
 /// A task's container, as the engine shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -343,7 +340,7 @@ mod tests {
     use serde::Serialize;
 
     use super::*;
-    use crate::keys::document_key;
+    use crate::model::keys::document_key;
     use crate::network::Claim;
     use crate::services::{Change, Revision, Service};
 
@@ -409,7 +406,7 @@ mod tests {
                         container: "t".to_owned(),
                         ..Claim::default()
                     };
-                    put(state, &crate::keys::claim(Ipv4Addr::new(10, 0, 0, 2)), &claim);
+                    put(state, &crate::model::keys::claim(Ipv4Addr::new(10, 0, 0, 2)), &claim);
                 }
                 other => panic!("unknown adjective {other}"),
             }

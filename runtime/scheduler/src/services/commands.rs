@@ -1,14 +1,13 @@
 //! The transactions that create, update, roll back and remove a service.
 
-mod plan;
 mod ports;
 mod revisions;
 
 use berth_wire::transaction::Transaction;
 use serde_json::{Map, Value};
 
-pub use self::plan::plan_deploy;
 pub(crate) use self::ports::service_on_port;
+pub(crate) use self::revisions::image_ids;
 pub use self::revisions::images_of;
 use self::revisions::{build_revision, find_equal_revision};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
@@ -17,10 +16,7 @@ use super::parse::{ParsedSpec, mode_name};
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
-use crate::documents::Image;
-use crate::features::Feature;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::{Feature, Image, State, TransactionBuilder};
 
 /// Further services are rejected, because every host keeps all specs in memory.
 const MAX_SERVICES: usize = 1_000;
@@ -207,7 +203,7 @@ pub fn only_scales(state: &State, service: &Service, parsed: &ParsedSpec) -> boo
         && revision_of(state, service).is_ok_and(|old| without_versions(&old.spec) == without_versions(&parsed.task))
 }
 
-fn labels(spec: &Value) -> Option<&Map<String, Value>> {
+pub(crate) fn labels(spec: &Value) -> Option<&Map<String, Value>> {
     spec["Labels"].as_object().filter(|labels| !labels.is_empty())
 }
 
@@ -217,7 +213,7 @@ fn without_versions(spec: &TaskSpec) -> TaskSpec {
     spec
 }
 
-fn live_service<'a>(state: &'a State, id: &str) -> Result<&'a Service, ServiceError> {
+pub(crate) fn live_service<'a>(state: &'a State, id: &str) -> Result<&'a Service, ServiceError> {
     let service = state.services.all.get(id).map(|service| &*service.value);
     service
         .filter(|service| !service.is_removed())
@@ -233,7 +229,7 @@ fn service_at<'a>(state: &'a State, id: &str, version: u64) -> Result<&'a Servic
     Ok(service)
 }
 
-fn revision_of<'a>(state: &'a State, service: &Service) -> Result<&'a Revision, ServiceError> {
+pub(crate) fn revision_of<'a>(state: &'a State, service: &Service) -> Result<&'a Revision, ServiceError> {
     let revision = state.services.revision(&service.current.revision);
     revision.ok_or_else(|| error(409, format!("service {}: the store lacks its revision", service.name)))
 }
@@ -264,7 +260,7 @@ fn build_deployment(state: &State, service: &Service, parsed: &ParsedSpec) -> Re
 }
 
 /// Whether two specs mean the same, however they are written.
-fn is_equivalent(old: &Deployment, new: &Deployment) -> bool {
+pub(crate) fn is_equivalent(old: &Deployment, new: &Deployment) -> bool {
     new.revision == old.revision && new.settings == old.settings && labels(&new.spec) == labels(&old.spec)
 }
 
@@ -313,7 +309,7 @@ fn write_service(state: &State, service: &Service, revision: &Revision) -> Resul
         if !state.network.overlays.contains_key(overlay) {
             return Err(error(404, format!("network {overlay} not found")));
         }
-        writes.if_exists(crate::keys::overlay(overlay));
+        writes.if_exists(crate::model::keys::overlay(overlay));
     }
     for file in &revision.spec.files {
         if !state.services.secret_data.contains_key(&file.version) {
@@ -371,7 +367,7 @@ fn check_alias(state: &State, service: &Service) -> Result<(), ServiceError> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::collections::BTreeMap;
 
     use berth_wire::network::Transport;
@@ -379,12 +375,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::keys::document_key;
+    use crate::model::keys::document_key;
+    use crate::model::to_json;
     use crate::services::parse::parse_spec;
     use crate::services::parse::tests::{cluster, spec_with, spec_with_options};
     use crate::services::standby::missing_images;
     use crate::services::{Port, ServiceStatus};
-    use crate::writes::to_json;
 
     /// A deploy of one tag that means `image`, with a fresh revision ID for each image.
     fn deploy(image: &str, replicas: u64, published: &[u16]) -> Deploy {
@@ -420,14 +416,14 @@ mod tests {
     }
 
     /// A deploy of a client's spec, whose tag means `image`.
-    pub(super) fn deploy_spec(image: &str, spec: &Value) -> Deploy {
+    pub(crate) fn deploy_spec(image: &str, spec: &Value) -> Deploy {
         Deploy {
             parsed: parse_spec(&cluster(), spec, &BTreeMap::new()).unwrap(),
             ..deploy(image, 0, &[])
         }
     }
 
-    pub(super) fn commit(state: &mut State, command: impl Fn(&State) -> Result<Transaction, ServiceError>) {
+    pub(crate) fn commit(state: &mut State, command: impl Fn(&State) -> Result<Transaction, ServiceError>) {
         for write in command(state).unwrap().writes {
             let Write::Set(write) = write else {
                 panic!("commands delete nothing")

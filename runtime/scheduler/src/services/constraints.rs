@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use berth_wire::cluster::{Availability, HostDocument};
 
 use super::{Constraint, Revision, Service, ServiceError, Task, TaskRef, error};
-use crate::ledger::host_label;
-use crate::state::State;
+use crate::model::State;
+use crate::placement::host_label;
 
 pub(crate) use volumes::{awaited_move, belongs_to_move, is_bound, pinning_volumes, slots_have_followed};
 pub use volumes::{bound_replica_on, task_volumes};

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::transaction::Transaction;
 
 use super::{Port, Service, TaskRef, TaskSpec, TaskState, keys};
+use crate::model::{State, TransactionBuilder};
 use crate::network::{Balancer, BalancerTask, Claim, claim_virtual_address};
-use crate::state::State;
-use crate::writes::TransactionBuilder;
 
 /// Returns independent transactions for the keys that differ. `begin` has the scheduler's term.
 pub(crate) fn reconcile_endpoints(
@@ -161,7 +160,7 @@ fn reconcile_addresses(
             .filter(|_| may_stay)
             .map(|aliases| virtual_claim(service, overlay, aliases));
         if wanted.as_ref() != Some(&*stored.value) {
-            let (key, mut writes) = (crate::keys::claim(address), begin.clone());
+            let (key, mut writes) = (crate::model::keys::claim(address), begin.clone());
             writes.if_key_unchanged(key.clone(), Some(stored));
             transactions.push(match wanted {
                 Some(claim) => writes.set(key, &claim).build(),

@@ -6,9 +6,7 @@ use berth_wire::transaction::Transaction;
 use super::parse::labels::{ALIAS_LABEL, OPTIONS_LABEL, VOLUMES_LABEL};
 use super::template::has_escape;
 use super::{Revision, ServiceError, Settings, keys};
-use crate::features::Feature;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::{Feature, State, TransactionBuilder};
 
 /// Checks that the cluster can have services, secrets and configs.
 ///
@@ -37,7 +35,7 @@ pub(super) fn v2_feature(settings: &Settings, revision: &Revision) -> Option<&'s
 pub(crate) fn finish(state: &State, writes: &mut TransactionBuilder) -> Transaction {
     let guard = state.guards.get(&Feature::Services);
     if guard.is_none() {
-        writes.if_key_unchanged(crate::keys::membership(), state.network.membership.as_ref());
+        writes.if_key_unchanged(crate::model::keys::membership(), state.network.membership.as_ref());
     }
     writes
         .if_key_unchanged(keys::guard(), guard)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::constraints::restart::{describe_failure, restart_by_policy};
 use super::constraints::{SlotId, wanted_slots};
 use super::{Service, ServiceStatus, TaskRef, TaskState};
-use crate::state::State;
+use crate::model::State;
 
 /// How far a job's current run is.
 #[derive(Debug, Clone, Default)]

@@ -4,8 +4,7 @@ use super::agent::{LocalTask, LocalTasks, others_in_slot};
 use super::constraints::restart::covers_exit;
 use super::restore::SavedServices;
 use super::{Task, TaskRef};
-use crate::documents::RunState;
-use crate::state::State;
+use crate::model::{RunState, State};
 
 /// The tasks to start in place, for a host that has been without quorum for 5 s. `state` is its last view, which is
 /// empty after a reboot. The caller applies the restart policy's delay and limit of attempts.

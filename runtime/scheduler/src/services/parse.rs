@@ -4,8 +4,8 @@
 
 mod container;
 mod field;
-pub(super) mod json;
-pub(super) mod labels;
+pub(crate) mod json;
+pub(crate) mod labels;
 mod log;
 mod mode;
 mod mounts;
@@ -14,7 +14,7 @@ mod options;
 mod schema;
 mod settings;
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 
@@ -24,13 +24,13 @@ use serde_json::Value;
 
 use self::field::{check_limit, invalid_value};
 use self::json::{entries, number, remove, text};
-pub(super) use self::mode::mode_name;
-pub(super) use self::networks::port_key;
-pub(super) use self::options::Options;
-pub(super) use self::settings::{DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, DRAIN_LABEL};
+pub(crate) use self::mode::mode_name;
+pub(crate) use self::networks::port_key;
+pub(crate) use self::options::Options;
+pub(crate) use self::settings::{DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, DRAIN_LABEL};
 use super::template::Context;
 use super::{Port, ServiceError, Settings, TaskSpec, error};
-use crate::state::State;
+use crate::model::State;
 
 /// One transaction holds the current spec, the previous one and a revision. A larger spec is refused.
 const MAX_SPEC_BYTES: usize = 128 * 1024;
@@ -38,9 +38,9 @@ const MAX_SPEC_BYTES: usize = 128 * 1024;
 const MAX_NAME_BYTES: usize = 63;
 
 /// Swarm's time between the stop signal and SIGKILL.
-pub(super) const DEFAULT_GRACE_NANOS: u64 = 10_000_000_000;
+pub(crate) const DEFAULT_GRACE_NANOS: u64 = 10_000_000_000;
 /// The fields of Docker's `TaskTemplate` that [`TaskSpec::template`] leaves to the service.
-pub(super) const SERVICE_FIELDS: [&str; 3] = ["Placement", "RestartPolicy", "Networks"];
+pub(crate) const SERVICE_FIELDS: [&str; 3] = ["Placement", "RestartPolicy", "Networks"];
 
 /// A valid spec.
 #[derive(Debug, Clone)]

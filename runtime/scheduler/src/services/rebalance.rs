@@ -8,11 +8,8 @@ use berth_wire::transaction::Transaction;
 use super::constraints::query::{TaskQuery, count_by_host};
 use super::constraints::{is_bound, sort_by_slot};
 use super::{Phase, Service, ServiceError, TaskRef, error, keys};
-use crate::documents::MoveOrder;
-use crate::features::Feature;
-use crate::ledger::ResourceLedger;
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::{Feature, MoveOrder, State, TransactionBuilder};
+use crate::placement::ResourceLedger;
 
 const FEATURE: &str = "rebalancing a service";
 /// Seconds after which an order expires, which cancels a replacement that has not taken over.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::names::expand_alias;
 use super::parse::json::{entries, flag, items, texts, without_nulls};
 use super::parse::labels::{ALIAS_LABEL, STACK_LABEL};
 use super::parse::{DEFAULT_GRACE_NANOS, DRAIN_LABEL, Options, port_key};
-use super::stacks::expand_alias;
 use super::template::Context;
 use super::{Revision, Service, Task, TaskSpec, swarm_id};
-use crate::state::State;
+use crate::model::State;
 
 /// Whether a task stays in the host's user namespace even if the engine remaps users.
 #[must_use]

@@ -13,11 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::agent::{LocalTask, LocalTasks};
 use super::secrets::with_same_name;
 use super::{Change, Desired, Port, Revision, Secret, Service, Task, guard, keys};
-use crate::documents::RunState;
-use crate::features::Feature;
-use crate::reconcile::Agent;
-use crate::state::{State, Stored};
-use crate::writes::TransactionBuilder;
+use crate::model::{Agent, Feature, RunState, State, Stored, TransactionBuilder};
 
 /// Each task takes two of a transaction's 100 conditions and writes. The others follow in the next one.
 const MAX_TASKS_PER_WRITE: usize = 40;
@@ -151,7 +147,7 @@ pub fn write_back(state: &State, agent: Agent<'_>, local: &LocalTasks, saved: &S
         })?;
     writes
         .if_lease(agent.host, agent.lease)
-        .if_exists(crate::keys::document_key("hosts", agent.host));
+        .if_exists(crate::model::keys::document_key("hosts", agent.host));
     Some(guard::finish(state, &mut writes))
 }
 

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::transaction::Transaction;
 
 use super::{Secret, SecretKind, ServiceError, error, guard, keys};
-use crate::state::State;
-use crate::writes::TransactionBuilder;
+use crate::model::{State, TransactionBuilder};
 
 /// Swarm's limit for a secret. Data of this size or more is refused.
 const MAX_SECRET_KIB: usize = 500;

@@ -4,8 +4,7 @@ use berth_wire::cluster::Availability;
 
 use super::Service;
 use super::constraints::meets_constraints;
-use crate::documents::Image;
-use crate::state::State;
+use crate::model::{Image, State};
 
 const COPIES: usize = 2;
 

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::{ID_LEN, Service, ServiceError, Task, error, swarm_id};
-use crate::state::State;
+use crate::model::State;
 
 /// Bounds how far a spec can grow by repeating a label. A template that uses a longer one is refused.
 const MAX_LABEL_BYTES: usize = 4096;

@@ -7,12 +7,11 @@ use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, 
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 
-use crate::features::Feature;
-use crate::writes::to_json;
+use crate::model::{Feature, to_json};
+use crate::report::explain_placements;
 use crate::{
     Agent, ContainerStatus, Health, Instance, LocalResource, LocalState, PlacementFailure, ReconcileStep, Request,
-    ResourceLocation, Rule, RunState, Scheduler, State, explain_placements, keys, submit_create_request,
-    writes_after_restore,
+    ResourceLocation, Rule, RunState, Scheduler, State, keys, submit_create_request, writes_after_restore,
 };
 
 pub(super) const GIB: u64 = 1 << 30;

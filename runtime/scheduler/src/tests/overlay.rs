@@ -12,7 +12,7 @@ use berth_wire::transaction::Transaction;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use crate::features::Feature;
+use crate::model::Feature;
 use crate::network::{TunnelDocument, change_setting, create_overlay, publish_tunnel};
 
 fn tunnel_of(host: &str) -> TunnelDocument {

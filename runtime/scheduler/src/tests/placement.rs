@@ -6,9 +6,10 @@ use serde_json::json;
 use super::cluster::{
     Cluster, GIB, named_request, parse_rule, request_in_network, request_preferring_host, request_with,
 };
+use crate::report::explain_rejection;
 use crate::{
-    LEASE_DAEMON_STOPPED, LocalResource, Rejection, Request, ResourceLocation, RunState, explain_rejection, keys,
-    reservations_by_host, submit_create_request, withdraw_request,
+    LEASE_DAEMON_STOPPED, LocalResource, Rejection, Request, ResourceLocation, RunState, keys, reservations_by_host,
+    submit_create_request, withdraw_request,
 };
 
 fn web_replica_request(name: &str) -> Request {

@@ -14,11 +14,12 @@ use berth_wire::cluster::Availability;
 use serde_json::json;
 
 use super::cluster::{Cluster, GIB, HOST_LEASE_VALUE, request_with};
+use crate::report::{explain_service, explain_slots};
 use crate::services::agent::{LocalTask, LocalTasks, Observed, TaskStep, plan_steps};
 use crate::services::commands::{Deploy, create_service, remove_service, update_service};
 use crate::services::constraints::{count_slots, parse_constraint, sort_by_slot};
-use crate::services::explain::{explain_service, explain_slots, wait_reason};
 use crate::services::parse::ParsedSpec;
+use crate::services::waiting::wait_reason;
 use crate::services::{
     Desired, FailureAction, Phase, RestartCondition, Service, ServiceStatus, Settings, Task, TaskRef, TaskSpec,
     UpdatePolicy,

@@ -7,10 +7,8 @@ use berth_wire::docker::{ContainerSummary, MountPoint};
 
 use super::cluster::{Cluster, HOST_LEASE_VALUE, named_request, request_preferring_host};
 use crate::volumes::commands::{drain_progress, drain_with_volumes};
-use crate::volumes::mover::{
-    LocalVolumes, MAX_INVENTORY_ITEMS, Mark, MoverStep, Transfer, is_anonymous_volume, plan_steps,
-};
-use crate::volumes::{MovePhase, VolumeMove, old_copy_name};
+use crate::volumes::mover::{LocalVolumes, Mark, MoverStep, Transfer, plan_steps};
+use crate::volumes::{MAX_INVENTORY_ITEMS, MovePhase, VolumeMove, is_anonymous_volume, old_copy_name};
 use crate::{Agent, LocalResource, ResourceLocation, RunState, keys};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];

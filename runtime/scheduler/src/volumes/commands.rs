@@ -4,14 +4,9 @@ use berth_wire::cluster::Availability;
 use berth_wire::transaction::Transaction;
 use serde_json::{Value, json};
 
-use super::mover::is_anonymous_volume;
-use super::{MovePhase, VolumeDrain, VolumeMove, old_copy_name};
-use crate::documents::StoredHostSettings;
-use crate::features::Feature;
-use crate::keys;
+use super::{MovePhase, VolumeDrain, VolumeMove, is_anonymous_volume, old_copy_name};
+use crate::model::{Feature, State, StoredHostSettings, TransactionBuilder, keys};
 use crate::services::{ServiceError, error};
-use crate::state::State;
-use crate::writes::TransactionBuilder;
 
 /// Drains the host with this ID, with its volumes. Repeating the command retries the moves that have failed.
 ///

@@ -11,15 +11,9 @@ use std::collections::BTreeMap;
 
 use berth_wire::transaction::Transaction;
 
-use super::{MovePhase, VolumeMove};
-use crate::keys;
-use crate::reconcile::Agent;
+use super::{MovePhase, VolumeMove, is_volume_reported};
+use crate::model::{Agent, Container, State, Stored, keys};
 use crate::services::constraints::task_volumes;
-use crate::state::{Container, State, Stored};
-
-/// Maximum number of images, volumes or networks listed in a host's status in the store. Any others can be
-/// seen only while the host is reachable.
-pub const MAX_INVENTORY_ITEMS: usize = 1_000;
 
 /// A durable lock on a volume. The engine starts nothing on a marked volume.
 #[derive(Debug, Clone, PartialEq)]
@@ -83,30 +77,6 @@ pub enum MoverStep {
     Unmark(String),
     /// Remove this incoming volume.
     Discard(String),
-}
-
-impl Container {
-    /// The ID of the volume move for which the container is handing over. That move may have been aborted.
-    #[must_use]
-    pub fn volume_handover(&self) -> Option<&str> {
-        let id = self.plan.as_ref()?.volume_move.as_str();
-        (!id.is_empty() && self.is_handing_over()).then_some(id)
-    }
-}
-
-/// Whether the name looks like that of an anonymous volume (64 hex digits).
-#[must_use]
-pub fn is_anonymous_volume(volume: &str) -> bool {
-    volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
-}
-
-/// Whether the host's status in the store already lists the volume. Also true if it never will, because the
-/// volume is anonymous or the list is full.
-#[must_use]
-pub fn is_volume_reported(state: &State, host: &str, name: &str) -> bool {
-    let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
-    is_anonymous_volume(name)
-        || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_INVENTORY_ITEMS)
 }
 
 /// The host's next steps. The caller runs them in order, going on after an error, then observes and plans again.

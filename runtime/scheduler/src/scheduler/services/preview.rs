@@ -2,11 +2,11 @@
 
 use super::rollout::Rollout;
 use super::slots::{Demand, Slot};
+use crate::model::State;
 use crate::scheduler::Scheduler;
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::{HostLosses, Timers};
 use crate::services::{Desired, Task};
-use crate::state::State;
 
 impl Scheduler {
     /// For the service with this ID: per wanted slot, the name of the host that it has or would get, or why none fits.

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use berth_wire::transaction::Transaction;
 
 use super::slots::{Demand, Slot, SlotTask};
+use crate::model::{State, Stored};
 use crate::scheduler::timers::{Timer, Timers};
 use crate::services::commands::roll_back_service;
 use crate::services::constraints::restart::{describe_failure, ended_before_deploy, run_time_ms};
 use crate::services::constraints::{SlotId, awaited_move, is_up_to_date};
-use crate::services::explain::wait_reason;
 use crate::services::jobs::current_iteration;
+use crate::services::waiting::wait_reason;
 use crate::services::{Change, FailureAction, Phase, Service, ServiceStatus, Task, UpdatePolicy};
-use crate::state::{State, Stored};
 
 const PARTS_PER_MILLION: u64 = 1_000_000;
 

@@ -7,13 +7,12 @@ use std::ops::Deref;
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 
+use crate::model::{State, Stored, TransactionBuilder};
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::Timer;
 use crate::services::constraints::restart::{Restart, has_succeeded, next_restart, restart_delay_ms};
 use crate::services::constraints::{SlotId, is_bound, meets_constraints, sort_by_slot, wanted_slots};
 use crate::services::{Desired, Service, Task, TaskRef, TaskState, keys};
-use crate::state::{State, Stored};
-use crate::writes::TransactionBuilder;
 
 /// A task, with what held for it at the start of the round.
 #[derive(Debug, Default)]

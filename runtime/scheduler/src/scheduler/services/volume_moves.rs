@@ -6,10 +6,10 @@
 
 use super::rollout::Rollout;
 use super::slots::Slot;
+use crate::model::State;
 use crate::services::constraints::belongs_to_move;
 use crate::services::constraints::restart::Restart;
 use crate::services::{Desired, Task};
-use crate::state::State;
 use crate::volumes::{MovePhase, VolumeMove};
 
 impl Slot<'_> {

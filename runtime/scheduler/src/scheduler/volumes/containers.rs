@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::group::{ColocationGroup, GroupMember};
+use crate::containers::group::{ColocationGroup, GroupMember};
+use crate::model::{Container, ContainerState, State, Stored};
 use crate::scheduler::moves::Relocation;
 use crate::scheduler::round::SchedulingRound;
-use crate::state::{Container, ContainerState, State, Stored};
 use crate::volumes::{MovePhase, VolumeMove};
 
 impl<'a> SchedulingRound<'a, '_> {

@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::{ContainerSummary, MountPoint};
 
-use crate::documents::Image;
-use crate::group::{ColocationGroup, GroupMember};
+use crate::containers::group::{ColocationGroup, GroupMember};
+use crate::model::{ContainerState, Image, State};
 use crate::services::constraints::{meets_constraints, task_volumes};
 use crate::services::template::expand;
 use crate::services::{Service, Task, TaskRef};
-use crate::state::{ContainerState, State};
-use crate::volumes::mover::{is_anonymous_volume, is_volume_reported};
-use crate::volumes::original_name;
+use crate::volumes::{is_anonymous_volume, is_volume_reported, original_name};
 
 /// Limits the volumes, and likewise the containers, of a move, whose document every host receives each second. A
 /// larger set stays.

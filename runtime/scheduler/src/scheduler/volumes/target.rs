@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use super::sets::{Obstacle, VolumeSet};
-use crate::host_selection::{HostCheck, PlacementQuery};
+use crate::containers::host_selection::{HostCheck, PlacementQuery};
+use crate::model::State;
 use crate::scheduler::round::SchedulingRound;
 use crate::services::constraints::meets_constraints;
-use crate::state::State;
 use crate::volumes::{VolumeDrain, original_name};
 
 impl<'a> SchedulingRound<'a, '_> {

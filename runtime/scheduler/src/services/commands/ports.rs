@@ -5,12 +5,11 @@ use std::ops::RangeInclusive;
 
 use berth_wire::network::Transport;
 
-use crate::documents::{DEFAULT_PEER_PORT, peer_port};
-use crate::grants::{DOCKER_PORT, KEYS_PORT};
-use crate::ledger::reserved_resources;
+use crate::model::grants::{DOCKER_PORT, KEYS_PORT};
+use crate::model::{DEFAULT_PEER_PORT, State, peer_port};
+use crate::placement::reserved_resources;
 use crate::services::parse::{Options, ParsedSpec, port_key};
 use crate::services::{Port, Service, ServiceError, TaskSpec, error};
-use crate::state::State;
 
 /// Swarm's range for ingress ports without a number. It ends below Linux's ephemeral ports.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;

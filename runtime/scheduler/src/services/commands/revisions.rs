@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::iter::once;
 
 use super::Deploy;
-use crate::documents::Image;
+use crate::model::{Image, State};
 use crate::services::{Revision, Service, ServiceError, error};
-use crate::state::State;
 
 /// Bounds the size of a revision. A deploy with images for more is refused.
 const MAX_ARCHITECTURES: usize = 8;
@@ -18,7 +17,7 @@ pub fn images_of(revision: &Revision) -> impl Iterator<Item = (&Image, &str)> {
 }
 
 /// Identifies a revision's images. Which of them comes first depends on the host that was asked.
-pub(super) fn image_ids(revision: &Revision) -> BTreeSet<&str> {
+pub(crate) fn image_ids(revision: &Revision) -> BTreeSet<&str> {
     images_of(revision).map(|(image, _)| image.id.as_str()).collect()
 }
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::cluster::{Availability, Reserved};
 
 use super::has_architecture;
-use crate::features::Feature;
-use crate::host_selection::{HostCheck, host_names};
-use crate::ledger::{HostUsage, ResourceLedger, TaskResources};
+use crate::containers::host_selection::{HostCheck, host_names};
+use crate::model::Feature;
+use crate::placement::{HostUsage, ResourceLedger, TaskResources};
 use crate::services::{Revision, Service, Task, TaskRef};
 
 /// The hosts that have passed all filters so far.

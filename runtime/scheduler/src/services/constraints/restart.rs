@@ -1,7 +1,7 @@
 //! The restart policy: whether an ended task is replaced, and after which delay.
 
+use crate::model::Stored;
 use crate::services::{RestartCondition, Service, Settings, TaskRef, TaskState, swarm_id};
-use crate::state::Stored;
 
 /// A run of this many milliseconds ends a crash loop.
 const STABLE_RUN_MS: u64 = 60_000;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::model::State;
+use crate::model::volumes::{MovePhase, VolumeMove};
 use crate::services::template::expand;
 use crate::services::{Service, Task};
-use crate::state::State;
-use crate::volumes::{MovePhase, VolumeMove};
 
 /// The local volumes that a task must stay with. Their names may contain templates.
 pub(crate) fn pinning_volumes<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a BTreeSet<String>> {

@@ -7,9 +7,8 @@ use berth_wire::transaction::{Condition, Transaction, Write};
 use serde::Serialize;
 
 use super::{check_supported, finish};
+use crate::model::{State, TransactionBuilder, to_json};
 use crate::services::{FileMount, Revision, Service};
-use crate::state::State;
-use crate::writes::{TransactionBuilder, to_json};
 
 /// A store without a scheduler or agents.
 #[derive(Default)]

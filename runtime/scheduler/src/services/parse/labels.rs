@@ -9,7 +9,7 @@ use super::container::is_alphanumeric_or;
 use super::field::{check_limit, invalid, invalid_value, unsupported};
 use super::json::{entries, text};
 use super::mounts::is_volume_name;
-use crate::SINGLE_INSTANCE_LABEL;
+use crate::model::SINGLE_INSTANCE_LABEL;
 use crate::services::ServiceError;
 
 /// Shared volumes move together, and one move takes this many. More are refused.

@@ -7,8 +7,8 @@ use serde_json::Value;
 use super::container::{container_path, is_alphanumeric_or};
 use super::field::{check_limit, invalid, invalid_value};
 use super::json::{entries, flag, items, items_mut, text};
+use crate::model::State;
 use crate::services::{FileMount, Secret, SecretKind, ServiceError, error};
-use crate::state::State;
 
 /// Each secret or config is a condition of the deploy's transaction. More are refused.
 const MAX_FILES: usize = 64;

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::field::{check_limit, invalid, invalid_value};
 use super::json::{items, items_mut, number, remove, text, texts};
+use crate::model::State;
 use crate::services::{Port, ServiceError, error};
-use crate::state::State;
 
 /// Each overlay is a condition of the deploy's transaction. More are refused.
 const MAX_NETWORKS: usize = 16;

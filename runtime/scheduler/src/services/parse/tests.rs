@@ -6,11 +6,10 @@ use serde_json::{Value, json};
 
 use super::json::{items, text};
 use super::{ParsedSpec, parse_spec};
-use crate::features::Feature;
-use crate::keys::document_key;
-use crate::services::docker::service_document;
+use crate::model::keys::document_key;
+use crate::model::{Feature, State};
+use crate::report::docker::service_document;
 use crate::services::{Deployment, Desired, Revision, Secret, SecretKind, Service, ServiceError, Task, keys};
-use crate::state::State;
 
 pub(crate) fn put(state: &mut State, key: &str, document: &Value) {
     state.apply(key, Some(&document.to_string()), state.index + 1);
@@ -26,13 +25,13 @@ pub(crate) fn cluster() -> State {
         put(&mut state, &document_key("leases", id), &json!(1));
     }
     let setting = json!({ "mode": "encrypted", "range": "10.56.0.0/13" });
-    put(&mut state, &crate::keys::network(), &setting);
+    put(&mut state, &crate::model::keys::network(), &setting);
     for (id, name, prefix) in [("n1", "back", "10.58.1"), ("n2", "front", "10.58.2")] {
         let overlay = json!({
             "id": id, "name": name, "created": 0, "subnet": format!("{prefix}.0/24"), "gateway": format!("{prefix}.1"),
             "auxiliary": {}, "has_chosen_subnet": true, "internal": name == "back", "options": {}, "labels": {},
         });
-        put(&mut state, &crate::keys::overlay(id), &overlay);
+        put(&mut state, &crate::model::keys::overlay(id), &overlay);
     }
     for (kind, name) in [(SecretKind::Secret, "key"), (SecretKind::Config, "site")] {
         let secret = Secret {

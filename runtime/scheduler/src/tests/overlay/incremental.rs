@@ -6,8 +6,8 @@ use berth_wire::network::{HostNetwork, LocalAttachment};
 use serde_json::json;
 
 use crate::keys;
+use crate::model::State;
 use crate::network::{AddressTables, Attachments};
-use crate::state::State;
 use crate::tests::cluster::Cluster;
 
 struct Random(u32);

@@ -3,8 +3,8 @@
 use berth_wire::network::Transport;
 
 use super::*;
+use crate::report::docker::poll_delay;
 use crate::services::Port;
-use crate::services::docker::poll_delay;
 
 #[test]
 fn retry_of_a_failed_update_takes_no_further_slot() {

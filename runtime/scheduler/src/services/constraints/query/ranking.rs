@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::cluster::Strategy;
 
 use super::TaskQuery;
-use crate::ledger::HostUsage;
+use crate::placement::HostUsage;
 use crate::services::Revision;
 use crate::services::constraints::restart::run_time_ms;
 

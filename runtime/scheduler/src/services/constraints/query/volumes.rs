@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::{Candidates, TaskQuery};
-use crate::ledger::HostUsage;
+use crate::model::volumes::is_volume_reported;
+use crate::placement::HostUsage;
 use crate::services::TaskState;
 use crate::services::constraints::{meets_constraints, pinning_volumes};
 use crate::services::template::expand;
-use crate::volumes::mover::is_volume_reported;
 
 fn is_per_slot(volume: &str) -> bool {
     volume.contains(".Task.Slot")

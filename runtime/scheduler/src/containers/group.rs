@@ -1,0 +1,249 @@
+//! Containers that share a bridge network, link, volume or namespace form a group: they run on one host and
+//! move together.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::model::{
+    Container, ContainerStatus, LocalResource, Placement, Request, ReschedulePolicy, RunState, State, Stored,
+};
+
+/// One of a group of containers that must share a host. It is assigned to a host and has been created at least once.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct GroupMember<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) container: &'a Container,
+    pub(crate) request: &'a Stored<Request>,
+    pub(crate) placement: &'a Stored<Placement>,
+    pub(crate) observed: &'a ContainerStatus,
+}
+
+impl<'a> GroupMember<'a> {
+    pub(crate) fn from_container(id: &'a str, container: &'a Container) -> Option<Self> {
+        Some(Self {
+            id,
+            container,
+            request: container.request.as_ref()?,
+            placement: container.placement.as_ref()?,
+            observed: container.reported_status()?,
+        })
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.observed.run_state == RunState::Running
+    }
+
+    /// Whether the container is restarted on another host when its host is lost.
+    pub(crate) fn fails_over(&self) -> bool {
+        if !self.container.is_created_on_assigned_host() {
+            return self.container.plan.as_ref().is_some_and(|plan| plan.starts);
+        }
+        self.is_running() && (self.observed.restarts || self.request.reschedule == ReschedulePolicy::Always)
+    }
+
+    /// Whether a drain or rebalance starts the container on the new host. A `--rm` container is excluded,
+    /// because a client is waiting for it to exit.
+    pub(crate) fn starts_after_handover(&self) -> bool {
+        self.fails_over()
+            || self.container.is_created_on_assigned_host() && self.is_running() && !self.observed.is_temporary
+    }
+
+    /// The reason why the container is pinned to its host, if any.
+    fn pin_reason(&self) -> Option<&'a str> {
+        self.observed
+            .requirements
+            .bound
+            .as_deref()
+            .or(self.pin_besides_volumes())
+    }
+
+    /// The reason why the container cannot leave its host even with its volumes, if any.
+    fn pin_besides_volumes(&self) -> Option<&'a str> {
+        let requirements = &self.observed.requirements;
+        let never = (self.request.reschedule == ReschedulePolicy::Never).then_some("reschedule:no");
+        requirements
+            .bound
+            .as_deref()
+            .filter(|_| requirements.bound_volume().is_none())
+            .or(never)
+    }
+}
+
+/// Containers that must be colocated, oldest first.
+#[derive(Debug, Clone)]
+pub(crate) struct ColocationGroup<'a> {
+    pub(crate) members: Vec<GroupMember<'a>>,
+}
+
+impl<'a> ColocationGroup<'a> {
+    /// The oldest container in the group. A group always has at least one.
+    pub(crate) fn first(&self) -> GroupMember<'a> {
+        self.members[0]
+    }
+
+    /// The host of this group of colocated containers. A large group moves in several transactions, so its
+    /// members may disagree; a pinned member decides, otherwise the most recently assigned one.
+    pub(crate) fn current_host(&self) -> &'a str {
+        let order = |member: &&GroupMember<'a>| (member.pin_reason().is_some(), member.placement.index);
+        let last = self.members.iter().max_by_key(order).copied();
+        &last.unwrap_or(self.first()).placement.value.host
+    }
+
+    /// Why this group of colocated containers cannot leave its host; `None` if it can.
+    pub(crate) fn pin_reason(&self) -> Option<String> {
+        self.describe_pin(GroupMember::pin_reason)
+    }
+
+    /// Why the group cannot leave its host even with its volumes; `None` if it can.
+    pub(crate) fn reason_to_stay_with_volumes(&self) -> Option<String> {
+        self.describe_pin(GroupMember::pin_besides_volumes)
+            .or_else(|| self.auto_remove_reason())
+    }
+
+    fn describe_pin(&self, pin: impl Fn(&GroupMember<'a>) -> Option<&'a str>) -> Option<String> {
+        let (member, bound) = self.members.iter().find_map(|member| Some((member, pin(member)?)))?;
+        Some(if self.members.len() == 1 {
+            bound.to_owned()
+        } else {
+            format!("{bound} of {}", member.observed.name)
+        })
+    }
+
+    /// Finds a running `--rm` container in the group. Moving the group to another host would stop it, and so remove it.
+    pub(crate) fn auto_remove_member(&self) -> Option<&GroupMember<'a>> {
+        self.members
+            .iter()
+            .find(|member| member.is_running() && member.observed.is_temporary)
+    }
+
+    /// Describes [`Self::auto_remove_member`] as a reason to stay.
+    pub(crate) fn auto_remove_reason(&self) -> Option<String> {
+        let temporary = self.auto_remove_member()?;
+        let name = if self.members.len() == 1 {
+            "it"
+        } else {
+            &temporary.observed.name
+        };
+        Some(format!("a client waits for {name} (--rm)"))
+    }
+
+    /// The oldest container that its assigned host has failed to create or start.
+    pub(crate) fn failed_member(&self) -> Option<GroupMember<'a>> {
+        self.members
+            .iter()
+            .copied()
+            .find(|member| member.container.current_failure().is_some())
+    }
+
+    /// Whether all containers of the group are assigned to the same host and have been created there.
+    pub(crate) fn is_created_on_one_host(&self) -> bool {
+        let home = self.current_host();
+        let mut members = self.members.iter();
+        members.all(|member| member.container.is_created_on_assigned_host() && member.placement.host == home)
+    }
+
+    /// Whether the store was restored from a backup, and the group's host is down and has not yet confirmed
+    /// which containers it has.
+    pub(crate) fn awaits_restore_confirmation(&self, state: &State) -> bool {
+        self.members
+            .iter()
+            .any(|member| state.unconfirmed_lost_host(member.container).is_some())
+    }
+
+    pub(crate) fn fails_over(&self) -> bool {
+        self.members.iter().any(GroupMember::fails_over)
+    }
+
+    /// The group's containers to start after a failover: those eligible for failover, plus the running
+    /// containers that they transitively depend on.
+    pub(crate) fn ids_to_start_on_failover(&self) -> BTreeSet<&'a str> {
+        let mut pending: Vec<&GroupMember<'a>> = self.members.iter().filter(|member| member.fails_over()).collect();
+        let mut started = BTreeSet::new();
+        while let Some(member) = pending.pop() {
+            if started.insert(member.id) {
+                let referenced = member
+                    .observed
+                    .requirements
+                    .ties
+                    .iter()
+                    .filter_map(LocalResource::container);
+                let referenced = referenced.filter_map(|id| self.members.iter().find(|other| other.id == id));
+                pending.extend(referenced.filter(|other| other.is_running()));
+            }
+        }
+        started
+    }
+}
+
+/// Partitions containers into groups, oldest first.
+pub(crate) fn colocation_groups<'a>(
+    containers: impl Iterator<Item = (&'a String, &'a Container)>,
+) -> Vec<ColocationGroup<'a>> {
+    let mut members: Vec<GroupMember<'a>> = containers
+        .filter_map(|(id, container)| GroupMember::from_container(id, container))
+        .collect();
+    members.sort_by_cached_key(|member| member.request.index);
+    let referenced = members.iter().flat_map(|member| &member.observed.requirements.ties);
+    let referenced: BTreeSet<&str> = referenced.filter_map(LocalResource::container).collect();
+    // Union-find: each member points to an older member of its group, and the oldest points to itself.
+    let mut parents: Vec<usize> = (0..members.len()).collect();
+    let mut first_with: BTreeMap<&str, usize> = BTreeMap::new();
+    for (index, member) in members.iter().enumerate() {
+        let ties = member.observed.requirements.ties.iter().filter_map(LocalResource::id);
+        for tie in ties.chain(referenced.contains(member.id).then_some(member.id)) {
+            let other = find_root(&mut parents, *first_with.entry(tie).or_insert(index));
+            let own = find_root(&mut parents, index);
+            parents[own.max(other)] = own.min(other);
+        }
+    }
+    let mut groups: Vec<Vec<GroupMember<'a>>> = members.iter().map(|member| vec![*member]).collect();
+    for (index, member) in members.into_iter().enumerate() {
+        let first = find_root(&mut parents, index);
+        if first != index {
+            groups[index].clear();
+            groups[first].push(member);
+        }
+    }
+    let groups = groups.into_iter().filter(|members| !members.is_empty());
+    groups.map(|members| ColocationGroup { members }).collect()
+}
+
+fn find_root(parents: &mut [usize], mut index: usize) -> usize {
+    while parents[index] != index {
+        parents[index] = parents[parents[index]];
+        index = parents[index];
+    }
+    index
+}
+
+/// The containers on `host` that cannot move to another host. After a reboot they may start without
+/// consulting the cluster.
+#[must_use]
+pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
+    let on_host = state
+        .containers
+        .iter()
+        .filter(|(_, container)| container.host() == Some(host));
+    let pinned = colocation_groups(on_host)
+        .into_iter()
+        .filter(|group| group.pin_reason().is_some());
+    pinned.flat_map(|group| group.members).map(|member| member.id).collect()
+}
+
+/// The containers on `host` that would be started after a failover only because other containers depend on them.
+#[must_use]
+pub fn failover_dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
+    let on_host = state
+        .containers
+        .iter()
+        .filter(|(_, container)| container.host() == Some(host));
+    let mut dependencies = BTreeSet::new();
+    for group in colocation_groups(on_host)
+        .iter()
+        .filter(|group| group.members.len() > 1)
+    {
+        let started = group.ids_to_start_on_failover();
+        let others = group.members.iter().filter(|member| !member.fails_over());
+        dependencies.extend(others.map(|member| member.id).filter(|id| started.contains(id)));
+    }
+    dependencies
+}

@@ -1,0 +1,93 @@
+//! Proposes moves that would balance the hosts. It moves nothing itself: an operator orders each move.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use berth_wire::cluster::{MoveRow, Strategy};
+
+use crate::containers::group::{ColocationGroup, colocation_groups};
+use crate::containers::host_selection::{HostCheck, PlacementQuery};
+use crate::model::State;
+use crate::placement::{ResourceLedger, reserved_resources};
+
+/// Proposes moving container groups to less loaded hosts. Only groups eligible for failover move, and only if
+/// the target ends up with fewer containers than the source had. Proposes nothing under `binpack`, which is
+/// unbalanced by design.
+#[must_use]
+pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
+    if state.strategy == Strategy::Binpack {
+        return Vec::new();
+    }
+    let mut ledger = ResourceLedger::from_state(state);
+    let mut counts: BTreeMap<&str, usize> = ledger
+        .accounts
+        .iter()
+        .map(|account| (account.host.id.as_str(), account.count))
+        .collect();
+    let mut movable: BTreeMap<&str, Vec<ColocationGroup<'_>>> = BTreeMap::new();
+    for group in colocation_groups(state.containers.iter()) {
+        if group.is_created_on_one_host()
+            && group.fails_over()
+            && group.auto_remove_member().is_none()
+            && group.pin_reason().is_none()
+            && state.is_host_ready(group.current_host())
+        {
+            movable.entry(group.current_host()).or_default().push(group);
+        }
+    }
+    let mut moves = Vec::new();
+    // Try to move each group of colocated containers, always picking the newest group on the most loaded host next.
+    while let Some((&from, remaining)) = movable.iter_mut().min_by_key(|(host, _)| Reverse(counts.get(*host))) {
+        let Some(group) = remaining.pop() else {
+            movable.remove(from);
+            continue;
+        };
+        let size = group
+            .members
+            .iter()
+            .filter(|member| reserved_resources(member.container).is_some())
+            .count();
+        let source_count = counts.get(from).copied().unwrap_or(0);
+        let less_loaded = counts
+            .iter()
+            .filter(|(_, count)| **count + size < source_count)
+            .map(|(host, _)| *host);
+        let Some(to) = select_target(&ledger, &group, less_loaded.collect()) else {
+            continue;
+        };
+        counts.insert(from, source_count.saturating_sub(size));
+        *counts.entry(to).or_default() += size;
+        for member in &group.members {
+            ledger.add(to, member.id, member.container);
+        }
+        moves.push(MoveRow {
+            id: group.first().id.to_owned(),
+            names: group
+                .members
+                .iter()
+                .map(|member| member.observed.name.clone())
+                .collect(),
+            from: state.host_name(from).to_owned(),
+            to: state.host_name(to).to_owned(),
+        });
+    }
+    moves
+}
+
+/// Selects the host that a rebalance moves `group` to. Since the move is optional, hosts that would otherwise
+/// be a last resort, such as unreachable ones, are excluded.
+fn select_target<'a>(
+    ledger: &ResourceLedger<'a>,
+    group: &ColocationGroup<'a>,
+    less_loaded: Vec<&'a str>,
+) -> Option<&'a str> {
+    let state = ledger.state;
+    let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
+    demand.filters = demand.reachability_preferences(state).into();
+    demand.filters.extend([
+        HostCheck::OneOf(String::new(), less_loaded),
+        HostCheck::can_fetch_images(state, group, 0),
+        HostCheck::has_no_id_conflict(state, group),
+    ]);
+    demand.select_host(ledger).host
+}

@@ -1,0 +1,519 @@
+//! Agent reconciliation: compares the cluster state with the local engine and decides the next step for each container.
+//!
+//! ```text
+//!   placed here ─► (if moved: fetch the image) ─► claim ─► create ─► report ─► (if moved: start) ─► report each change
+//!   moved to another host by a drain or rebalance: see the `handover` module
+//!   evicted ─► remove ─► confirm             removed by a client ─► delete its keys in the store ─► drop the record
+//!   exists locally but not in the store (a backup was restored) ─► reclaim it
+//! ```
+
+mod handover;
+mod report_order;
+pub(crate) mod start_order;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_wire::transaction::Transaction;
+
+use crate::model::{
+    Agent, Container, ContainerReport, ContainerState, ContainerStatus, Health, Image, MAX_EVICTIONS, Placement,
+    PlacementFailure, Plan, Request, RunState, State, TransactionBuilder, UploadedArchive, keys,
+};
+use crate::placement::reserved_resources;
+
+/// A container that this host created for the cluster. The host keeps a record of it on disk.
+#[derive(Debug, Clone)]
+pub struct Instance {
+    /// The placement generation that this local container was created for. It increases with each move between hosts.
+    pub generation: u64,
+    /// The client's create request.
+    pub request: Arc<Request>,
+    /// Files that Compose copied into the container.
+    pub uploads: Arc<Vec<UploadedArchive>>,
+    /// The container's status in the local engine; `None` if a client has removed it.
+    pub observed: Option<ContainerStatus>,
+    /// Set while the drain or rebalance move that created this local container is incomplete: the store index
+    /// of that move's placement. Until the container starts, the host may remove it without being ordered to.
+    pub staged: Option<u64>,
+    /// Identifies the last drain or rebalance move that began stopping this container, by the store index of
+    /// that move's placement.
+    pub stopped_for: Option<u64>,
+}
+
+impl Instance {
+    fn run_state(&self) -> Option<RunState> {
+        self.observed.as_ref().map(|observed| observed.run_state)
+    }
+}
+
+/// The state of the cluster's containers on this host, as tracked by the host's agent.
+#[derive(Debug, Clone, Default)]
+pub struct LocalState {
+    /// Local instances, by container id.
+    pub instances: BTreeMap<String, Instance>,
+    /// The last failed image fetch, create or start, by container id.
+    pub failures: BTreeMap<String, PlacementFailure>,
+    /// By container id: the store index of the host assignment for which this host last started or stopped
+    /// the container successfully.
+    pub completed: BTreeMap<String, u64>,
+    /// The ids of the engine's images.
+    pub images: BTreeSet<String>,
+}
+
+impl LocalState {
+    fn current_failure(&self, id: &str, container: &Container) -> Option<&PlacementFailure> {
+        let index = container.placement.as_ref()?.index;
+        self.failures.get(id).filter(|failure| failure.placement == index)
+    }
+
+    fn has_completed_start_or_stop(&self, id: &str, container: &Container) -> bool {
+        let index = container.placement.as_ref().map(|placement| &placement.index);
+        index.is_some() && self.completed.get(id) == index
+    }
+
+    /// Whether the container needs a restart because a move, since aborted, stopped it or is stopping it.
+    /// False if it has restarted already, or exited on its own.
+    fn is_stopped_by_aborted_move(&self, id: &str, container: &Container) -> bool {
+        // Check whether the current move stopped the container. Each earlier aborted move ended with a new
+        // status report, so only a stop newer than that report counts.
+        let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
+        let is_stopped_by_move =
+            container.is_old_instance_stopped() || stopped_for > container.report.as_ref().map(|report| report.index);
+        container.state() == ContainerState::Resuming
+            && is_stopped_by_move
+            && container.run_state() == RunState::Running
+            && !self.has_completed_start_or_stop(id, container)
+    }
+
+    /// Whether this host must start a container assigned to it, after a move to this host or an aborted move away.
+    fn needs_start(&self, id: &str, container: &Container) -> bool {
+        let run_state = self.instances.get(id).and_then(Instance::run_state);
+        if container.state() == ContainerState::Resuming {
+            let is_down = run_state.is_some_and(|run_state| run_state != RunState::Running);
+            return is_down && self.is_stopped_by_aborted_move(id, container);
+        }
+        run_state == Some(RunState::Created) && container.plan.as_ref().is_some_and(|plan| plan.starts)
+    }
+}
+
+/// The host agent's next action for a container. A failed `Fetch`, `Create` or `Start` is recorded in
+/// [`LocalState::failures`], with the store index of the container's placement.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ReconcileStep {
+    /// Send this transaction to the store.
+    Write(Transaction),
+    /// Fetch the image of a container that is moving here.
+    Fetch,
+    /// Prefetch the image of a container that may move here. Failures are retried later.
+    Prefetch(Image),
+    /// Record the container on this host's disk, fetch its image if needed, and create it.
+    Create,
+    /// Start the container.
+    Start,
+    /// Stop the container for a move to another host, without removing it, and record that in
+    /// [`Instance::stopped_for`].
+    Stop,
+    /// Remove the container from service discovery, then send this transaction to the store.
+    Release(Transaction),
+    /// Confirm this host's container records after a restore from backup: send this transaction once the host
+    /// has reported its volumes to the store.
+    Confirm(Transaction),
+    /// Record this failure in [`LocalState::failures`].
+    Fail(PlacementFailure),
+    /// Marks a container's move to this host as complete, by clearing [`Instance::staged`].
+    Adopt,
+    /// Stop and remove the container if it exists, and delete this host's on-disk record of it.
+    Remove,
+}
+
+/// Whether `instance` is a stale copy of a container that the cluster has moved or removed. Stale copies are
+/// omitted from service discovery and container lists.
+#[must_use]
+pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
+    let placement = state
+        .containers
+        .get(id)
+        .and_then(|container| container.placement.as_deref());
+    state
+        .eviction(&instance.host, id)
+        .is_some_and(|eviction| eviction.generation >= instance.generation)
+        || placement.is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
+}
+
+/// The generation of the instance that the store records as created on `host` and not evicted from it.
+#[must_use]
+pub fn recorded_generation(state: &State, host: &str, id: &str) -> Option<u64> {
+    let instance = state.containers.get(id)?.unevicted_instance()?;
+    let is_evicted = state
+        .eviction(host, id)
+        .is_some_and(|eviction| eviction.generation >= instance.generation);
+    (instance.host == host && !is_evicted).then_some(instance.generation)
+}
+
+/// Whether a local container may start, as after a reboot. The cached cluster state must be recent enough to
+/// show this daemon's lease, and must assign the container to this host.
+#[must_use]
+pub fn may_run_on_host(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
+    let is_allowed = |container: &Container| {
+        let placement = container.placement.as_ref();
+        placement.is_some_and(|placement| placement.host == agent.host && placement.generation == generation)
+            && (!container.is_handing_over() || container.is_old_instance_stopped())
+            && container.volume_handover().is_none()
+    };
+    agent.sees_own_lease(state) && state.containers.get(id).is_some_and(is_allowed)
+}
+
+impl Agent<'_> {
+    /// The next step for each container that needs one. The caller runs at most one step per container at a time.
+    #[must_use]
+    pub fn reconcile(&self, state: &State, local: &LocalState) -> Vec<(String, ReconcileStep)> {
+        let evicted = state
+            .evictions
+            .keys()
+            .filter(|(host, _)| host == self.host)
+            .map(|(_, id)| id);
+        let relevant = state.containers.iter().filter(|(_, container)| {
+            container.host() == Some(self.host)
+                || container.instance_host() == Some(self.host)
+                || container.plan.as_ref().is_some_and(|plan| plan.standby == self.host)
+        });
+        let ids: BTreeSet<&String> = evicted
+            .chain(relevant.map(|(id, _)| id))
+            .chain(local.instances.keys())
+            .collect();
+        let mut steps: Vec<(String, ReconcileStep)> = ids
+            .into_iter()
+            .filter_map(|id| Some((id.clone(), self.next_step(state, local, id)?)))
+            .collect();
+        let is_correction =
+            |(_, step): &(String, ReconcileStep)| matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_));
+        if state.restored.contains_key(self.host) && self.sees_own_lease(state) && !steps.iter().any(is_correction) {
+            // After a restore from backup, confirm that the store's records of this host's containers are
+            // correct again. The step applies to the whole host, so its container id is empty.
+            let confirm = self
+                .new_transaction()
+                .delete(keys::document_key("restored", self.host))
+                .build();
+            steps.push((String::new(), ReconcileStep::Confirm(confirm)));
+        }
+        steps
+    }
+
+    fn next_step(&self, state: &State, local: &LocalState, id: &str) -> Option<ReconcileStep> {
+        let instance = local.instances.get(id);
+        if let Some(eviction) = state.eviction(self.host, id) {
+            let observed = instance.and_then(|instance| instance.observed.as_ref());
+            let is_spared =
+                eviction.is_unmade && observed.is_some_and(|observed| observed.run_state != RunState::Created);
+            if !is_spared && instance.is_some_and(|instance| instance.generation <= eviction.generation) {
+                return Some(ReconcileStep::Remove);
+            }
+            let key = keys::eviction(self.host, id);
+            return Some(ReconcileStep::Write(
+                TransactionBuilder::default()
+                    .if_key_unchanged(key.clone(), Some(eviction))
+                    .delete(key)
+                    .build(),
+            ));
+        }
+        if !self.sees_own_lease(state) {
+            return None;
+        }
+        let empty = Container::default();
+        let container = state.containers.get(id).unwrap_or(&empty);
+        let is_here = container.host() == Some(self.host);
+        if let Some(instance) = instance {
+            let index = container.placement.as_ref().map(|placement| placement.index);
+            match (instance.staged, self.is_instance_in_store(container, instance)) {
+                (None, true) => {}
+                (Some(_), true) => return Some(ReconcileStep::Adopt),
+                (staged, false) if staged == index && is_here && container.is_handing_over() => {}
+                (Some(_), false)
+                    if instance
+                        .run_state()
+                        .is_none_or(|run_state| run_state == RunState::Created) =>
+                {
+                    return Some(ReconcileStep::Remove);
+                }
+                (_, false) => return Some(self.reconcile_unknown_instance(state, id, container, instance)),
+            }
+        }
+        match container.state() {
+            ContainerState::HandingOver if is_here => {
+                return self.next_step_as_move_target(state, local, id, container);
+            }
+            ContainerState::HandingOver if container.instance_host() == Some(self.host) => {
+                return self.next_step_as_move_source(state, local, id, container);
+            }
+            _ if is_here => return self.reconcile_assigned_container(state, local, id, container),
+            ContainerState::Pending
+            | ContainerState::Assigned
+            | ContainerState::HandingOver
+            | ContainerState::Creating
+            | ContainerState::Resuming
+            | ContainerState::Settled => {}
+        }
+        let is_standby = container.plan.as_ref().is_some_and(|plan| plan.standby == self.host);
+        let image = &container.request.as_ref()?.image;
+        (is_standby && !local.images.contains(&image.id)).then(|| ReconcileStep::Prefetch(image.clone()))
+    }
+
+    fn is_instance_in_store(&self, container: &Container, instance: &Instance) -> bool {
+        let placement = container.report.as_ref().map(|report| &report.placement);
+        placement.is_some_and(|placement| placement.host == self.host && placement.generation == instance.generation)
+    }
+
+    /// Handles a container that exists on this host although the store has neither a record of it here nor an
+    /// order to remove it. Either a client removed it, or the store was restored from a backup.
+    fn reconcile_unknown_instance(
+        &self,
+        state: &State,
+        id: &str,
+        container: &Container,
+        instance: &Instance,
+    ) -> ReconcileStep {
+        let Some(observed) = &instance.observed else {
+            return ReconcileStep::Remove;
+        };
+        let other = container.report.as_ref().map(|report| &report.placement);
+        // If another live host has a later generation of the container, remove the local copy. But keep it if
+        // only the local copy was ever started: the other was recreated from a backup, and no client will
+        // start it.
+        let is_later = other.is_some_and(|other| {
+            other.host != self.host && other.generation > instance.generation && !state.is_host_lost(&other.host)
+        });
+        let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
+        // After a restore from backup, treat a container's unfinished move to this host as aborted if the old
+        // host has since confirmed that it still runs the container.
+        let is_aborted = instance.staged.is_some()
+            && state.restored.contains_key(self.host)
+            && !state.is_unconfirmed_since_restore(container)
+            && container
+                .instance_host()
+                .is_some_and(|holder| state.is_host_ready(holder))
+            && container.run_state() == RunState::Running;
+        if (is_later && is_in_use || is_aborted) && container.is_created_on_assigned_host() {
+            return ReconcileStep::Remove;
+        }
+        let placement = Placement {
+            host: self.host.to_owned(),
+            generation: instance.generation,
+        };
+        let mut writes = self.new_transaction();
+        writes
+            .if_unchanged(id, container)
+            .if_missing(keys::eviction(self.host, id));
+        // Order other hosts again to remove their older copies of the container. Restoring the backup lost
+        // any such orders written after it, and an offline host has not carried them out.
+        let mut evicted = BTreeMap::new();
+        if let Some(earlier) = instance.generation.checked_sub(1).filter(|earlier| *earlier > 0) {
+            evicted.extend(
+                state
+                    .restored
+                    .keys()
+                    .take(MAX_EVICTIONS)
+                    .map(|host| (host.clone(), earlier)),
+            );
+        }
+        if let Some(other) = other {
+            let generation = evicted.entry(other.host.clone()).or_default();
+            *generation = other.generation.max(*generation);
+        }
+        for (host, generation) in evicted {
+            if host != self.host
+                && state
+                    .eviction(&host, id)
+                    .is_none_or(|existing| existing.generation <= generation)
+            {
+                writes.evict(id, &Placement { host, generation });
+            }
+        }
+        writes.end_handover(id, container);
+        let plan = Plan {
+            reasons: vec!["its host had it when the store did not".to_owned()],
+            ..Plan::default()
+        };
+        writes
+            .set(keys::container(id, "plan"), &plan)
+            .set(keys::container(id, "place"), &placement);
+        let report = ContainerReport {
+            placement,
+            is_created: true,
+            observed: Some(observed.clone()),
+        };
+        if !instance.uploads.is_empty() {
+            writes.set(keys::container(id, "uploads"), &*instance.uploads);
+        }
+        // Write the `request` key last. The scheduler ignores a container without one, so it never acts on
+        // partly written records.
+        writes
+            .set(keys::container(id, "report"), &report)
+            .set(keys::container(id, "request"), &*instance.request);
+        ReconcileStep::Write(writes.build())
+    }
+
+    /// Deletes the store records of a container that is no longer on this host: a client removed it, or it
+    /// moved away after the restored backup was taken.
+    fn delete_records(&self, state: &State, local: &LocalState, id: &str, container: &Container) -> ReconcileStep {
+        let mut writes = self.new_transaction();
+        writes.if_unchanged(id, container).evict_move_target(id, container);
+        // After a restore from backup, other hosts may have unrecorded copies of the container, so order them
+        // to remove it too. Skip this until this host has confirmed its own containers: the client may have
+        // removed just an outdated duplicate.
+        if local.instances.contains_key(id) && !state.restored.contains_key(self.host) {
+            writes.evict_on_restored_hosts(state, id, false);
+        }
+        ReconcileStep::Write(writes.delete_container(id).build())
+    }
+
+    /// Builds the transaction that reports a failure to create or start the container; `None` if one is
+    /// already recorded.
+    fn report_failure(&self, id: &str, container: &Container, failure: &PlacementFailure) -> Option<Transaction> {
+        let key = keys::container(id, "failure");
+        container.current_failure().is_none().then(|| {
+            self.new_transaction()
+                .if_placement_unchanged(id, container)
+                .set(key, failure)
+                .build()
+        })
+    }
+
+    fn reconcile_assigned_container(
+        &self,
+        state: &State,
+        local: &LocalState,
+        id: &str,
+        container: &Container,
+    ) -> Option<ReconcileStep> {
+        let request = container.request.as_ref()?;
+        let instance = local.instances.get(id).filter(|_| container.is_accepted_by_host());
+        if instance.map_or(container.is_created_on_assigned_host(), |instance| {
+            instance.observed.is_none()
+        }) {
+            return Some(self.delete_records(state, local, id, container));
+        }
+        let is_unstarted = instance
+            .is_none_or(|instance| instance.run_state() == Some(RunState::Created) || local.needs_start(id, container));
+        if let Some(failure) = local.current_failure(id, container).filter(|_| is_unstarted) {
+            return self.report_failure(id, container, failure).map(ReconcileStep::Write);
+        }
+        let has_moved = container.reported_status().is_some();
+        match (
+            container.state(),
+            instance.and_then(|instance| instance.observed.as_ref()),
+        ) {
+            // Fetch the image before accepting the assignment. Accepting evicts the container from its old
+            // host, which may still recover in the meantime.
+            (ContainerState::Assigned, _) if has_moved && !local.images.contains(&request.image.id) => {
+                Some(ReconcileStep::Fetch)
+            }
+            (ContainerState::Assigned, _) => self.accept_assignment(state, id, container).map(ReconcileStep::Write),
+            (ContainerState::Resuming, _) if is_unstarted && local.needs_start(id, container) => self
+                .may_start(state, local, id, container)
+                .then_some(ReconcileStep::Start),
+            (_, Some(observed)) => self.report_and_start(state, local, (id, container), observed.clone()),
+            // Only a moved container waits for the containers it references. A new one is created at once; if
+            // a referenced container has moved away, the client gets the engine's error.
+            (_, None) => {
+                let is_next = !has_moved || self.may_create(state, local, container);
+                (is_next && !self.conflicts_with_evicted(state, local, container)).then_some(ReconcileStep::Create)
+            }
+        }
+    }
+
+    /// Returns the next step for a created container: update its status in the store, then start it if it has
+    /// moved to this host.
+    fn report_and_start(
+        &self,
+        state: &State,
+        local: &LocalState,
+        (id, container): (&str, &Container),
+        mut observed: ContainerStatus,
+    ) -> Option<ReconcileStep> {
+        let (needs_start, is_unstarted) = (
+            local.needs_start(id, container),
+            observed.run_state == RunState::Created,
+        );
+        if needs_start {
+            // Report the moved container as running before it starts, so that it still fails over if this
+            // host is lost before the start.
+            (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
+        } else if is_unstarted && container.run_state() == RunState::Ended {
+            // Keep reporting a container that exited before its move as exited, since the scheduler reserved
+            // no resources for it on this host.
+            observed.run_state = RunState::Ended;
+        }
+        let is_stale_failure = container.current_failure().is_some() && !is_unstarted;
+        if container.state() == ContainerState::Settled
+            && container.reported_status() == Some(&observed)
+            && !is_stale_failure
+        {
+            return (needs_start && self.may_start(state, local, id, container)).then_some(ReconcileStep::Start);
+        }
+        if report_order::must_defer_report(state, local, (id, container), &observed) {
+            return None;
+        }
+        // Write the status report only if the stored one is unchanged; otherwise a delayed write could mark a
+        // running container as never started.
+        let report = ContainerReport {
+            placement: container.placement.as_deref()?.clone(),
+            is_created: true,
+            observed: Some(observed),
+        };
+        let mut writes = self.new_transaction();
+        writes
+            .if_unchanged(id, container)
+            .set(keys::container(id, "report"), &report)
+            .end_handover(id, container);
+        if is_stale_failure {
+            writes.delete(keys::container(id, "failure"));
+        }
+        Some(ReconcileStep::Write(writes.build()))
+    }
+
+    /// Builds the transaction by which this host accepts a container assigned to it. After that, the
+    /// container cannot return to its previous host.
+    fn accept_assignment(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
+        let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
+        let mut writes = self.new_transaction();
+        writes.if_unchanged(id, container);
+        if let Some(report) = &container.report {
+            let old = &report.placement;
+            if !plan.is_final {
+                writes.evict_from_previous_host(id, report);
+            } else if state.eviction(&old.host, id).is_none() {
+                writes.if_missing(keys::eviction(&old.host, id));
+            } else if state.is_host_lost(&old.host) && !state.registrations.contains_key(&old.host) {
+                writes.if_lost_and_unregistered(&old.host);
+            } else {
+                return None;
+            }
+        }
+        let report = ContainerReport {
+            placement: Placement::clone(placement),
+            is_created: false,
+            observed: container.reported_status().cloned(),
+        };
+        Some(
+            writes
+                .set(keys::container(id, "report"), &report)
+                .end_handover(id, container)
+                .build(),
+        )
+    }
+
+    /// Whether a local container that is awaiting removal still holds the name or a host port that the
+    /// cluster has given to `container`.
+    fn conflicts_with_evicted(&self, state: &State, local: &LocalState, container: &Container) -> bool {
+        let evicted = state.evictions.keys().filter(|(host, _)| host == self.host);
+        let mut instances = evicted.filter_map(|(_, id)| local.instances.get(id)?.observed.as_ref());
+        instances.any(|observed| {
+            let has = |port: &str| {
+                observed.requirements.reserved.ports.contains(port) || observed.chosen_ports.contains(port)
+            };
+            observed.name == container.name()
+                || reserved_resources(container).is_some_and(|(_, mut ports)| ports.any(has))
+        })
+    }
+}

@@ -1,0 +1,200 @@
+//! The protocol by which the source and target hosts move a container in a drain or rebalance (ADR 25).
+//!
+//! ```text
+//!   new host   create ─► "created" ·····················► start ─► claim, which evicts the old instance
+//!   old host                 └─► stop ─► "stopped" ─┘
+//!
+//!   failure on the new host ─► it removes all new instances ─► "failed" ─► placement reverted ─► the old host restarts its instances
+//!   a container exits before the move has stopped any ─► the old host reverts its placement, so that it does not run again
+//! ```
+//!
+//! Containers that must share a host take each of these steps together.
+//!
+//! In a volume move (ADR 30), the new host waits for the volumes and claims before it starts, since a container that
+//! has written to them can never return.
+
+use super::{Agent, Instance, LocalState, ReconcileStep};
+use crate::model::volumes::MovePhase;
+use crate::model::{
+    Container, ContainerReport, ContainerStatus, Handover, Health, PlacementFailure, RunState, State,
+    TransactionBuilder, keys,
+};
+
+fn is_volume_move_aborted(state: &State, container: &Container) -> bool {
+    container
+        .volume_handover()
+        .is_some_and(|id| state.volume_move(id).is_none())
+}
+
+impl Agent<'_> {
+    fn write_handover_progress(&self, id: &str, container: &Container, is_stopped: bool) -> TransactionBuilder {
+        let (key, mut writes) = (keys::container(id, "handover"), self.new_transaction());
+        writes
+            .if_unchanged(id, container)
+            .if_key_unchanged(key.clone(), container.handover.as_ref());
+        writes.set(key, &Handover { is_stopped });
+        writes
+    }
+
+    /// Assigns a container that exited during a move back to its original host. The scheduler then aborts the
+    /// move for the containers colocated with it.
+    fn revert_exited(&self, id: &str, container: &Container, instance: &Instance) -> Option<ReconcileStep> {
+        let report = ContainerReport {
+            observed: instance.observed.clone(),
+            ..ContainerReport::clone(container.report.as_ref()?)
+        };
+        let plan = container.aborted_plan("its move was aborted: it had ended".to_owned());
+        let mut writes = self.new_transaction();
+        writes
+            .revert_placement(id, container, &plan)
+            .set(keys::container(id, "report"), &report);
+        Some(ReconcileStep::Write(writes.build()))
+    }
+
+    /// The next action of the source host while a drain or rebalance moves a container away from it.
+    pub(super) fn next_step_as_move_source(
+        &self,
+        state: &State,
+        local: &LocalState,
+        id: &str,
+        container: &Container,
+    ) -> Option<ReconcileStep> {
+        // This host may no longer have the container, if the store was restored from a backup taken during the move.
+        let instance = local.instances.get(id);
+        if instance.is_some_and(|instance| instance.observed.is_none()) {
+            return Some(self.delete_records(state, local, id, container));
+        }
+        // Check whether a moving container has exited. The scheduler decided the move from the last reported
+        // status, which may be stale if this host was down or partitioned.
+        let has_exited = |(id, other): (&str, &Container)| {
+            other.run_state() == RunState::Running
+                && local.instances.get(id).and_then(Instance::run_state) == Some(RunState::Ended)
+        };
+        let is_stopping = |(id, other): (&str, &Container)| {
+            let stopped_for = local.instances.get(id).and_then(|instance| instance.stopped_for);
+            other.is_old_instance_stopped() || stopped_for == other.placement.as_ref().map(|placement| placement.index)
+        };
+        if state.containers_in_same_move(container).any(has_exited)
+            && !state.containers_in_same_move(container).any(is_stopping)
+        {
+            return self.revert_exited(id, container, instance.filter(|_| has_exited((id, container)))?);
+        }
+        let is_created = |(_, other): (&str, &Container)| {
+            other.host() == container.host()
+                && (other.handover.is_some() || other.is_accepted_by_host())
+                && other.current_failure().is_none()
+        };
+        if container.is_old_instance_stopped()
+            || is_volume_move_aborted(state, container)
+            || !state.containers_in_same_move(container).all(is_created)
+        {
+            return None;
+        }
+        // Check the current run state too, because a client may have restarted the container after this host
+        // stopped it.
+        let is_stopped = |instance: &Instance| {
+            local.has_completed_start_or_stop(id, container) && instance.run_state() != Some(RunState::Running)
+        };
+        Some(if instance.is_none_or(is_stopped) {
+            ReconcileStep::Release(self.write_handover_progress(id, container, true).build())
+        } else {
+            ReconcileStep::Stop
+        })
+    }
+
+    /// The next action of the target host while a drain or rebalance moves a container to it.
+    pub(super) fn next_step_as_move_target(
+        &self,
+        state: &State,
+        local: &LocalState,
+        id: &str,
+        container: &Container,
+    ) -> Option<ReconcileStep> {
+        let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
+        let is_incoming = |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
+        let group: Vec<(&str, &Container)> = state.containers_in_same_move(container).filter(is_incoming).collect();
+        let instance = local.instances.get(id);
+        // If the move to this host failed, remove the local container before reporting the failure, because
+        // the scheduler then assumes that it is not running here.
+        if let Some(failure) = local.current_failure(id, container) {
+            return match instance {
+                Some(_) => Some(ReconcileStep::Remove),
+                None => self.report_failure(id, container, failure).map(ReconcileStep::Release),
+            };
+        }
+        // One failure aborts a whole volume move, and after its commit only the failed container is retried.
+        if container.volume_handover().is_none()
+            && let Some(failure) = group
+                .iter()
+                .find_map(|(id, other)| local.current_failure(id, other).or(other.current_failure()))
+        {
+            return Some(ReconcileStep::Fail(PlacementFailure {
+                placement: placement.index,
+                ..failure.clone()
+            }));
+        }
+        let Some(instance) = instance else {
+            let is_next = self.may_create(state, local, container)
+                && !self.conflicts_with_evicted(state, local, container)
+                && !is_volume_move_aborted(state, container);
+            return is_next.then_some(ReconcileStep::Create);
+        };
+        let Some(observed) = &instance.observed else {
+            return Some(ReconcileStep::Remove);
+        };
+        if container.handover.is_none() {
+            return Some(ReconcileStep::Write(
+                self.write_handover_progress(id, container, false).build(),
+            ));
+        }
+        if let Some(move_id) = container.volume_handover() {
+            state
+                .volume_move(move_id)
+                .filter(|moving| moving.phase == MovePhase::Arrived)?;
+            return self.claim(id, container, observed);
+        }
+        if !container.is_old_instance_stopped() {
+            let host = &old.placement.host;
+            let is_gone = state.is_host_lost(host) && !state.registrations.contains_key(host);
+            let mut writes = is_gone.then(|| self.write_handover_progress(id, container, true))?;
+            return Some(ReconcileStep::Write(writes.if_lost_and_unregistered(host).build()));
+        }
+        if !group.iter().all(|(_, other)| other.is_old_instance_stopped()) {
+            return None;
+        }
+        if local.needs_start(id, container) {
+            return self
+                .may_start(state, local, id, container)
+                .then_some(ReconcileStep::Start);
+        }
+        if group
+            .iter()
+            .any(|(id, other)| !local.instances.contains_key(*id) || local.needs_start(id, other))
+        {
+            return None;
+        }
+        self.claim(id, container, observed)
+    }
+
+    /// Ends a handover on its target, and evicts the old instance.
+    fn claim(&self, id: &str, container: &Container, observed: &ContainerStatus) -> Option<ReconcileStep> {
+        let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
+        let mut observed = observed.clone();
+        if !container.plan.as_ref()?.starts {
+            observed.run_state = container.run_state();
+        } else if observed.run_state == RunState::Created {
+            (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
+        }
+        let report = ContainerReport {
+            placement: (**placement).clone(),
+            is_created: true,
+            observed: Some(observed),
+        };
+        let mut writes = self.new_transaction();
+        writes
+            .if_unchanged(id, container)
+            .evict_from_previous_host(id, old)
+            .set(keys::container(id, "report"), &report);
+        Some(ReconcileStep::Write(writes.end_handover(id, container).build()))
+    }
+}

@@ -1,0 +1,51 @@
+//! Decides the order in which a host writes container statuses to the store. A container must not appear
+//! stopped while one that depends on it still appears running and movable: the scheduler could move the
+//! dependent, which could not start on its new host.
+
+use super::LocalState;
+use crate::model::{Container, ContainerStatus, LocalResource, RunState, State};
+
+/// Whether writing this container's new status (`observed`) must wait until the status of another container
+/// on the same host is written.
+pub(super) fn must_defer_report(
+    state: &State,
+    local: &LocalState,
+    (id, container): (&str, &Container),
+    observed: &ContainerStatus,
+) -> bool {
+    let Some(reported) = container
+        .reported_status()
+        .filter(|_| container.is_created_on_assigned_host())
+    else {
+        return false;
+    };
+    let mut others = local.instances.iter().filter_map(|(other, instance)| {
+        let stored = state.containers.get(other)?;
+        (other != id && stored.is_created_on_assigned_host() && stored.host() == container.host()).then_some(())?;
+        Some((other.as_str(), stored.reported_status()?, instance.observed.as_ref()?))
+    });
+    let is_unpinned = is_pinned_to_host(reported) && !is_pinned_to_host(observed);
+    let has_exited = is_running(reported) && !is_running(observed);
+    (is_unpinned || has_exited)
+        && others.any(|(other, before, now)| {
+            is_unpinned && depends_on_container(observed, other) && !is_running(before) && is_running(now)
+                || has_exited
+                    && depends_on_container(now, id)
+                    && !is_pinned_to_host(before)
+                    && is_pinned_to_host(now)
+                    && is_running(now)
+        })
+}
+
+fn is_running(status: &ContainerStatus) -> bool {
+    status.run_state == RunState::Running
+}
+
+fn is_pinned_to_host(status: &ContainerStatus) -> bool {
+    status.requirements.bound.is_some()
+}
+
+fn depends_on_container(status: &ContainerStatus, id: &str) -> bool {
+    let mut referenced = status.requirements.ties.iter().filter_map(LocalResource::container);
+    referenced.any(|referenced| referenced == id)
+}

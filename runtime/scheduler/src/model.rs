@@ -1,0 +1,21 @@
+//! All documents and their keys, the cluster's features, the cached state, and transactions.
+
+mod agent;
+mod documents;
+mod features;
+pub(crate) mod grants;
+pub mod keys;
+pub(crate) mod network;
+mod rule;
+pub(crate) mod services;
+mod state;
+pub(crate) mod volumes;
+mod writes;
+
+pub use agent::Agent;
+pub use documents::*;
+pub use features::Feature;
+pub use rule::{Rule, RuleError};
+pub use state::{Container, ContainerState, State, Stored};
+use state::{insert_or_remove, parse_document};
+pub(crate) use writes::{MAX_EVICTIONS, TransactionBuilder, to_json};

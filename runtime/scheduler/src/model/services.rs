@@ -1,0 +1,32 @@
+//! The documents and keys of services, tasks, secrets and configs.
+
+mod documents;
+pub mod keys;
+mod spec;
+mod state;
+
+pub use documents::{
+    Change, Deployment, Desired, Phase, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport,
+    TaskState,
+};
+pub use spec::{
+    Constraint, FailureAction, FileMount, Job, Port, RestartCondition, RestartPolicy, Settings, TaskSpec, UpdatePolicy,
+};
+pub use state::{ServiceState, TaskRef};
+
+/// The length of Swarm's IDs. Clients see this prefix of a task's container ID as the task's ID.
+pub const ID_LEN: usize = 25;
+
+/// A rejected request, with the HTTP status and message for the client.
+pub type ServiceError = berth_wire::network::NetworkRejection;
+
+pub(crate) fn error(status: u16, message: impl Into<String>) -> ServiceError {
+    let message = message.into();
+    ServiceError { status, message }
+}
+
+/// Shortens an ID to the length of Swarm's.
+#[must_use]
+pub fn swarm_id(id: &str) -> &str {
+    id.get(..ID_LEN).unwrap_or(id)
+}

@@ -1,0 +1,333 @@
+//! The documents under [`super::keys`]. Times are Unix nanoseconds, and 0 means not yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::spec::{Port, Settings, TaskSpec, UpdatePolicy};
+use super::swarm_id;
+use crate::model::Image;
+
+/// A service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// The ID.
+    pub id: String,
+    /// The name, which is unique among the services that are not removed.
+    pub name: String,
+    /// Counts the changes of this document, from 1. Clients see it as `Version.Index`.
+    pub generation: u64,
+    /// What made this generation.
+    pub change: Change,
+    /// Whether this update only repeats a spec that was not being rolled out, so that a failure has nothing to undo.
+    pub is_repeat: bool,
+    /// After an automatic rollback, why the update failed; otherwise empty.
+    pub rollback_cause: String,
+    /// What should run.
+    pub current: Deployment,
+    /// What a rollback returns to.
+    pub previous: Option<Deployment>,
+    /// When the service was created.
+    pub created: i64,
+    /// When this generation was made.
+    pub updated: i64,
+}
+
+impl Service {
+    /// Whether the service only waits for its tasks to be removed.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.change == Change::Remove
+    }
+
+    /// The policy by which this generation is rolled out.
+    #[must_use]
+    pub fn rollout_policy(&self) -> UpdatePolicy {
+        let settings = &self.current.settings;
+        if self.change == Change::Rollback {
+            settings.rollback
+        } else {
+            settings.update
+        }
+    }
+}
+
+/// The cause of a service's generation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Change {
+    /// The service is new.
+    #[default]
+    Create,
+    /// Only the number of replicas changed, and no update was unfinished.
+    Scale,
+    /// An update changed nothing of a converged service.
+    Unchanged,
+    /// Any other update.
+    Update,
+    /// A manual or automatic rollback.
+    Rollback,
+    /// The service was removed. This is final.
+    Remove,
+}
+
+/// A spec, and what it meant when it was deployed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deployment {
+    /// Docker's `ServiceSpec` as sent, with `Mode` filled in and overlays as IDs.
+    pub spec: Value,
+    /// Its settings.
+    pub settings: Settings,
+    /// The ID of its [`Revision`].
+    pub revision: String,
+}
+
+/// What a task runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revision {
+    /// The task's spec.
+    pub spec: TaskSpec,
+    /// The image that the spec's name meant at the deploy.
+    pub image: Image,
+    /// A host that had the image then, which its status may not show yet.
+    pub image_host: String,
+    /// The images of that name for other architectures, each with a host that had it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_images: Vec<(Image, String)>,
+}
+
+impl Revision {
+    /// The image for a host's `GOARCH`, with a host that had it. An unknown architecture matches any.
+    #[must_use]
+    pub fn image_for(&self, architecture: Option<&str>) -> Option<(&Image, &str)> {
+        let others = self.other_images.iter().map(|(image, host)| (image, host.as_str()));
+        let mut all = std::iter::once((&self.image, self.image_host.as_str())).chain(others);
+        all.find(|(image, _)| image.architecture.is_empty() || architecture.is_none_or(|own| own == image.architecture))
+    }
+}
+
+/// The progress of one generation of a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceStatus {
+    /// The service's generation.
+    pub generation: u64,
+    /// How far the deploy is.
+    pub phase: Phase,
+    /// Whether the first batch has lasted for the monitor period, or need not.
+    pub is_proven: bool,
+    /// The highest number of slots that were up to date at once.
+    pub progress: usize,
+    /// The names of the slots whose new task failed within the monitor period.
+    pub failed_slots: BTreeSet<String>,
+    /// Whether a slot counts as deployed because its one-off task has succeeded; for a job, whether its run is over.
+    pub has_finished_tasks: bool,
+    /// Why the deploy has failed; otherwise empty.
+    pub failure: String,
+    /// When the deploy was completed.
+    pub completed: i64,
+    /// The Unix minute in which a schedule's last run began. The next generation inherits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron_run: Option<u64>,
+    /// The last Unix minute in which a run began or was skipped. The next generation inherits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron_cursor: Option<u64>,
+}
+
+/// How far a deploy is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// Tasks are being started or replaced.
+    #[default]
+    Deploying,
+    /// The update has failed, and each slot keeps its revision.
+    Paused,
+    /// All slots were up to date for the monitor period.
+    Completed,
+}
+
+/// One run of a container in a slot of a service. While it may run, only `desired` changes. Registrations
+/// compare against the exact serialized value, so a new field must be skipped while it has its default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    /// The ID of the task's container: 64 hexadecimal digits.
+    pub id: String,
+    /// The service's ID.
+    pub service: String,
+    /// The slot, from 1; 0 in global mode, where `home` identifies the slot.
+    pub slot: u64,
+    /// Orders the tasks of a slot, oldest first.
+    pub sequence: u64,
+    /// The ID of the task's [`Revision`].
+    pub revision: String,
+    /// The service's generation when the task was created.
+    pub generation: u64,
+    /// The only host that the task may have, in global mode or for a local volume; otherwise empty.
+    pub home: String,
+    /// The assigned host; empty while the task is pending.
+    pub host: String,
+    /// Why the task is pending.
+    pub pending_reason: String,
+    /// What its host should do.
+    pub desired: Desired,
+    /// Whether an update or drain made the task, so that it counts against `parallelism`.
+    pub is_planned: bool,
+    /// Whether it may start while another task of its slot runs.
+    pub starts_first: bool,
+    /// Whether it takes over from a running task, so that an early exit is a failure even with code 0.
+    pub must_keep_running: bool,
+    /// The restart attempts that the slot has used, including this one.
+    pub attempts: u64,
+    /// The number of short runs in a row before this task, which sets its start delay.
+    pub failures: u32,
+    /// When the task was created.
+    pub created: i64,
+    /// A job's run: the service's generation or, with a schedule, [`ServiceStatus::cron_run`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iteration: Option<u64>,
+    /// The host to which its volumes have moved since it ended; otherwise empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub volumes_moved_to: String,
+}
+
+impl Task {
+    /// The slot's number or, in global mode, its host's ID. As in Swarm, a job's slots count from 0.
+    #[must_use]
+    pub fn slot_name(&self) -> String {
+        if self.slot == 0 {
+            self.home.clone()
+        } else {
+            (self.slot - u64::from(self.iteration.is_some())).to_string()
+        }
+    }
+
+    /// The name of the task and its container.
+    #[must_use]
+    pub fn name(&self, service_name: &str) -> String {
+        format!("{service_name}.{}.{}", self.slot_name(), swarm_id(&self.id))
+    }
+
+    /// The host that has the task's local volumes; empty if that is still open.
+    #[must_use]
+    pub fn data_host(&self) -> &str {
+        let hosts = [&self.volumes_moved_to, &self.host, &self.home];
+        hosts
+            .into_iter()
+            .find(|host| !host.is_empty())
+            .map_or("", String::as_str)
+    }
+
+    /// Whether the task should never run again.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.desired >= Desired::Shutdown
+    }
+}
+
+/// What a task's host should do. It only increases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Desired {
+    /// Fetch the image and create the container.
+    #[default]
+    Ready,
+    /// Start it.
+    Running,
+    /// Drain and stop it, and keep it for its log.
+    Shutdown,
+    /// Also remove it, and then delete the task.
+    Remove,
+}
+
+/// A task's observed state. It only increases, and never changes once the task has ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TaskState {
+    /// The task has no host. Never reported.
+    #[default]
+    Pending,
+    /// Its host has not reported yet. Never reported.
+    Preparing,
+    /// The container is created.
+    Ready,
+    /// It runs, but has not passed its health check yet.
+    Starting,
+    /// It has passed its health check, or has none.
+    Running,
+    /// It exited by itself with code 0.
+    Complete,
+    /// It was stopped on request or by a reboot, which uses no restart attempt.
+    Shutdown,
+    /// It could not start, exited with another code, or became unhealthy.
+    Failed,
+    /// The host could not create it.
+    Rejected,
+}
+
+/// A task as its host observes it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskReport {
+    /// The state.
+    pub state: TaskState,
+    /// Why the task has failed. If it has not ended yet, its host is stopping it.
+    pub error: String,
+    /// When the report was made or, if earlier, when `error` was first set.
+    pub time: i64,
+    /// When the task became [`TaskState::Running`], by the same clock.
+    pub running_since: i64,
+    /// The container's process ID while it runs.
+    pub pid: i64,
+    /// Its exit code.
+    pub exit_code: i64,
+    /// Its addresses while it runs, by overlay ID.
+    pub addresses: BTreeMap<String, Ipv4Addr>,
+    /// Its address in its first network while it runs.
+    pub mesh_address: Option<Ipv4Addr>,
+    /// Its ports on the host while it runs.
+    pub ports: Vec<Port>,
+}
+
+/// Secrets and configs differ only in their limits, default paths and whether clients can read them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SecretKind {
+    /// Only tasks get the data.
+    #[default]
+    Secret,
+    /// Clients can read the data.
+    Config,
+}
+
+impl SecretKind {
+    /// The kind's name in messages.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Secret => "secret",
+            Self::Config => "config",
+        }
+    }
+}
+
+/// A secret or config.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secret {
+    /// The ID.
+    pub id: String,
+    /// Which of the two it is.
+    pub kind: SecretKind,
+    /// The name, which is unique within the kind.
+    pub name: String,
+    /// The labels.
+    pub labels: BTreeMap<String, String>,
+    /// Counts the changes of this document, from 1. Clients see it as `Version.Index`.
+    pub generation: u64,
+    /// The random ID of its newest data.
+    pub version: String,
+    /// When it was created.
+    pub created: i64,
+    /// When it was last changed.
+    pub updated: i64,
+}

@@ -1,0 +1,86 @@
+//! The store keys of services, under the cluster's directory.
+//!
+//! | key | content | written by |
+//! |---|---|---|
+//! | `service-guard` | a condition for writes that depend on all services or secrets | each such write, last |
+//! | `services/ID` | the current and previous spec | the host that received the request; the scheduler rolls back |
+//! | `service-revisions/ID` | what a task runs; immutable | the host that received the request |
+//! | `service-status/ID` | the progress of a deploy; a condition for writes of tasks | the scheduler |
+//! | `tasks/ID/task` | a task's slot, host and desired state | the scheduler |
+//! | `tasks/ID/report` | its observed state | its host, which also deletes the task |
+//! | `tasks/ID/order` | the target of a `rebalance` move | the host that received the request |
+//! | `secrets/ID` | a secret or config, without data | the host that received the request |
+//! | `secret-data/VERSION` | encrypted data; immutable | the host that received the request |
+//!
+//! After a restore, hosts write back what their tasks need.
+
+use berth_wire::cluster::DIRECTORY;
+
+use crate::model::Feature;
+use crate::model::keys::document_key;
+
+/// The key that changes with every service, secret and config. It exists from the first one on.
+#[must_use]
+pub fn guard() -> String {
+    Feature::Services.guard_key().unwrap_or_default()
+}
+
+/// The key of a service.
+#[must_use]
+pub fn service(id: &str) -> String {
+    document_key("services", id)
+}
+
+/// The key of a revision.
+#[must_use]
+pub fn revision(id: &str) -> String {
+    document_key("service-revisions", id)
+}
+
+/// The key of a service's status.
+#[must_use]
+pub fn status(id: &str) -> String {
+    document_key("service-status", id)
+}
+
+/// The key of a service's balancer.
+#[must_use]
+pub fn balancer(id: &str) -> String {
+    document_key("balancers", id)
+}
+
+/// The key of a secret or config.
+#[must_use]
+pub fn secret(id: &str) -> String {
+    document_key("secrets", id)
+}
+
+/// The key of one version of a secret's or config's data.
+#[must_use]
+pub fn secret_data(id: &str) -> String {
+    document_key("secret-data", id)
+}
+
+/// The key of the directory with a task and its report.
+#[must_use]
+pub fn task_directory(id: &str) -> String {
+    document_key("tasks", id)
+}
+
+/// The key of a task.
+#[must_use]
+pub fn task(id: &str) -> String {
+    format!("{DIRECTORY}/tasks/{id}/task")
+}
+
+/// The key of a task's report.
+#[must_use]
+pub fn report(id: &str) -> String {
+    format!("{DIRECTORY}/tasks/{id}/report")
+}
+
+/// The key of an operator's order to replace a task on another host.
+#[must_use]
+pub fn order(id: &str) -> String {
+    format!("{DIRECTORY}/tasks/{id}/order")
+}

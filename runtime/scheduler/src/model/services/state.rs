@@ -1,0 +1,191 @@
+//! The services' part of the cluster state.
+
+use std::collections::BTreeMap;
+
+use imbl::OrdMap;
+
+use super::documents::{Desired, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport, TaskState};
+use super::{ServiceError, error};
+use crate::model::{MoveOrder, State, Stored, insert_or_remove, parse_document};
+
+/// The documents under [`super::keys`].
+#[derive(Debug, Clone, Default)]
+pub struct ServiceState {
+    /// Services by ID, including removed ones that still have tasks.
+    pub all: OrdMap<String, Stored<Service>>,
+    /// Revisions, by ID.
+    pub revisions: OrdMap<String, Stored<Revision>>,
+    /// By service ID. A status may be that of an earlier generation.
+    pub statuses: OrdMap<String, Stored<ServiceStatus>>,
+    /// Tasks, by container ID.
+    pub tasks: OrdMap<String, Stored<Task>>,
+    /// Their reports, by container ID.
+    pub reports: OrdMap<String, Stored<TaskReport>>,
+    /// Secrets and configs, by ID.
+    pub secrets: OrdMap<String, Stored<Secret>>,
+    /// Their encrypted data in base64, by version.
+    pub secret_data: OrdMap<String, Stored<String>>,
+    /// The orders of `rebalance`, by the container ID of the task to replace.
+    pub orders: OrdMap<String, Stored<MoveOrder>>,
+}
+
+/// A task with its report.
+#[derive(Debug, Clone, Copy)]
+pub struct TaskRef<'a> {
+    /// The task.
+    pub task: &'a Stored<Task>,
+    /// Its host's last report.
+    pub report: Option<&'a Stored<TaskReport>>,
+}
+
+impl<'a> TaskRef<'a> {
+    /// The last known state.
+    #[must_use]
+    pub fn state(self) -> TaskState {
+        match self.report {
+            Some(report) => report.state,
+            None if !self.task.host.is_empty() => TaskState::Preparing,
+            None if self.task.is_retired() => TaskState::Shutdown,
+            None => TaskState::Pending,
+        }
+    }
+
+    /// Why the task has failed; otherwise empty.
+    #[must_use]
+    pub fn error(self) -> &'a str {
+        self.report.map_or("", |report| report.value.error.as_str())
+    }
+
+    /// Whether the task is known not to run any more.
+    #[must_use]
+    pub fn has_ended(self) -> bool {
+        self.state() > TaskState::Running
+    }
+
+    /// Whether the task should get requests, provided that its host is up.
+    #[must_use]
+    pub fn is_serving(self) -> bool {
+        self.task.desired == Desired::Running && self.state() == TaskState::Running && self.error().is_empty()
+    }
+
+    /// Whether the task has a host, and that host has no lease.
+    #[must_use]
+    pub fn is_on_lost_host(self, state: &State) -> bool {
+        !self.task.host.is_empty() && state.is_host_lost(&self.task.host)
+    }
+}
+
+impl ServiceState {
+    /// Applies a change of the key `kind/name`. Returns whether that is one of the services' keys.
+    pub(crate) fn apply(&mut self, kind: &str, name: &str, value: Option<&str>, index: u64) -> bool {
+        let (id, document) = name.split_once('/').unwrap_or((name, ""));
+        let id = id.to_owned();
+        match (kind, document) {
+            ("services", "") => insert_or_remove(&mut self.all, id, parse_document(value, index)),
+            ("service-revisions", "") => insert_or_remove(&mut self.revisions, id, parse_document(value, index)),
+            ("service-status", "") => insert_or_remove(&mut self.statuses, id, parse_document(value, index)),
+            ("tasks", "task") => insert_or_remove(&mut self.tasks, id, parse_document(value, index)),
+            ("tasks", "report") => insert_or_remove(&mut self.reports, id, parse_document(value, index)),
+            ("tasks", "order") => insert_or_remove(&mut self.orders, id, parse_document(value, index)),
+            ("tasks", "") => {
+                self.orders.remove(&id);
+                self.tasks.remove(&id);
+                self.reports.remove(&id);
+            }
+            ("secrets", "") => insert_or_remove(&mut self.secrets, id, parse_document(value, index)),
+            ("secret-data", "") => insert_or_remove(&mut self.secret_data, id, parse_document(value, index)),
+            _ => return false,
+        }
+        true
+    }
+
+    /// The services that are not removed.
+    pub fn live(&self) -> impl Iterator<Item = &Stored<Service>> {
+        self.all.values().filter(|service| !service.is_removed())
+    }
+
+    /// The status of a service's current generation, once the scheduler has written it.
+    #[must_use]
+    pub fn status(&self, service: &Service) -> Option<&ServiceStatus> {
+        let status = self.statuses.get(&service.id)?;
+        (status.generation == service.generation).then_some(&*status.value)
+    }
+
+    /// The revision with this ID.
+    #[must_use]
+    pub fn revision(&self, id: &str) -> Option<&Revision> {
+        self.revisions.get(id).map(|revision| &*revision.value)
+    }
+
+    /// The task with this container ID.
+    #[must_use]
+    pub fn task(&self, id: &str) -> Option<TaskRef<'_>> {
+        self.tasks.get(id).map(|task| self.with_report(task))
+    }
+
+    /// The tasks that `is_selected` accepts, by ID. This visits all tasks of the cluster.
+    #[must_use]
+    pub fn tasks_where(&self, is_selected: impl Fn(&Task) -> bool) -> Vec<TaskRef<'_>> {
+        let selected = self.tasks.values().filter(|task| is_selected(&task.value));
+        selected.map(|task| self.with_report(task)).collect()
+    }
+
+    /// The tasks of each service that has any, by ID.
+    #[must_use]
+    pub fn tasks_by_service(&self) -> BTreeMap<&str, Vec<TaskRef<'_>>> {
+        let mut groups: BTreeMap<&str, Vec<TaskRef<'_>>> = BTreeMap::new();
+        for task in self.tasks.values() {
+            groups
+                .entry(task.value.service.as_str())
+                .or_default()
+                .push(self.with_report(task));
+        }
+        groups
+    }
+
+    fn with_report<'a>(&'a self, task: &'a Stored<Task>) -> TaskRef<'a> {
+        let report = self.reports.get(&task.id);
+        TaskRef { task, report }
+    }
+
+    /// Finds a service that is not removed by its ID, its name or a prefix of its ID, in that order.
+    ///
+    /// # Errors
+    /// If none or several match.
+    pub fn find(&self, reference: &str) -> Result<&Stored<Service>, ServiceError> {
+        let all: Vec<_> = self
+            .live()
+            .map(|one| (one.id.as_str(), one.name.as_str(), one))
+            .collect();
+        find_by_reference("service", reference, &all)
+    }
+
+    /// Like [`Self::find`], for a secret or config.
+    ///
+    /// # Errors
+    /// If none or several match.
+    pub fn find_secret(&self, kind: SecretKind, reference: &str) -> Result<&Stored<Secret>, ServiceError> {
+        let of_kind = self.secrets.values().filter(|one| one.kind == kind);
+        let all: Vec<_> = of_kind.map(|one| (one.id.as_str(), one.name.as_str(), one)).collect();
+        find_by_reference(kind.as_str(), reference, &all)
+    }
+}
+
+/// `all` has the ID and name of each object.
+fn find_by_reference<T: Copy>(kind: &str, reference: &str, all: &[(&str, &str, T)]) -> Result<T, ServiceError> {
+    let by_id = all.iter().find(|(id, ..)| *id == reference);
+    if let Some((.., found)) = by_id.or_else(|| all.iter().find(|(_, name, _)| *name == reference)) {
+        return Ok(*found);
+    }
+    let mut matches = all
+        .iter()
+        .filter(|(id, ..)| !reference.is_empty() && id.starts_with(reference));
+    match (matches.next(), matches.count()) {
+        (None, _) => Err(error(404, format!("{kind} {reference} not found"))),
+        (Some((.., found)), 0) => Ok(*found),
+        (Some(_), more) => Err(error(
+            400,
+            format!("{kind} {reference} is ambiguous ({} matches found)", more + 1),
+        )),
+    }
+}

@@ -1,0 +1,599 @@
+//! A host's in-memory cache of the cluster's keys in the store. Cloning is cheap.
+//!
+//! A transaction's changes arrive one key at a time, so the cache may reflect only part of it. Transactions
+//! therefore order their writes: the removal order for a container's old copy before the new copy's status
+//! report, and a container's `plan` key before its `place` key.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, Strategy};
+use berth_wire::docker::ContainerSummary;
+use imbl::OrdMap;
+use serde::de::DeserializeOwned;
+
+use crate::model::grants::Grant;
+use crate::model::network::NetworkState;
+use crate::model::services::ServiceState;
+use crate::model::volumes::{VolumeDrain, VolumeMove};
+use crate::model::{
+    ContainerReport, ContainerStatus, Eviction, Feature, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED, MoveOrder,
+    Placement, PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, RunState, SchedulerIdentity,
+    StoredHostSettings, StoredStatus, UploadedArchive,
+};
+
+/// A parsed value from the store, with the store index at which it was written.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Stored<T> {
+    /// The store index at which this value was written.
+    pub index: u64,
+    /// The parsed value of the store key.
+    pub value: Arc<T>,
+}
+
+impl<T> Clone for Stored<T> {
+    fn clone(&self) -> Self {
+        Self {
+            index: self.index,
+            value: Arc::clone(&self.value),
+        }
+    }
+}
+
+impl<T> Deref for Stored<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+/// All records that the store holds about one container.
+#[derive(Debug, Clone, Default)]
+pub struct Container {
+    /// The client's create request.
+    pub request: Option<Stored<Request>>,
+    /// The container's assignment to a host; `None` until it is scheduled.
+    pub placement: Option<Stored<Placement>>,
+    /// The scheduler's reasons for the container's host assignment, and related decisions such as the failover host.
+    pub plan: Option<Stored<Plan>>,
+    /// The status reported by the host that currently has the container.
+    pub report: Option<Stored<ContainerReport>>,
+    /// The last failure to create or start the container.
+    pub failure: Option<Stored<PlacementFailure>>,
+    /// An operator's order to move the container.
+    pub order: Option<Stored<MoveOrder>>,
+    /// The progress of the container's move to another host in a drain or rebalance.
+    pub handover: Option<Stored<Handover>>,
+    /// Files that Compose copied into the container, to copy again whenever it is recreated on another host.
+    pub uploads: Option<Stored<Vec<UploadedArchive>>>,
+}
+
+/// A container's scheduling state, derived from its records in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContainerState {
+    /// The container is not assigned to a host yet.
+    Pending,
+    /// The container is assigned to a new host, which has not accepted it yet.
+    Assigned,
+    /// Being moved by a drain or rebalance: the old host keeps the container until it runs on the new host.
+    HandingOver,
+    /// The assigned host has accepted the container but not created it yet.
+    Creating,
+    /// A drain or rebalance move was aborted, and the container is restarting on its original host.
+    Resuming,
+    /// The assigned host has created the container.
+    Settled,
+}
+
+impl Container {
+    /// The container's scheduling state.
+    #[must_use]
+    pub fn state(&self) -> ContainerState {
+        let Some(placement) = self.placement.as_deref() else {
+            return ContainerState::Pending;
+        };
+        match &self.report {
+            Some(report) if report.placement == *placement => match (report.is_created, &self.handover) {
+                (false, _) => ContainerState::Creating,
+                (true, Some(_)) => ContainerState::Resuming,
+                (true, None) => ContainerState::Settled,
+            },
+            Some(_) if self.plan.as_ref().is_some_and(|plan| !plan.handover.is_empty()) => ContainerState::HandingOver,
+            Some(_) | None => ContainerState::Assigned,
+        }
+    }
+
+    /// Whether a drain or rebalance is moving the container to another host.
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        self.state() == ContainerState::HandingOver
+    }
+
+    /// The ID of the volume move for which the container is handing over. That move may have been aborted.
+    #[must_use]
+    pub fn volume_handover(&self) -> Option<&str> {
+        let id = self.plan.as_ref()?.volume_move.as_str();
+        (!id.is_empty() && self.is_handing_over()).then_some(id)
+    }
+
+    /// Whether a container that is being moved by a drain or rebalance has stopped on its old host.
+    pub(crate) fn is_old_instance_stopped(&self) -> bool {
+        self.handover.as_ref().is_some_and(|handover| handover.is_stopped)
+    }
+
+    /// The id of the host that currently has the container; during a move, the old host.
+    #[must_use]
+    pub fn instance_host(&self) -> Option<&str> {
+        self.report.as_ref().map(|report| report.placement.host.as_str())
+    }
+
+    /// The host to which client requests for the container are routed. In a drain or rebalance, this becomes
+    /// the new host once the container has stopped on the old one.
+    #[must_use]
+    pub fn active_host(&self) -> Option<&str> {
+        if self.is_handing_over() && self.is_old_instance_stopped() && self.current_failure().is_none() {
+            self.host()
+        } else {
+            self.instance_host()
+        }
+    }
+
+    /// Whether the container would fail over if its host were lost while it is running.
+    #[must_use]
+    pub fn would_fail_over(&self) -> bool {
+        let reschedule = self.request.as_ref().map(|request| request.reschedule);
+        self.reported_status().is_some_and(|observed| {
+            let is_movable = observed.requirements.bound.is_none() && reschedule != Some(ReschedulePolicy::Never);
+            is_movable && (observed.restarts || reschedule == Some(ReschedulePolicy::Always))
+        })
+    }
+
+    /// Whether the container is moving to another host or still starting there, with no failure so far.
+    #[must_use]
+    pub fn is_moving(&self) -> bool {
+        let is_underway = self.state() != ContainerState::Settled || self.is_starting_after_move();
+        self.is_handing_over() || is_underway && self.reported_status().is_some() && self.current_failure().is_none()
+    }
+
+    /// Whether the container has moved to a new host and is still starting there.
+    pub(crate) fn is_starting_after_move(&self) -> bool {
+        let is_starting = self
+            .reported_status()
+            .is_some_and(|observed| observed.health == Health::Starting);
+        is_starting && self.plan.as_ref().is_some_and(|plan| plan.starts)
+    }
+
+    /// Describes the problem if the container failed or became unhealthy after moving to a new host.
+    pub(crate) fn problem_after_move(&self) -> Option<String> {
+        let is_moved = self.is_created_on_assigned_host() && self.plan.as_ref().is_some_and(|plan| plan.starts);
+        let observed = self.reported_status().filter(|_| is_moved)?;
+        if observed.run_state == RunState::Ended && observed.exit_code != 0 {
+            return Some(format!("has exited with code {}", observed.exit_code));
+        }
+        (observed.health == Health::Unhealthy).then(|| "is unhealthy".to_owned())
+    }
+
+    /// The container's status as last reported by its host; `None` until the container is first created.
+    #[must_use]
+    pub fn reported_status(&self) -> Option<&ContainerStatus> {
+        self.report.as_ref()?.observed.as_ref()
+    }
+
+    /// The container's current name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        let requested = self.request.as_ref().map_or("", |request| &request.name);
+        self.reported_status().map_or(requested, |observed| &observed.name)
+    }
+
+    /// The container's current resource and colocation requirements.
+    #[must_use]
+    pub fn requirements(&self) -> Option<&Requirements> {
+        let requested = self.request.as_ref().map(|request| &request.requirements);
+        self.reported_status()
+            .map(|observed| &observed.requirements)
+            .or(requested)
+    }
+
+    /// The id of the assigned host.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        self.placement.as_ref().map(|placement| placement.host.as_str())
+    }
+
+    /// The last observed run state.
+    #[must_use]
+    pub fn run_state(&self) -> RunState {
+        self.reported_status()
+            .map_or(RunState::Created, |observed| observed.run_state)
+    }
+
+    /// Whether the container's assigned host has acknowledged the assignment.
+    #[must_use]
+    pub fn is_accepted_by_host(&self) -> bool {
+        let placement = self.placement.as_deref();
+        self.report
+            .as_ref()
+            .is_some_and(|report| Some(&report.placement) == placement)
+    }
+
+    /// Whether the assigned host has created the container.
+    #[must_use]
+    pub fn is_created_on_assigned_host(&self) -> bool {
+        matches!(self.state(), ContainerState::Settled | ContainerState::Resuming)
+    }
+
+    /// The host and generation of the container's existing instance; `None` if it was not created or its
+    /// removal has been ordered.
+    pub(crate) fn unevicted_instance(&self) -> Option<&Placement> {
+        let is_evicted = !self.is_accepted_by_host() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
+        let report = self.report.as_ref().filter(|report| report.is_created && !is_evicted)?;
+        Some(&report.placement)
+    }
+
+    /// Why the currently assigned host could not create or start the container.
+    #[must_use]
+    pub fn current_failure(&self) -> Option<&PlacementFailure> {
+        let placement = self.placement.as_ref()?;
+        self.failure
+            .as_deref()
+            .filter(|failure| failure.placement == placement.index)
+    }
+
+    /// A copy of the scheduler's `Plan` for the container, or an empty one if there is none.
+    pub(crate) fn clone_plan(&self) -> Plan {
+        self.plan.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// The highest placement generation that the container has had, including that of an aborted move.
+    pub(crate) fn last_generation(&self) -> u64 {
+        let aborted = self.plan.as_ref().and_then(|plan| plan.aborted_generation);
+        aborted
+            .max(self.placement.as_ref().map(|placement| placement.generation))
+            .unwrap_or(0)
+    }
+
+    /// The container's `Plan` record, updated to show that a drain or rebalance move was aborted for `reason`.
+    pub(crate) fn aborted_plan(&self, reason: String) -> Plan {
+        Plan {
+            reasons: vec![reason],
+            from: String::new(),
+            handover: Vec::new(),
+            aborted_generation: Some(self.last_generation()),
+            ..self.clone_plan()
+        }
+    }
+}
+
+/// The hosts and containers of a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct State {
+    /// The store index of the last change applied to this cached cluster state.
+    pub index: u64,
+    /// Counts the changes that can affect scheduling or the network; a change in host load does not count.
+    pub version: u64,
+    /// The versions before and after the latest run of changes that concern only overlay addresses.
+    address_versions: (u64, u64),
+    /// Host descriptions, by host id.
+    pub hosts: OrdMap<String, Arc<HostDocument>>,
+    /// The last reported status of each host.
+    pub status: OrdMap<String, Arc<StoredStatus>>,
+    /// The value of each host's liveness lease key, by host id.
+    pub leases: OrdMap<String, String>,
+    /// For each host, the key of the lease that its service discovery entries are attached to.
+    pub registrations: OrdMap<String, Stored<String>>,
+    /// Operator settings for each host.
+    pub settings: OrdMap<String, Stored<StoredHostSettings>>,
+    /// The strategy for choosing among eligible hosts.
+    pub strategy: Strategy,
+    /// The active scheduler.
+    pub scheduler: Option<Stored<SchedulerIdentity>>,
+    /// The containers created through the cluster-wide Docker API socket, by id.
+    pub containers: OrdMap<String, Container>,
+    /// Pending orders for hosts to remove their copy of a container, by host id and container id.
+    pub evictions: OrdMap<(String, String), Stored<Eviction>>,
+    /// Rejected requests, by the id that the container would have had.
+    pub rejections: OrdMap<String, Stored<Rejection>>,
+    /// The problems that each host reports, such as failed image fetches and unreachable peers.
+    pub faults: OrdMap<String, Stored<HostFaults>>,
+    /// Container names reserved by renames in progress.
+    pub claimed_names: OrdMap<String, ()>,
+    /// Hosts whose container records in the store were restored from a backup, and that may not have
+    /// corrected those records yet.
+    pub restored: OrdMap<String, ()>,
+    /// The guard keys of the features that the cluster has used.
+    pub guards: OrdMap<Feature, Stored<bool>>,
+    /// People's grants, by fingerprint.
+    pub grants: OrdMap<String, Stored<Grant>>,
+    /// The cluster network.
+    pub network: NetworkState,
+    /// Services, tasks, secrets and configs.
+    pub services: ServiceState,
+    /// The volume moves in progress, by source host.
+    pub volume_moves: OrdMap<String, Stored<VolumeMove>>,
+    /// The results of drains with volumes, by host.
+    pub volume_drains: OrdMap<String, Stored<VolumeDrain>>,
+}
+
+/// Parses a document. One that cannot be parsed, such as a newer Berth version's format, is treated as missing.
+pub(crate) fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
+    let value = Arc::new(serde_json::from_str(value?).ok()?);
+    Some(Stored { index, value })
+}
+
+pub(crate) fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => drop(map.insert(key, value)),
+        None => drop(map.remove(&key)),
+    }
+}
+
+impl State {
+    /// Applies a store change. A `None` value deletes the key, or the directory and its contents.
+    pub fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
+        self.index = self.index.max(index);
+        let Some(name) = key.strip_prefix(DIRECTORY).and_then(|rest| rest.strip_prefix('/')) else {
+            return;
+        };
+        let (kind, rest) = name.split_once('/').unwrap_or((name, ""));
+        let id = rest.to_owned();
+        match kind {
+            "status" => {
+                let status = parse_document::<StoredStatus>(value, index).map(|stored| stored.value);
+                let is_same = status
+                    .as_ref()
+                    .zip(self.status.get(rest))
+                    .is_some_and(|(new, old)| new.inventory == old.inventory && new.containers == old.containers);
+                insert_or_remove(&mut self.status, id, status);
+                if is_same {
+                    return;
+                }
+            }
+            "hosts" => insert_or_remove(
+                &mut self.hosts,
+                id,
+                parse_document(value, index).map(|stored| stored.value),
+            ),
+            "leases" => insert_or_remove(&mut self.leases, id, value.map(str::to_owned)),
+            "registrations" => {
+                let value = value.map(|value| Arc::new(value.to_owned()));
+                insert_or_remove(&mut self.registrations, id, value.map(|value| Stored { index, value }));
+            }
+            "access" => return insert_or_remove(&mut self.grants, id, parse_document(value, index)),
+            "faults" => insert_or_remove(&mut self.faults, id, parse_document(value, index)),
+            "settings" => insert_or_remove(&mut self.settings, id, parse_document(value, index)),
+            "strategy" => self.strategy = parse_document(value, index).map(|stored| *stored).unwrap_or_default(),
+            "scheduler" => self.scheduler = parse_document(value, index),
+            "containers" => {
+                self.apply_to_container(rest, value, index);
+                self.index_placement(rest.split_once('/').map_or(rest, |(id, _)| id));
+            }
+            "addresses" => {
+                if !self.apply_claim(rest, value, index) {
+                    self.keep_scheduling_version();
+                }
+            }
+            "evictions" => {
+                let (host, id) = rest.split_once('.').unwrap_or_default();
+                let key = (host.to_owned(), id.to_owned());
+                insert_or_remove(&mut self.evictions, key, parse_document(value, index));
+            }
+            "volume-moves" => insert_or_remove(&mut self.volume_moves, id, parse_document(value, index)),
+            "volume-drains" => insert_or_remove(&mut self.volume_drains, id, parse_document(value, index)),
+            "refusals" => insert_or_remove(&mut self.rejections, id, parse_document(value, index)),
+            "names" => insert_or_remove(&mut self.claimed_names, id, value.map(drop)),
+            "restored" => insert_or_remove(&mut self.restored, id, value.map(drop)),
+            "membership" => {
+                self.network.membership = value.map(|_| Arc::new(())).map(|value| Stored { index, value });
+                return;
+            }
+            _ if self.network.apply(kind, rest, value, index) => {
+                if kind == "network-claims" {
+                    self.keep_scheduling_version();
+                }
+            }
+            _ if self.services.apply(kind, rest, value, index) => {}
+            _ => match Feature::guarded_by(name) {
+                Some(feature) => insert_or_remove(&mut self.guards, feature, parse_document(value, index)),
+                None => return,
+            },
+        }
+        self.version += 1;
+    }
+
+    /// Like `version`, but unchanged by address claims that neither the scheduler nor an agent reads.
+    #[must_use]
+    pub fn scheduling_version(&self) -> u64 {
+        let (before, after) = self.address_versions;
+        if after == self.version { before } else { self.version }
+    }
+
+    fn keep_scheduling_version(&mut self) {
+        self.address_versions = (self.scheduling_version(), self.version + 1);
+    }
+
+    fn apply_to_container(&mut self, path: &str, value: Option<&str>, index: u64) {
+        let Some((id, document)) = path.split_once('/') else {
+            return drop(self.containers.remove(path));
+        };
+        let container = self.containers.entry(id.to_owned()).or_default();
+        match document {
+            "request" => container.request = parse_document(value, index),
+            "place" => container.placement = parse_document(value, index),
+            "plan" => container.plan = parse_document(value, index),
+            "report" => container.report = parse_document(value, index),
+            "failure" => container.failure = parse_document(value, index),
+            "handover" => container.handover = parse_document(value, index),
+            "uploads" => container.uploads = parse_document(value, index),
+            "order" => container.order = parse_document(value, index),
+            _ => {}
+        }
+    }
+
+    /// The host has no lease, or does not belong to the cluster any more.
+    #[must_use]
+    pub fn is_host_lost(&self, host: &str) -> bool {
+        !self.leases.contains_key(host)
+    }
+
+    /// Whether the host's daemon is running and connected to the store.
+    #[must_use]
+    pub fn is_host_ready(&self, host: &str) -> bool {
+        self.leases.get(host).is_some_and(|lease| lease != LEASE_DAEMON_STOPPED) && self.hosts.contains_key(host)
+    }
+
+    /// Whether the store was restored from a backup and the container's host has not yet confirmed which
+    /// containers it has.
+    pub(crate) fn is_unconfirmed_since_restore(&self, container: &Container) -> bool {
+        container
+            .instance_host()
+            .is_some_and(|host| self.restored.contains_key(host))
+    }
+
+    /// The container's host, if it is down and has not confirmed its containers since the store was restored
+    /// from a backup.
+    pub(crate) fn unconfirmed_lost_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
+        let mut hosts = container.host().into_iter().chain(container.instance_host());
+        hosts
+            .find(|host| self.restored.contains_key(*host) && self.is_host_lost(host) && self.hosts.contains_key(*host))
+    }
+
+    /// Why a container is pending. After a restore from backup, the reason is computed here, because the
+    /// scheduler may be unable to store it.
+    #[must_use]
+    pub fn wait_reason(&self, container: &Container) -> Option<String> {
+        if let Some(host) = self.unconfirmed_lost_host(container) {
+            let name = self.host_name(host);
+            return Some(format!(
+                "waits for host {name}: it has not confirmed its containers since the store was restored"
+            ));
+        }
+        Some(container.plan.as_ref()?.waits.clone()).filter(|waits| !waits.is_empty())
+    }
+
+    /// Why a container that should run does not. Unlike [`Self::wait_reason`], it lasts through each attempt of a failover.
+    #[must_use]
+    pub fn outage_reason(&self, container: &Container) -> Option<String> {
+        let is_settled = container.state() == ContainerState::Settled && container.current_failure().is_none();
+        let is_starting = !is_settled
+            && container
+                .plan
+                .as_ref()
+                .is_some_and(|plan| plan.starts && plan.handover.is_empty());
+        let is_idle =
+            container.run_state() == RunState::Ended || is_settled && container.run_state() == RunState::Created;
+        if is_idle && !is_starting {
+            return None;
+        }
+        self.wait_reason(container).or_else(|| {
+            let host = container.host().filter(|_| is_starting)?;
+            Some(format!("waits: {} is starting it", self.host_name(host)))
+        })
+    }
+
+    /// Whether the host is active, paused or drained.
+    #[must_use]
+    pub fn availability(&self, host: &str) -> Availability {
+        self.settings
+            .get(host)
+            .map(|settings| settings.host.availability)
+            .unwrap_or_default()
+    }
+
+    /// The store index at which an operator last set the host to active, paused or drained. Repeating `drain`
+    /// updates it; changing a label does not.
+    #[must_use]
+    pub fn availability_index(&self, host: &str) -> Option<u64> {
+        let settings = self.settings.get(host)?;
+        Some(settings.availability_index.unwrap_or(settings.index))
+    }
+
+    /// Whether the host is drained with its volumes.
+    #[must_use]
+    pub fn drains_volumes(&self, host: &str) -> bool {
+        let settings = self.settings.get(host);
+        settings.is_some_and(|settings| settings.moves_volumes && settings.host.availability == Availability::Drain)
+    }
+
+    /// The volume move with this ID, unless it has ended or was aborted.
+    #[must_use]
+    pub fn volume_move(&self, id: &str) -> Option<&Stored<VolumeMove>> {
+        self.volume_moves.values().find(|one| one.id == id)
+    }
+
+    /// The move of a volume with this name. There is at most one.
+    #[must_use]
+    pub fn move_of_volume(&self, name: &str) -> Option<&Stored<VolumeMove>> {
+        self.volume_moves.values().find(|one| one.volumes.contains(name))
+    }
+
+    /// A host's name, or its id if the host is unknown.
+    #[must_use]
+    pub fn host_name<'a>(&'a self, host: &'a str) -> &'a str {
+        self.hosts.get(host).map_or(host, |host| &host.name)
+    }
+
+    /// The containers in the host's last status report, except cluster-scheduled ones that have since been
+    /// removed from the store.
+    pub fn containers_listed_on(&self, host: &str) -> impl Iterator<Item = &ContainerSummary> {
+        self.status.get(host).into_iter().flat_map(|status| {
+            status.containers.iter().filter(|container| {
+                !status.placed.contains(StoredStatus::short_id(&container.id))
+                    || self.containers.contains_key(&container.id)
+            })
+        })
+    }
+
+    /// The containers in the host's last status report, minus those removed since. For a lost host, those
+    /// that have failed over are also left out.
+    pub fn containers_remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
+        self.containers_listed_on(host).filter(move |container| {
+            let active = self.containers.get(&container.id).and_then(Container::active_host);
+            !self.is_host_lost(host) || active.is_none_or(|active| active == host)
+        })
+    }
+
+    /// Whether the host has the image, according to its last status report.
+    #[must_use]
+    pub fn has_image(&self, host: &str, image: &str) -> bool {
+        self.status
+            .get(host)
+            .is_some_and(|status| status.inventory.images.contains_key(image))
+    }
+
+    /// Whether `host` has reported its container `id` as a stale copy of a cluster container that belongs to
+    /// another host. This remains true while `host` is down or the real container is moving.
+    #[must_use]
+    pub fn is_reported_stale_copy(&self, host: &str, id: &str) -> bool {
+        self.faults.get(host).is_some_and(|faults| faults.strays.contains(id))
+            && self
+                .containers
+                .get(id)
+                .is_some_and(|entry| entry.instance_host() != Some(host))
+    }
+
+    /// Whether every host supports [`Handover`], in which a moving container is created on its new host
+    /// before the old one stops.
+    pub(crate) fn supports_handover(&self) -> bool {
+        Feature::Handover.hosts_without(self).next().is_none()
+    }
+
+    /// All containers that a drain or rebalance moves together with `container`, including itself.
+    pub(crate) fn containers_in_same_move<'a>(
+        &'a self,
+        container: &'a Container,
+    ) -> impl Iterator<Item = (&'a str, &'a Container)> {
+        let ids = container.plan.iter().flat_map(|plan| &plan.value.handover);
+        ids.filter_map(|id| Some((id.as_str(), self.containers.get(id)?)))
+    }
+
+    /// The pending order for `host` to remove its copy of container `id`, if any.
+    #[must_use]
+    pub fn eviction(&self, host: &str, id: &str) -> Option<&Stored<Eviction>> {
+        if self.evictions.is_empty() {
+            return None;
+        }
+        self.evictions.get(&(host.to_owned(), id.to_owned()))
+    }
+}

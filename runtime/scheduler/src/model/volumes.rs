@@ -1,0 +1,109 @@
+//! The documents of volume moves, and the names of the copies that they leave behind.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Image, State};
+
+/// Maximum number of images, volumes or networks listed in a host's status in the store. Any others can be
+/// seen only while the host is reachable.
+pub const MAX_INVENTORY_ITEMS: usize = 1_000;
+
+/// Whether the name looks like that of an anonymous volume (64 hex digits).
+#[must_use]
+pub fn is_anonymous_volume(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
+}
+
+/// Whether the host's status in the store already lists the volume. Also true if it never will, because the
+/// volume is anonymous or the list is full.
+#[must_use]
+pub fn is_volume_reported(state: &State, host: &str, name: &str) -> bool {
+    let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
+    is_anonymous_volume(name)
+        || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_INVENTORY_ITEMS)
+}
+
+/// The name under which a move's source keeps its copy of a volume. The engine knows this form too.
+#[must_use]
+pub fn old_copy_name(volume: &str, move_id: &str) -> String {
+    format!("{volume}.moved-{move_id}")
+}
+
+/// The volume of which `name` is an old copy, if it is one.
+#[must_use]
+pub fn original_name(name: &str) -> Option<&str> {
+    let (volume, id) = name.rsplit_once(".moved-")?;
+    (id.len() == VolumeMove::ID_LEN && id.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(volume)
+}
+
+/// One attempt to move volumes, with everything that uses them, to another host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeMove {
+    /// Identifies the attempt.
+    pub id: String,
+    /// The host that has the volumes.
+    pub source: String,
+    /// The host that gets them.
+    pub target: String,
+    /// The value of the source's lease at the start. A copy does not outlive its process.
+    pub source_lease: String,
+    /// The same for the target.
+    pub target_lease: String,
+    /// The names of the volumes, including anonymous ones.
+    pub volumes: BTreeSet<String>,
+    /// The placed containers that move, by ID, each with the names of its anonymous volumes by mount point.
+    pub containers: BTreeMap<String, BTreeMap<String, String>>,
+    /// The images that the target fetches before anything stops.
+    pub images: Vec<Image>,
+    /// How far the move is.
+    pub phase: MovePhase,
+    /// Why the source has given up; otherwise empty.
+    pub error: String,
+    /// The bytes that the first pass has read.
+    pub copied_bytes: u64,
+    /// The bytes that it has to read.
+    pub total_bytes: u64,
+}
+
+impl VolumeMove {
+    /// The number of hexadecimal digits in an ID.
+    pub const ID_LEN: usize = 12;
+}
+
+/// How far a move is. It only increases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MovePhase {
+    /// The source copies the volumes while they are in use.
+    #[default]
+    Copying,
+    /// Only recent changes are left.
+    Copied,
+    /// Their users stop, and the source copies the rest.
+    Stopping,
+    /// The target has a verified, durable copy and owns the volumes. The move can no longer be aborted.
+    Committed,
+    /// The source has set its copy aside.
+    Released,
+    /// The volumes can be used on the target.
+    Arrived,
+}
+
+/// The results of one `berth drain --volumes`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeDrain {
+    /// The host's availability index, which identifies the command.
+    pub since: u64,
+    /// The ID of the move and the new host of each volume that has moved.
+    pub moved: BTreeMap<String, (String, String)>,
+    /// The errors of failed moves, by their first volume and their target.
+    pub failed: BTreeMap<String, BTreeMap<String, String>>,
+    /// Why each remaining volume cannot move.
+    pub stays: BTreeMap<String, String>,
+    /// Whether no further volume can move now.
+    pub is_finished: bool,
+}

@@ -1,0 +1,315 @@
+//! Tracks the resources reserved on each host: by its local containers, by containers and tasks scheduled onto it,
+//! and by assignments made in the current scheduling pass.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, Reserved};
+use berth_wire::network::Transport;
+
+use crate::model::services::{Port, TaskRef, TaskSpec};
+use crate::model::volumes::original_name;
+use crate::model::{Container, RunState, State};
+use crate::placement::topology::Topology;
+
+/// Nano-CPUs per CPU.
+const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
+
+/// The resources reserved on one host.
+#[derive(Debug)]
+pub(crate) struct HostUsage<'a> {
+    pub(crate) host: &'a HostDocument,
+    pub(crate) settings: Option<&'a HostSettings>,
+    pub(crate) status: Option<&'a HostStatus>,
+    pub(crate) is_ready: bool,
+    pub(crate) memory: u64,
+    pub(crate) nano_cpus: u64,
+    /// The number of containers and tasks that hold each port.
+    pub(crate) ports: BTreeMap<Cow<'a, str>, usize>,
+    /// The containers placed on this host, including exited ones.
+    pub(crate) containers: Vec<(&'a str, &'a Container)>,
+    /// The number of containers that reserve resources on this host.
+    pub(crate) count: usize,
+    /// The number of active replicas on this host, by service.
+    pub(crate) replicas: BTreeMap<&'a str, usize>,
+    /// The number of containers for which this host is the standby (the expected failover target).
+    pub(crate) standby_count: usize,
+    /// The number of tasks on this host that have not ended.
+    pub(crate) task_count: usize,
+    /// The local volumes of those tasks, which the host may not have created or reported yet.
+    task_volumes: BTreeSet<&'a String>,
+}
+
+/// A container's reservations and all its host ports; `None` if it has exited.
+pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, impl Iterator<Item = &str>)> {
+    let requirements = container
+        .requirements()
+        .filter(|_| container.run_state() != RunState::Ended)?;
+    let chosen = container
+        .reported_status()
+        .into_iter()
+        .flat_map(|observed| &observed.chosen_ports);
+    let ports = requirements.reserved.ports.iter().chain(chosen);
+    Some((&requirements.reserved, ports.map(String::as_str)))
+}
+
+/// The hosts on which a container reserves resources: its assigned host and, during a move, the old host
+/// where it may still be running.
+pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &str> {
+    let instance = container.report.as_ref().map(|report| report.placement.host.as_str());
+    let placement = container.host();
+    placement
+        .into_iter()
+        .chain(instance.filter(|instance| Some(*instance) != placement))
+}
+
+/// What a task holds on its host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TaskResources<'a> {
+    pub(crate) reserved: &'a Reserved,
+    volumes: &'a BTreeSet<String>,
+    reported_ports: &'a [Port],
+}
+
+impl<'a> TaskResources<'a> {
+    /// `None` if the task has ended.
+    pub(crate) fn of(state: &'a State, task: TaskRef<'a>) -> Option<Self> {
+        if task.has_ended() {
+            return None;
+        }
+        let spec = &state.services.revision(&task.task.revision)?.spec;
+        Some(Self {
+            reserved: &spec.reserved,
+            volumes: &spec.volumes,
+            reported_ports: task.report.map(|report| report.ports.as_slice()).unwrap_or_default(),
+        })
+    }
+
+    /// The fixed host ports and those that the engine chose, such as `80/tcp`.
+    pub(crate) fn ports(self) -> impl Iterator<Item = Cow<'a, str>> {
+        let fixed = &self.reserved.ports;
+        let reported = self.reported_ports.iter().map(|port| match port.protocol {
+            Transport::Tcp => format!("{}/tcp", port.published),
+            Transport::Udp => format!("{}/udp", port.published),
+        });
+        let chosen = reported.filter(move |port| !fixed.contains(port));
+        fixed
+            .iter()
+            .map(|port| Cow::Borrowed(port.as_str()))
+            .chain(chosen.map(Cow::Owned))
+    }
+}
+
+impl<'a> HostUsage<'a> {
+    pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
+        let status = state.status.get(&host.id).map(|status| &status.host);
+        let local = status.map(|status| &status.inventory.reserved);
+        let containers = state.containers_listed_on(&host.id);
+        let running = containers
+            .filter(|container| container.state == "running" && !state.containers.contains_key(&container.id));
+        let ports = local.into_iter().flat_map(|local| &local.ports);
+        Self {
+            host,
+            settings: state.settings.get(&host.id).map(|settings| &settings.value.host),
+            status,
+            is_ready: state.is_host_ready(&host.id),
+            memory: local.map_or(0, |local| local.memory),
+            nano_cpus: local.map_or(0, |local| local.nano_cpus),
+            ports: ports.map(|port| (Cow::Borrowed(port.as_str()), 1)).collect(),
+            containers: Vec::new(),
+            count: running.count(),
+            replicas: BTreeMap::new(),
+            standby_count: 0,
+            task_count: 0,
+            task_volumes: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, id: &'a str, container: &'a Container) {
+        self.containers.push((id, container));
+        let Some((reserved, ports)) = reserved_resources(container) else {
+            return;
+        };
+        self.reserve(reserved, ports.map(Cow::Borrowed));
+        self.count += 1;
+        if let Some(request) = &container.request {
+            *self.replicas.entry(&request.value.service).or_default() += 1;
+        }
+    }
+
+    /// Leaves `count` alone, which has the running tasks from the host's status.
+    fn add_task(&mut self, resources: TaskResources<'a>) {
+        self.reserve(resources.reserved, resources.ports());
+        self.task_count += 1;
+        self.task_volumes.extend(resources.volumes);
+    }
+
+    fn reserve(&mut self, reserved: &Reserved, ports: impl Iterator<Item = Cow<'a, str>>) {
+        self.memory = self.memory.saturating_add(reserved.memory);
+        self.nano_cpus = self.nano_cpus.saturating_add(reserved.nano_cpus);
+        for port in ports {
+            *self.ports.entry(port).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn availability(&self) -> Availability {
+        self.settings.map(|settings| settings.availability).unwrap_or_default()
+    }
+
+    pub(crate) fn total_nano_cpus(&self) -> u64 {
+        u64::from(self.host.cpus) * NANO_CPUS_PER_CPU
+    }
+
+    /// The host's load: the reserved fraction of its memory plus that of its CPUs, in parts per million.
+    pub(crate) fn utilization(&self) -> u128 {
+        let share = |part: u64, total: u64| u128::from(part) * 1_000_000 / u128::from(total.max(1));
+        share(self.memory, self.host.memory) + share(self.nano_cpus, self.total_nano_cpus())
+    }
+
+    pub(crate) fn has_image(&self, id: &str) -> bool {
+        self.status
+            .is_some_and(|status| status.inventory.images.contains_key(id))
+    }
+
+    pub(crate) fn has_volume(&self, name: &String) -> bool {
+        self.task_volumes.contains(name)
+            || self
+                .status
+                .is_some_and(|status| status.inventory.volumes.contains(name))
+    }
+
+    /// Whether a volume has moved away from this host, which still keeps its old copy.
+    pub(crate) fn has_only_old_copy(&self, name: &str) -> bool {
+        self.status.is_some_and(|status| {
+            let volumes = &status.inventory.volumes;
+            !volumes.contains(name) && volumes.iter().any(|other| original_name(other) == Some(name))
+        })
+    }
+
+    pub(crate) fn label(&self, name: &str) -> Option<&'a str> {
+        host_label(self.host, self.settings, name)
+    }
+}
+
+/// Looks up a host label or built-in attribute, ignoring the case of its name.
+pub(crate) fn host_label<'a>(
+    host: &'a HostDocument,
+    settings: Option<&'a HostSettings>,
+    name: &str,
+) -> Option<&'a str> {
+    let operator_labels = settings.into_iter().flat_map(|settings| &settings.labels);
+    let mut all = operator_labels.chain(&host.labels).chain(&host.facts);
+    all.find(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.as_str())
+}
+
+/// The resource usage of all hosts, sorted by host id.
+#[derive(Debug)]
+pub(crate) struct ResourceLedger<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) accounts: Vec<HostUsage<'a>>,
+    /// The cluster's containers, keyed by the Compose service replica that they run as.
+    pub(crate) slots: BTreeMap<&'a str, Vec<&'a Container>>,
+    pub(crate) topology: Topology<'a>,
+}
+
+impl<'a> ResourceLedger<'a> {
+    pub(crate) fn from_state(state: &'a State) -> Self {
+        let mut ledger = Self {
+            state,
+            accounts: state.hosts.values().map(|host| HostUsage::new(state, host)).collect(),
+            slots: BTreeMap::new(),
+            topology: Topology::new(state),
+        };
+        for (id, container) in &state.containers {
+            for host in accounted_hosts(container) {
+                if let Some(account) = ledger.host_usage_mut(host) {
+                    account.add(id, container);
+                }
+            }
+            if let Some(host) = container.host() {
+                ledger.topology.assign(host, id, container);
+            }
+            if let Some(account) = container
+                .plan
+                .as_ref()
+                .and_then(|plan| ledger.host_usage_mut(&plan.standby))
+            {
+                account.standby_count += 1;
+            }
+            if let Some(request) = container.request.as_ref().filter(|request| !request.slot.is_empty()) {
+                ledger.slots.entry(&request.value.slot).or_default().push(container);
+            }
+        }
+        for task in state.services.tasks_where(|task| !task.host.is_empty()) {
+            if let Some(resources) = TaskResources::of(state, task)
+                && let Some(account) = ledger.host_usage_mut(&task.task.host)
+            {
+                account.add_task(resources);
+            }
+        }
+        ledger
+    }
+
+    fn host_index(&self, host: &str) -> Option<usize> {
+        self.accounts
+            .binary_search_by(|account| account.host.id.as_str().cmp(host))
+            .ok()
+    }
+
+    pub(crate) fn host_usage(&self, host: &str) -> Option<&HostUsage<'a>> {
+        self.accounts.get(self.host_index(host)?)
+    }
+
+    pub(crate) fn host_usage_mut(&mut self, host: &str) -> Option<&mut HostUsage<'a>> {
+        let at = self.host_index(host)?;
+        self.accounts.get_mut(at)
+    }
+
+    pub(crate) fn add(&mut self, host: &'a str, id: &'a str, container: &'a Container) {
+        self.topology.assign(host, id, container);
+        if let Some(account) = self.host_usage_mut(host) {
+            account.add(id, container);
+        }
+    }
+
+    /// Frees a task's reservations, for a plan that looks beyond its end. Its volumes stay.
+    pub(crate) fn remove_task(&mut self, task: TaskRef<'a>) {
+        if let Some(resources) = TaskResources::of(self.state, task)
+            && let Some(account) = self.host_usage_mut(&task.task.host)
+        {
+            account.memory = account.memory.saturating_sub(resources.reserved.memory);
+            account.nano_cpus = account.nano_cpus.saturating_sub(resources.reserved.nano_cpus);
+            account.task_count = account.task_count.saturating_sub(1);
+            for port in resources.ports() {
+                account
+                    .ports
+                    .entry(port)
+                    .and_modify(|holders| *holders = holders.saturating_sub(1));
+            }
+        }
+    }
+
+    /// Records a task that the current pass has placed.
+    pub(crate) fn add_task(&mut self, host: &'a str, spec: &'a TaskSpec) {
+        for overlay in spec.overlays.keys() {
+            self.topology.assign_task(host, overlay);
+        }
+        if let Some(account) = self.host_usage_mut(host) {
+            account.add_task(TaskResources {
+                reserved: &spec.reserved,
+                volumes: &spec.volumes,
+                reported_ports: &[],
+            });
+        }
+    }
+}
+
+/// Reserved memory in bytes and nano-CPUs, by host id.
+#[must_use]
+pub fn reservations_by_host(state: &State) -> BTreeMap<&str, (u64, u64)> {
+    let accounts = ResourceLedger::from_state(state).accounts.into_iter();
+    accounts
+        .map(|account| (account.host.id.as_str(), (account.memory, account.nano_cpus)))
+        .collect()
+}

@@ -1,0 +1,184 @@
+//! Which hosts reach each other, and where the members of each overlay are.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::Availability;
+
+use crate::model::{Container, RunState, State};
+use crate::network::{TunnelDocument, usable_tunnels};
+
+/// What makes containers likely to talk to each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Relation<'a> {
+    Overlay(&'a str),
+    /// A container that is not requested yet may join two overlays of a Compose project.
+    Project(&'a str),
+}
+
+pub(crate) fn overlays_of(container: &Container) -> impl Iterator<Item = &str> {
+    container
+        .requirements()
+        .into_iter()
+        .flat_map(|requirements| &requirements.overlays)
+        .map(String::as_str)
+}
+
+pub(crate) fn relations_of(container: &Container) -> impl Iterator<Item = Relation<'_>> {
+    let request = overlays_of(container).next().and(container.request.as_ref());
+    let project = request.and_then(|request| request.create["Labels"]["com.docker.compose.project"].as_str());
+    overlays_of(container)
+        .map(Relation::Overlay)
+        .chain(project.map(Relation::Project))
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Member<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) host: &'a str,
+    /// `None` for a task, or a container that was created at its host's own socket.
+    pub(crate) container: Option<&'a Container>,
+}
+
+impl Member<'_> {
+    /// Whether the member runs on its host, or is about to.
+    pub(crate) fn is_active(&self) -> bool {
+        self.container.is_none_or(|container| {
+            let has_failed = container.host() == Some(self.host) && container.current_failure().is_some();
+            container.run_state() != RunState::Ended && !has_failed
+        })
+    }
+
+    pub(crate) fn comes_from(&self, host: &str) -> bool {
+        self.container.is_some_and(|container| {
+            container.instance_host() == Some(host) || container.plan.as_ref().is_some_and(|plan| plan.from == host)
+        })
+    }
+}
+
+/// The paths between hosts and the hosts of overlay members, including the assignments of the current pass.
+#[derive(Debug, Default)]
+pub(crate) struct Topology<'a> {
+    /// The hosts whose network works.
+    pub(crate) tunnels: BTreeMap<&'a str, (u8, &'a TunnelDocument)>,
+    pub(crate) members: BTreeMap<Relation<'a>, BTreeMap<&'a str, Member<'a>>>,
+    has_broken_path: OnceCell<bool>,
+}
+
+impl<'a> Topology<'a> {
+    /// Starts with the running members that have no placement.
+    pub(crate) fn new(state: &'a State) -> Self {
+        let working = usable_tunnels(state).filter(|(_, tunnel)| tunnel.problem.is_none());
+        let mut topology = Self {
+            tunnels: working
+                .map(|(number, tunnel)| (tunnel.host.as_str(), (number, tunnel)))
+                .collect(),
+            ..Self::default()
+        };
+        for claim in state.network.claims.values() {
+            if claim.running && claim.generation == 0 && !claim.is_virtual() {
+                let member = Member {
+                    id: &claim.container,
+                    host: &claim.host,
+                    container: None,
+                };
+                topology
+                    .members
+                    .entry(Relation::Overlay(&claim.network))
+                    .or_default()
+                    .insert(member.id, member);
+            }
+        }
+        topology
+    }
+
+    /// Records a container's host, replacing an earlier one.
+    pub(crate) fn assign(&mut self, host: &'a str, id: &'a str, container: &'a Container) {
+        for relation in relations_of(container) {
+            let container = Some(container);
+            self.members
+                .entry(relation)
+                .or_default()
+                .insert(id, Member { id, host, container });
+        }
+    }
+
+    /// Records that `host` gets a task in `overlay`. One member stands for all new tasks of a host.
+    pub(crate) fn assign_task(&mut self, host: &'a str, overlay: &'a str) {
+        let member = Member {
+            id: host,
+            host,
+            container: None,
+        };
+        self.members
+            .entry(Relation::Overlay(overlay))
+            .or_default()
+            .insert(host, member);
+    }
+
+    pub(crate) fn has_working_tunnel(&self, host: &str) -> bool {
+        self.tunnels.contains_key(host)
+    }
+
+    /// The hosts on which a new member would split `overlay`.
+    pub(crate) fn splitting_hosts(&self, state: &State, overlay: &'a str) -> Vec<&'a str> {
+        if !self.has_broken_path(state) {
+            return Vec::new();
+        }
+        let members = self
+            .members
+            .get(&Relation::Overlay(overlay))
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        let mut others: BTreeSet<&str> = members
+            .filter(|member| member.is_active())
+            .map(|member| member.host)
+            .collect();
+        others.retain(|host| {
+            self.has_working_tunnel(host)
+                && !state.is_host_lost(host)
+                && state.availability(host) != Availability::Drain
+        });
+        let hosts = self.tunnels.keys().copied();
+        hosts.filter(|host| !self.adds_no_split(host, &others)).collect()
+    }
+
+    /// The number of live hosts to which `host` has no working path: among `anchors`, and among all.
+    pub(crate) fn count_broken_paths(&self, state: &State, host: &str, anchors: &BTreeSet<&str>) -> (usize, usize) {
+        let missed = self
+            .tunnels
+            .keys()
+            .filter(|other| !state.is_host_lost(other) && !self.are_linked(host, other));
+        (
+            missed.clone().filter(|other| anchors.contains(*other)).count(),
+            missed.count(),
+        )
+    }
+
+    pub(crate) fn are_linked(&self, one: &str, other: &str) -> bool {
+        let pair = self.tunnels.get(one).zip(self.tunnels.get(other));
+        pair.is_some_and(|((number, tunnel), (other_number, other_tunnel))| {
+            number == other_number || tunnel.reachable.contains(other_number) && other_tunnel.reachable.contains(number)
+        })
+    }
+
+    pub(crate) fn has_broken_path(&self, state: &State) -> bool {
+        *self.has_broken_path.get_or_init(|| {
+            let live = self
+                .tunnels
+                .values()
+                .filter(|(_, tunnel)| !state.is_host_lost(&tunnel.host));
+            let numbers: BTreeSet<u8> = live.clone().map(|(number, _)| *number).collect();
+            live.clone()
+                .any(|(own, tunnel)| numbers.difference(&tunnel.reachable).any(|other| other != own))
+        })
+    }
+
+    /// Whether `host` reaches all of `others` or, if they are split already, one whole group of them.
+    pub(crate) fn adds_no_split(&self, host: &str, others: &BTreeSet<&str>) -> bool {
+        let (reached, missed): (Vec<&str>, Vec<&str>) = others.iter().partition(|other| self.are_linked(host, other));
+        missed
+            .iter()
+            .all(|far| reached.iter().any(|near| !self.are_linked(near, far)))
+    }
+}

@@ -1,0 +1,11 @@
+//! Read-only views of the state: explanations, deploy previews, stack summaries and Docker's documents.
+
+mod containers;
+mod deploy;
+pub mod docker;
+mod slots;
+pub mod stacks;
+
+pub use containers::{explain_placement, explain_placements, explain_rejection};
+pub use deploy::plan_deploy;
+pub use slots::{explain_service, explain_slots};

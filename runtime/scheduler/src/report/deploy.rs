@@ -1,0 +1,162 @@
+//! Describes what a deploy would do. It runs the real transaction on a copy of the state, so the two cannot disagree.
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::{Transaction, Write};
+use serde_json::{Map, Value, json};
+
+use crate::model::State;
+use crate::scheduler::Scheduler;
+use crate::services::commands::{image_ids, is_equivalent, labels, live_service, revision_of};
+use crate::services::{Deployment, Revision, ServiceError};
+
+const IMAGE: &str = "image";
+const REPLICAS: &str = "replicas";
+
+/// The response to `POST /berth/plans`, for the transaction that creates or updates the service `id`. `hosts`
+/// and `problems` are empty unless `with_hosts` is set.
+///
+/// # Errors
+/// If the transaction does not deploy that service.
+pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bool) -> Result<Value, ServiceError> {
+    let mut after = state.clone();
+    for write in &deploy.writes {
+        if let Write::Set(write) = write {
+            after.apply(&write.key, Some(&write.value), after.index + 1);
+        }
+    }
+    let new = live_service(&after, id)?;
+    let (action, changes) = match live_service(state, id).ok() {
+        None => ("create", Vec::new()),
+        Some(old) if is_equivalent(&old.current, &new.current) => ("none", Vec::new()),
+        Some(old) => {
+            let mut changes = changed_settings(&old.current, &new.current);
+            match state.services.revision(&old.current.revision) {
+                Some(revision) => changes.extend(changed_task_fields(revision, revision_of(&after, new)?)),
+                None => changes.extend([IMAGE]),
+            }
+            let mut changes = Vec::from_iter(changes);
+            changes.sort_by_key(|name| *name != IMAGE);
+            let only_scales = changes == [REPLICAS] && new.current.settings.job.is_none();
+            (if only_scales { "scale" } else { "update" }, changes)
+        }
+    };
+    let (mut hosts, mut problems) = (Vec::new(), BTreeSet::<String>::new());
+    if with_hosts {
+        for slot in Scheduler::preview_hosts(if action == "none" { state } else { &after }, id) {
+            match slot {
+                Ok(host) => hosts.push(host),
+                Err(problem) => problems.extend([problem]),
+            }
+        }
+    }
+    Ok(json!({ "action": action, "changes": changes, "hosts": hosts, "problems": problems }))
+}
+
+/// Names the changes that replace no task. The settings that are not compared here come from labels.
+fn changed_settings(old: &Deployment, new: &Deployment) -> BTreeSet<&'static str> {
+    let has_other_labels = labels(&old.spec) != labels(&new.spec);
+    let (old, new) = (&old.settings, &new.settings);
+    names_of_changed(&[
+        ("Labels", has_other_labels),
+        (REPLICAS, old.replicas != new.replicas),
+        ("Mode", old.job != new.job),
+        ("Constraints", old.constraints != new.constraints),
+        ("Preferences", old.spread_labels != new.spread_labels),
+        ("MaxReplicas", old.max_per_host != new.max_per_host),
+        ("RestartPolicy", old.restart != new.restart),
+        ("UpdateConfig", old.update != new.update),
+        ("RollbackConfig", old.rollback != new.rollback),
+        ("Ports", old.ingress != new.ingress),
+    ])
+}
+
+/// Names the changes that replace the tasks.
+fn changed_task_fields<'a>(old: &'a Revision, new: &'a Revision) -> BTreeSet<&'a str> {
+    let has_other_images = image_ids(old) != image_ids(new);
+    let (old, new) = (&old.spec, &new.spec);
+    let mut fields = changed_keys(&old.template, &new.template);
+    if fields.remove("ContainerSpec") {
+        fields.extend(changed_keys(
+            &old.template["ContainerSpec"],
+            &new.template["ContainerSpec"],
+        ));
+    }
+    let has_other_name = fields.remove("Image");
+    let has_same_files = !fields.contains("Secrets") && !fields.contains("Configs");
+    fields.extend(names_of_changed(&[
+        (IMAGE, has_other_images || has_other_name),
+        (
+            "Networks",
+            old.overlays != new.overlays || old.network_mode != new.network_mode,
+        ),
+        ("EndpointSpec", old.is_dnsrr != new.is_dnsrr),
+        ("Ports", old.host_ports != new.host_ports),
+        ("secret or config data", has_same_files && old.files != new.files),
+    ]));
+    fields
+}
+
+fn changed_keys<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
+    let keys = [old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+    keys.map(String::as_str).filter(|key| old[*key] != new[*key]).collect()
+}
+
+fn names_of_changed(fields: &[(&'static str, bool)]) -> BTreeSet<&'static str> {
+    let changed = fields.iter().filter(|(_, has_changed)| *has_changed);
+    changed.map(|(name, _)| *name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::commands::tests::{commit, deploy_spec};
+    use crate::services::commands::{create_service, update_service};
+    use crate::services::parse::json::{items, text};
+    use crate::services::parse::tests::{cluster, spec_with};
+
+    /// The action and changes of an update from `old`, which runs the image `1`.
+    fn plan_update(old: &Value, image: &str, new: &Value) -> Value {
+        let mut state = cluster();
+        commit(&mut state, |state| create_service(state, "s1", &deploy_spec("1", old)));
+        let mut deploy = deploy_spec(image, new);
+        deploy.revision_id = "new".to_owned();
+        let update = update_service(&state, "s1", 1, &deploy).unwrap();
+        let plan = plan_deploy(&state, "s1", &update, false).unwrap();
+        json!([plan["action"], plan["changes"]])
+    }
+
+    #[test]
+    fn names_what_would_change() {
+        let cases = json!([
+            ["1", "UpdateConfig.Parallelism", 1, ["none", []]],
+            ["1", "Labels.a", "b", ["update", ["Labels"]]],
+            ["1", "Mode.Replicated.Replicas", 2, ["scale", ["replicas"]]],
+            ["2", "Mode.Replicated.Replicas", 2, ["update", ["image", "replicas"]]],
+            [
+                "2",
+                "TaskTemplate.ContainerSpec.Env",
+                ["A=1"],
+                ["update", ["image", "Env"]]
+            ],
+            ["1", "TaskTemplate.ForceUpdate", 1, ["update", ["ForceUpdate"]]],
+        ]);
+        let old = spec_with("Labels", Value::Null);
+        for case in items(&cases) {
+            let new = spec_with(text(&case[1]), case[2].clone());
+            assert_eq!(plan_update(&old, text(&case[0]), &new), case[3], "{case}");
+        }
+        let job = spec_with("Mode.ReplicatedJob", json!({}));
+        assert_eq!(plan_update(&job, "1", &job), json!(["none", []]));
+    }
+
+    #[test]
+    fn says_why_no_host_fits() {
+        let spec = spec_with("TaskTemplate.Placement.Constraints", json!(["node.hostname==c"]));
+        let state = cluster();
+        let create = create_service(&state, "s1", &deploy_spec("1", &spec)).unwrap();
+        let plan = plan_deploy(&state, "s1", &create, true).unwrap();
+        assert_eq!(plan["action"], "create");
+        assert!(text(&plan["problems"][0]).starts_with("no suitable node"), "{plan}");
+    }
+}

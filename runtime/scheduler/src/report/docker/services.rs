@@ -1,0 +1,106 @@
+//! Docker's service documents.
+
+use berth_wire::clock;
+use serde_json::{Value, json};
+
+use super::endpoint::service_endpoint;
+use super::filters::{Filters, check_names, has_labels, passes};
+use super::jobs::{job_counts, job_status};
+use super::progress::update_status;
+use crate::model::State;
+use crate::services::constraints::count_slots;
+use crate::services::parse::json::without_nulls;
+use crate::services::parse::{DEFAULT_GRACE_NANOS, DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, mode_name};
+use crate::services::{Deployment, Service, ServiceError, TaskRef};
+
+/// The response to `GET /services/ID`. Sending its spec back changes nothing, with or without `insert_defaults`.
+#[must_use]
+pub fn service_document(state: &State, service: &Service, insert_defaults: bool) -> Value {
+    let mut spec = spec_document(&service.current);
+    if insert_defaults {
+        fill_in(&mut spec, defaults());
+    }
+    without_nulls(json!({
+        "ID": service.id,
+        "Version": { "Index": service.generation },
+        "CreatedAt": clock::render(service.created),
+        "UpdatedAt": clock::render(service.updated),
+        "Spec": spec,
+        "PreviousSpec": service.previous.as_ref().map(spec_document),
+        "Endpoint": service_endpoint(state, service),
+        "UpdateStatus": update_status(state, service),
+        "JobStatus": job_status(state, service),
+    }))
+}
+
+/// The response to `GET /services`. `with_status` adds the numbers of desired and running tasks.
+///
+/// # Errors
+/// If a filter is unknown.
+pub fn list_services(state: &State, filters: &Filters, with_status: bool) -> Result<Vec<Value>, ServiceError> {
+    check_names(filters, &["id", "name", "label", "mode", "runtime"])?;
+    let tasks_by_service = with_status.then(|| state.services.tasks_by_service());
+    let mut documents = Vec::new();
+    for service in state.services.live().filter(|service| is_selected(filters, service)) {
+        let mut document = service_document(state, service, false);
+        if let Some(groups) = &tasks_by_service {
+            let tasks = groups.get(service.id.as_str()).map(Vec::as_slice).unwrap_or_default();
+            document["ServiceStatus"] = task_counts(state, service, tasks);
+        }
+        documents.push(document);
+    }
+    Ok(documents)
+}
+
+fn task_counts(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> Value {
+    job_counts(state, service, tasks).unwrap_or_else(|| {
+        let slots = count_slots(state, service, tasks);
+        json!({ "RunningTasks": slots.running, "DesiredTasks": slots.desired, "CompletedTasks": 0 })
+    })
+}
+
+fn is_selected(filters: &Filters, service: &Service) -> bool {
+    let mode = mode_name(&service.current.settings);
+    passes(filters, "id", |prefix| service.id.starts_with(prefix))
+        && passes(filters, "name", |prefix| service.name.starts_with(prefix))
+        && passes(filters, "mode", |wanted| wanted == mode)
+        && has_labels(filters, service)
+}
+
+/// A spec with the fields that Swarm never omits, which clients in Python index without a check.
+fn spec_document(deployment: &Deployment) -> Value {
+    let mut spec = deployment.spec.clone();
+    fill_in(&mut spec, json!({ "Labels": {}, "TaskTemplate": { "ForceUpdate": 0 } }));
+    spec
+}
+
+fn defaults() -> Value {
+    let policy = json!({
+        "Parallelism": 1,
+        "FailureAction": "pause",
+        "Monitor": DEFAULT_MONITOR_NANOS,
+        "MaxFailureRatio": 0,
+        "Order": "stop-first",
+    });
+    json!({
+        "TaskTemplate": {
+            "ContainerSpec": { "StopGracePeriod": DEFAULT_GRACE_NANOS, "DNSConfig": {} },
+            "Resources": {},
+            "RestartPolicy": { "Condition": "any", "Delay": DEFAULT_RESTART_DELAY_NANOS, "MaxAttempts": 0 },
+            "Placement": {},
+        },
+        "UpdateConfig": policy,
+        "RollbackConfig": policy,
+    })
+}
+
+/// Adds the fields of `defaults` that `value` lacks, at any depth.
+fn fill_in(value: &mut Value, defaults: Value) {
+    if value.is_null() {
+        *value = defaults;
+    } else if let (Value::Object(fields), Value::Object(defaults)) = (value, defaults) {
+        for (name, default) in defaults {
+            fill_in(fields.entry(name).or_insert(Value::Null), default);
+        }
+    }
+}

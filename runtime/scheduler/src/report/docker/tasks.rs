@@ -1,0 +1,234 @@
+//! Docker's task documents.
+
+use std::time::Duration;
+
+use berth_wire::clock;
+use serde_json::{Value, json};
+
+use super::endpoint::attachments;
+use super::filters::{Filters, check_names, has_labels, passes, values};
+use super::jobs::poll_job;
+use super::progress::deploy_failure;
+use super::task_status::{SWARM_STATES, desired_state, last_change, node_id, task_status};
+use crate::model::State;
+use crate::services::constraints::{global_hosts, is_up_to_date};
+use crate::services::parse::SERVICE_FIELDS;
+use crate::services::parse::json::without_nulls;
+use crate::services::{Change, Desired, Service, ServiceError, Task, TaskRef, error, swarm_id};
+
+/// Swarm's undocumented filter for tasks with their service's current spec.
+const UP_TO_DATE: &str = "_up-to-date";
+/// Covers the client's poll interval of 200 ms and the time to report a crash.
+const MONITOR_MARGIN: Duration = Duration::from_millis(500);
+const FILTER_NAMES: [&str; 8] = [
+    "id",
+    "name",
+    "label",
+    "service",
+    "node",
+    "desired-state",
+    "runtime",
+    UP_TO_DATE,
+];
+
+/// Finds a task by its name or a prefix of its ID. This includes tasks that lists hide, because
+/// `docker service logs` aborts if it cannot inspect the task of a line.
+///
+/// # Errors
+/// If none or several match.
+pub fn find_task<'a>(state: &'a State, reference: &str) -> Result<TaskRef<'a>, ServiceError> {
+    let matches = state.services.tasks_where(|task| {
+        let has_id = !reference.is_empty() && task.id.starts_with(reference);
+        let may_have_name = reference.ends_with(swarm_id(&task.id));
+        (has_id || may_have_name)
+            && service_of(state, task).is_some_and(|service| has_id || task.name(&service.name) == reference)
+    });
+    only_match("task", reference, &matches)
+}
+
+/// The response to `GET /tasks/ID`.
+#[must_use]
+pub fn task_document(state: &State, task: TaskRef<'_>) -> Value {
+    let (stored, report) = (task.task, task.report);
+    // Swarm counts a job's slots from 0.
+    let slot_offset = u64::from(stored.iteration.is_some());
+    without_nulls(json!({
+        "ID": swarm_id(&stored.id),
+        "Version": { "Index": stored.index.max(report.map_or(0, |report| report.index)) },
+        "CreatedAt": clock::render(stored.created),
+        "UpdatedAt": clock::render(last_change(task)),
+        "Labels": {},
+        "Spec": task_spec(state, &stored.service, &stored.revision),
+        "ServiceID": stored.service,
+        "Slot": (stored.slot != 0).then(|| stored.slot - slot_offset),
+        "JobIteration": stored.iteration.map(|index| json!({ "Index": index })),
+        "NodeID": node_id(stored),
+        "Status": task_status(state, task),
+        "DesiredState": desired_state(task),
+        "NetworksAttachments": report.map(|report| attachments(state, report)).unwrap_or_default(),
+    }))
+}
+
+/// The response to `GET /tasks`.
+///
+/// # Errors
+/// If a filter is invalid or names an unknown service or node; and 409 if Docker's client waits for a failed deploy.
+pub fn list_tasks(state: &State, filters: &Filters, is_docker_cli: bool) -> Result<Vec<Value>, ServiceError> {
+    check_names(filters, &FILTER_NAMES)?;
+    if is_docker_cli
+        && filters.len() == 2
+        && filters.contains_key(UP_TO_DATE)
+        && let [reference] = values(filters, "service")
+    {
+        let service = state.services.find(reference)?;
+        return poll_deploy(state, service);
+    }
+    let filters = resolve_filters(state, filters)?;
+    let mut tasks = state
+        .services
+        .tasks_where(|task| passes(&filters, "service", |id| id == task.service));
+    tasks.retain(|task| is_listed(state, &filters, *task));
+    Ok(tasks.into_iter().map(|task| task_document(state, task)).collect())
+}
+
+/// How long to hold back the response to a client that waits for an update. Its own monitor period begins when it sees
+/// the last task run, and must end after the scheduler's, or it would miss a late rollback.
+#[must_use]
+pub fn poll_delay(state: &State, filters: &Filters, now: i64) -> Duration {
+    let service = values(filters, "service")
+        .first()
+        .and_then(|reference| state.services.find(reference).ok())
+        .filter(|service| service.current.settings.job.is_none());
+    let Some(service) = service.filter(|service| filters.contains_key(UP_TO_DATE) && service.change == Change::Update)
+    else {
+        return Duration::ZERO;
+    };
+    let tasks = state.services.tasks_where(|task| task.service == service.id);
+    let last_start = tasks.iter().filter_map(|task| Some(task.report?.running_since)).max();
+    MONITOR_MARGIN.saturating_sub(Duration::from_nanos(now.abs_diff(last_start.unwrap_or(0))))
+}
+
+/// Responds to the poll of a client that waits for a deploy, with exactly the tasks that it should wait for.
+fn poll_deploy(state: &State, service: &Service) -> Result<Vec<Value>, ServiceError> {
+    let mut tasks = state.services.tasks_where(|task| task.service == service.id);
+    if service.current.settings.job.is_some() {
+        let (tasks, stand_ins) = poll_job(state, service, tasks)?;
+        let documents = tasks.into_iter().map(|task| task_document(state, task));
+        return Ok(documents.chain(stand_ins).collect());
+    }
+    if let Some(message) = deploy_failure(state, service, &tasks) {
+        return Err(error(409, message));
+    }
+    let replicas = service.current.settings.replicas;
+    let mut hosts = match replicas {
+        Some(_) => Vec::new(),
+        None => global_hosts(state, service, &tasks),
+    };
+    tasks.retain(|&TaskRef { task, .. }| {
+        let is_wanted = replicas.map_or_else(|| hosts.contains(&task.home.as_str()), |replicas| task.slot <= replicas);
+        is_wanted && !task.is_retired() && is_up_to_date(state, service, task)
+    });
+    hosts.retain(|host| tasks.iter().all(|task| task.task.home != *host));
+    let future = hosts.into_iter().map(|host| future_task(state, service, host));
+    Ok(tasks
+        .into_iter()
+        .map(|task| task_document(state, task))
+        .chain(future)
+        .collect())
+}
+
+/// Stands in for a global task that is still to come, because the client waits only for the hosts that it sees.
+fn future_task(state: &State, service: &Service, host: &str) -> Value {
+    json!({
+        "ID": "",
+        "Spec": task_spec(state, &service.id, &service.current.revision),
+        "ServiceID": service.id,
+        "NodeID": host,
+        "Status": { "Timestamp": clock::render(service.updated), "State": "new", "Message": "created" },
+        "DesiredState": "running",
+    })
+}
+
+fn task_spec(state: &State, service: &str, revision: &str) -> Value {
+    let template = state
+        .services
+        .revision(revision)
+        .and_then(|revision| revision.spec.template.as_object());
+    let mut spec = template.cloned().unwrap_or_default();
+    // Docker's client dereferences the container spec without a check.
+    spec.entry("ContainerSpec").or_insert_with(|| json!({}));
+    spec.entry("ForceUpdate").or_insert_with(|| json!(0));
+    if let Some(service) = state.services.all.get(service) {
+        let current = &service.current.spec["TaskTemplate"];
+        spec.extend(SERVICE_FIELDS.map(|name| (name.to_owned(), current[name].clone())));
+    }
+    without_nulls(Value::Object(spec))
+}
+
+/// A task's service, if the view has both that and the task's revision.
+fn service_of<'a>(state: &'a State, task: &Task) -> Option<&'a Service> {
+    state.services.revision(&task.revision)?;
+    state.services.all.get(&task.service).map(|service| &*service.value)
+}
+
+/// Rewrites the filters' values to those that the documents show.
+fn resolve_filters(state: &State, filters: &Filters) -> Result<Filters, ServiceError> {
+    let mut resolved = filters.clone();
+    for (name, wanted) in &mut resolved {
+        for value in wanted {
+            let shown = match name.as_str() {
+                "service" => state.services.find(value)?.id.as_str(),
+                "node" => find_host(state, value)?,
+                "desired-state" => find_state(value)?,
+                _ => continue,
+            };
+            shown.clone_into(value);
+        }
+    }
+    Ok(resolved)
+}
+
+fn is_listed(state: &State, filters: &Filters, task: TaskRef<'_>) -> bool {
+    let stored = task.task;
+    let Some(service) = service_of(state, stored) else {
+        return false;
+    };
+    // `docker stack rm --detach=false` can spin for ever once it has seen an ended task.
+    let is_removed = service.is_removed() || stored.desired == Desired::Remove;
+    if is_removed && (task.has_ended() || task.is_on_lost_host(state)) {
+        return false;
+    }
+    passes(filters, "id", |prefix| stored.id.starts_with(prefix))
+        && passes(filters, "name", |prefix| stored.name(&service.name).starts_with(prefix))
+        && passes(filters, "node", |id| node_id(stored) == Some(id))
+        && passes(filters, "desired-state", |wanted| wanted == desired_state(task))
+        && passes(filters, UP_TO_DATE, |_| is_up_to_date(state, service, stored))
+        && has_labels(filters, service)
+}
+
+/// The ID of the host with this ID, name or prefix of an ID, in that order.
+fn find_host<'a>(state: &'a State, reference: &str) -> Result<&'a str, ServiceError> {
+    let ids = || state.hosts.keys().map(String::as_str);
+    let by_name = || ids().find(|id| state.host_name(id) == reference);
+    if let Some(id) = ids().find(|id| *id == reference).or_else(by_name) {
+        return Ok(id);
+    }
+    let by_prefix = ids().filter(|id| !reference.is_empty() && id.starts_with(reference));
+    only_match("node", reference, &by_prefix.collect::<Vec<_>>())
+}
+
+fn find_state(name: &str) -> Result<&'static str, ServiceError> {
+    let found = SWARM_STATES.into_iter().find(|known| known.eq_ignore_ascii_case(name));
+    found.ok_or_else(|| error(400, format!("invalid desired-state filter: '{name}'")))
+}
+
+fn only_match<T: Copy>(kind: &str, reference: &str, matches: &[T]) -> Result<T, ServiceError> {
+    match matches {
+        [found] => Ok(*found),
+        [] => Err(error(404, format!("{kind} {reference} not found"))),
+        _ => Err(error(
+            400,
+            format!("{kind} {reference} is ambiguous ({} matches found)", matches.len()),
+        )),
+    }
+}

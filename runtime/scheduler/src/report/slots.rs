@@ -1,0 +1,276 @@
+//! Explains services to `berth why` and `berth drain`, which follow a slot as they follow a placed container.
+//!
+//! `berth drain` waits for a slot until it is settled elsewhere, has a reason to stay, or "tries again". So each state
+//! that can last for ever must be one of those.
+
+use std::collections::BTreeSet;
+
+use berth_wire::cluster::{Availability, PlacementRow};
+
+use crate::model::{State, Stored};
+use crate::services::constraints::restart::{exit_reason, has_given_up, run_time_ms};
+use crate::services::constraints::{SlotId, awaited_move, sort_by_slot, task_volumes};
+use crate::services::jobs::cron_of;
+use crate::services::waiting::{bound_volume, wait_reason};
+use crate::services::{Desired, Service, Task, TaskRef, TaskState};
+
+/// Explains each slot that has a task or is about to get one.
+#[must_use]
+pub fn explain_slots(state: &State) -> Vec<PlacementRow> {
+    let mut rows = Vec::new();
+    for (id, mut tasks) in state.services.tasks_by_service() {
+        if let Some(service) = state.services.all.get(id) {
+            sort_by_slot(&mut tasks);
+            let slots = split_into_slots(state, service, &tasks);
+            let obstacle = slots.iter().find_map(SlotView::obstacle);
+            rows.extend(slots.iter().filter_map(|slot| slot.row(obstacle.as_ref())));
+        }
+    }
+    rows
+}
+
+/// Explains the service with this name or full ID, with one line for each slot.
+#[must_use]
+pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
+    let service = state
+        .services
+        .live()
+        .find(|service| service.name == name || service.id == name)?;
+    let mut tasks = state.services.tasks_where(|task| task.service == service.id);
+    sort_by_slot(&mut tasks);
+    let slots = split_into_slots(state, service, &tasks);
+    let obstacle = slots.iter().find_map(SlotView::obstacle);
+    let (mut hosts, mut reasons, mut is_settled) = (BTreeSet::new(), Vec::new(), true);
+    for slot in &slots {
+        if let Some(row) = slot.row(obstacle.as_ref()) {
+            reasons.push(summarize(&row));
+            is_settled &= row.is_settled;
+            hosts.insert(row.host);
+        } else if let Some(reason) = slot.outcome() {
+            hosts.extend(
+                slot.active()
+                    .map(|task| state.host_name(task.task.data_host()).to_owned()),
+            );
+            reasons.push(format!("{} {reason}", slot.name()));
+        }
+    }
+    reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
+    hosts.remove("");
+    Some(PlacementRow {
+        id: service.id.clone(),
+        name: service.name.clone(),
+        host: Vec::from_iter(hosts).join(", "),
+        is_settled,
+        reasons,
+        ..PlacementRow::default()
+    })
+}
+
+fn summarize(row: &PlacementRow) -> String {
+    let PlacementRow {
+        name,
+        host,
+        waits,
+        stays,
+        ..
+    } = row;
+    if !waits.is_empty() {
+        format!("{name} {waits}")
+    } else if stays.is_empty() {
+        format!("{name} runs on {host}")
+    } else {
+        format!("{name} stays on {host}: {stays}")
+    }
+}
+
+/// Why `volume` keeps a task on its drained host; `None` while the drain may still move it.
+fn volume_stay_reason(state: &State, task: &Task, volume: &str) -> Option<String> {
+    let host = task.data_host();
+    if !state.drains_volumes(host) {
+        return Some(format!("volume {volume}"));
+    }
+    let drain = state.volume_drains.get(host);
+    let drain = drain.filter(|drain| Some(drain.since) == state.availability_index(host))?;
+    let reason = task_volumes(state, task)
+        .iter()
+        .find_map(|name| drain.stays.get(name).cloned());
+    reason.or_else(|| drain.is_finished.then(|| format!("volume {volume}")))
+}
+
+/// `tasks` must be sorted by slot.
+fn split_into_slots<'a>(state: &'a State, service: &'a Stored<Service>, tasks: &'a [TaskRef<'a>]) -> Vec<SlotView<'a>> {
+    let slots = tasks.chunk_by(|one, next| SlotId::of(one.task) == SlotId::of(next.task));
+    slots
+        .map(|tasks| SlotView {
+            state,
+            service,
+            id: SlotId::of(tasks[0].task),
+            tasks,
+        })
+        .collect()
+}
+
+/// Why a service's tasks do not move.
+enum Obstacle {
+    Lasting(String),
+    Retried(String),
+}
+
+fn retry_message(reason: &str) -> String {
+    format!("cannot move yet and tries again: {reason}")
+}
+
+struct SlotView<'a> {
+    state: &'a State,
+    service: &'a Stored<Service>,
+    id: SlotId<'a>,
+    /// Oldest first.
+    tasks: &'a [TaskRef<'a>],
+}
+
+impl<'a> SlotView<'a> {
+    fn name(&self) -> String {
+        let slot = self
+            .tasks
+            .first()
+            .map_or_else(|| self.id.to_string(), |one| one.task.slot_name());
+        format!("{}.{slot}", self.service.name)
+    }
+
+    fn active(&self) -> impl DoubleEndedIterator<Item = TaskRef<'a>> {
+        self.tasks.iter().copied().filter(|one| !one.task.is_retired())
+    }
+
+    fn is_job(&self) -> bool {
+        self.service.current.settings.job.is_some()
+    }
+
+    /// How a slot has ended for good.
+    fn outcome(&self) -> Option<String> {
+        let newest = self.active().next_back()?;
+        if self.is_job() && newest.state() == TaskState::Complete {
+            return Some("has completed".to_owned());
+        }
+        exit_reason(newest).map(|reason| format!("is not restarted: {reason}"))
+    }
+
+    /// `obstacle` is what holds up the service's moves.
+    fn row(&self, obstacle: Option<&Obstacle>) -> Option<PlacementRow> {
+        let state = self.state;
+        let mut present = self.tasks.iter().copied().filter(|one| {
+            if one.task.is_retired() {
+                !one.has_ended() && !one.is_on_lost_host(state)
+            } else {
+                !has_given_up(self.service, *one)
+            }
+        });
+        let oldest = present.next()?;
+        let volume = bound_volume(state, self.service, oldest.task);
+        let is_global = matches!(self.id, SlotId::Global(_));
+        let is_ordered = state.services.orders.contains_key(&oldest.task.id);
+        let is_serving = oldest.is_serving() && !oldest.is_on_lost_host(state);
+        let (stays, waits) = if state.availability(&oldest.task.host) == Availability::Drain {
+            self.drain_status(oldest, volume.as_deref(), obstacle)
+        } else if is_ordered && let Some(Obstacle::Lasting(reason) | Obstacle::Retried(reason)) = obstacle {
+            (None, Some(retry_message(reason)))
+        } else {
+            (None, None)
+        };
+        // A slot belongs to the source until its volumes have arrived.
+        let host = match awaited_move(state, self.service, oldest.task) {
+            Some(_) => &oldest.task.home,
+            None => &oldest.task.host,
+        };
+        Some(PlacementRow {
+            id: format!("{}.{}", self.service.id, self.id),
+            name: self.name(),
+            host: state.host_name(host).to_owned(),
+            is_settled: is_serving && !is_ordered && present.next().is_none(),
+            fail_over: match volume {
+                Some(volume) => format!("it waits for that host: volume {volume}"),
+                None if is_global => "it waits for that host: the service is global".to_owned(),
+                None => "it moves, as a new task, if another host fits".to_owned(),
+            },
+            waits: waits.or_else(|| self.waits(oldest)).unwrap_or_default(),
+            stays: stays.unwrap_or_default(),
+            ..PlacementRow::default()
+        })
+    }
+
+    /// Why the slot stays on its drained host, and what it waits for.
+    fn drain_status(
+        &self,
+        oldest: TaskRef<'a>,
+        volume: Option<&str>,
+        obstacle: Option<&Obstacle>,
+    ) -> (Option<String>, Option<String>) {
+        if self.is_job() && oldest.task.desired == Desired::Running && !oldest.has_ended() {
+            return (Some("its job runs".to_owned()), None);
+        }
+        // Only a serving replica needs a replacement before it stops.
+        let obstacle = obstacle.filter(|_| oldest.is_serving() && oldest.task.slot != 0);
+        match (volume.filter(|_| self.active().next().is_some()), obstacle) {
+            (Some(volume), _) => match volume_stay_reason(self.state, oldest.task, volume) {
+                None if self.state.is_host_ready(&oldest.task.host) => {
+                    (None, Some(format!("waits for its volume {volume}")))
+                }
+                reason => (reason, None),
+            },
+            (None, Some(Obstacle::Lasting(reason))) => (Some(format!("no host fits: {reason}")), None),
+            (None, Some(Obstacle::Retried(reason))) => (None, Some(retry_message(reason))),
+            (None, None) => (None, None),
+        }
+    }
+
+    fn waits(&self, oldest: TaskRef<'a>) -> Option<String> {
+        let state = self.state;
+        let newest = self.active().next_back().unwrap_or(oldest);
+        let (old_host, new_host) = (state.host_name(&oldest.task.host), state.host_name(&newest.task.host));
+        if newest.task.host.is_empty() {
+            awaited_move(state, self.service, newest.task)
+                .or_else(|| Some(format!("is pending and tries again: {}", newest.task.pending_reason)))
+        } else if has_given_up(self.service, newest) {
+            exit_reason(newest).map(|reason| format!("has a replacement that is not restarted: {reason}"))
+        } else if newest.is_on_lost_host(state) {
+            Some(wait_reason(state, newest))
+        } else if let Some(reason) = self.failure(newest) {
+            Some(format!("failed and tries again: {reason}"))
+        } else if !state.is_host_ready(&oldest.task.host) {
+            Some(format!("waits for host {old_host}"))
+        } else if oldest.task.is_retired() {
+            Some(format!("is stopping on {old_host}"))
+        } else {
+            (!newest.is_serving()).then(|| format!("is starting on {new_host}"))
+        }
+    }
+
+    /// The slot's last error, unless `newest` has recovered from it.
+    fn failure(&self, newest: TaskRef<'a>) -> Option<&'a str> {
+        if newest.is_serving() || newest.task.is_retired() {
+            return None;
+        }
+        if newest.task.failures == 0 {
+            return exit_reason(newest);
+        }
+        let last = self.tasks.iter().rev().copied().find_map(exit_reason);
+        Some(last.unwrap_or("its last task has ended"))
+    }
+
+    /// Why the slot's planned replacement is stuck. It counts against `parallelism`, so other slots wait for it.
+    fn obstacle(&self) -> Option<Obstacle> {
+        let newest = self.active().next_back().filter(|one| one.task.is_planned)?;
+        if newest.task.host.is_empty() {
+            let is_stuck = awaited_move(self.state, self.service, newest.task).is_none();
+            return is_stuck.then(|| Obstacle::Lasting(newest.task.pending_reason.clone()));
+        }
+        let is_awaited =
+            self.active().count() > 1 || run_time_ms(newest).is_none() && !has_given_up(self.service, newest);
+        let reason = self.failure(newest).filter(|_| is_awaited)?;
+        let reason = format!("the new task of {} failed: {reason}", self.name());
+        Some(if has_given_up(self.service, newest) {
+            Obstacle::Lasting(reason)
+        } else {
+            Obstacle::Retried(reason)
+        })
+    }
+}

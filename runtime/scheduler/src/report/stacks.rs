@@ -1,0 +1,211 @@
+//! Services as `berth compose` and the page see them: one summary each, which says whether the service is well.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::docker::{
+    failure_message, job_failure, last_change, no_host_message, node_id, service_endpoint, shown_state,
+};
+use crate::model::{State, Stored};
+use crate::services::constraints::restart::{has_given_up, has_succeeded};
+use crate::services::constraints::{SlotId, count_slots, is_up_to_date, sort_by_slot, wanted_slots};
+use crate::services::jobs::{cron_of, job_progress};
+use crate::services::names::{alias_pattern, expand_alias, slot_name};
+use crate::services::parse::json::text;
+use crate::services::parse::labels::STACK_LABEL;
+use crate::services::parse::mode_name;
+use crate::services::waiting::wait_reason;
+use crate::services::{Desired, Phase, Service, TaskRef, TaskState};
+
+/// A summary's `state`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Health {
+    /// The outcome of the deploy is open, or it is being rolled back.
+    Deploying,
+    /// The deploy has failed, even if a rollback has restored the service.
+    Failed,
+    /// Each slot serves the current spec, or has finished.
+    Running,
+    /// The deploy is over, and some slot does not.
+    Degraded,
+    /// A job has succeeded.
+    Completed,
+    /// A job runs on a schedule.
+    Scheduled,
+}
+
+/// How a service or job is doing. The numbers count slots.
+#[derive(Debug)]
+struct Assessment {
+    health: Health,
+    failure: Option<String>,
+    /// A job's current run.
+    iteration: Option<u64>,
+    desired: usize,
+    running: usize,
+    up_to_date: usize,
+    completed: usize,
+}
+
+/// The summaries of one stack's services, or of all services, sorted by name. Tasks are sorted by slot, oldest first,
+/// and their `time` is that of their last change, in Unix nanoseconds.
+#[must_use]
+pub fn summaries(state: &State, stack: Option<&str>) -> Vec<Value> {
+    let mut services: Vec<&Stored<Service>> = state.services.live().collect();
+    services.retain(|service| stack.is_none_or(|stack| stack == stack_of(service)));
+    services.sort_by(|one, other| one.name.cmp(&other.name));
+    let mut tasks_by_service = state.services.tasks_by_service();
+    let summaries = services.into_iter().map(|service| {
+        let mut tasks = tasks_by_service.remove(service.id.as_str()).unwrap_or_default();
+        sort_by_slot(&mut tasks);
+        summarize(state, service, &tasks)
+    });
+    summaries.collect()
+}
+
+fn stack_of(service: &Service) -> &str {
+    text(&service.current.spec["Labels"][STACK_LABEL])
+}
+
+fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Value {
+    let (spec, settings) = (&service.current.spec, &service.current.settings);
+    let assessment = match settings.job {
+        Some(_) => assess_job(state, service, tasks),
+        None => assess_service(state, service, tasks),
+    };
+    let is_current =
+        |one: TaskRef<'_>| one.task.iteration == assessment.iteration && is_up_to_date(state, service, one.task);
+    let message = match (assessment.health, assessment.failure.clone()) {
+        (Health::Running | Health::Completed, _) => String::new(),
+        (_, failure) => failure.unwrap_or_else(|| first_problem(state, tasks, is_current)),
+    };
+    let listed: Vec<Value> = tasks
+        .iter()
+        .filter(|one| one.task.desired != Desired::Remove || !(one.has_ended() || one.is_on_lost_host(state)))
+        .map(|one| summarize_task(state, service, *one, is_current(*one)))
+        .collect();
+    json!({
+        "id": service.id,
+        "name": service.name,
+        "stack": stack_of(service),
+        "labels": spec["Labels"].as_object().cloned().unwrap_or_default(),
+        "version": service.generation,
+        "image": text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]),
+        "mode": mode_name(settings),
+        "cron": cron_of(service).unwrap_or_default(),
+        "ports": service_endpoint(state, service)["Ports"],
+        "desired": assessment.desired,
+        "running": assessment.running,
+        "up_to_date": assessment.up_to_date,
+        "completed": assessment.completed,
+        "state": assessment.health,
+        "message": message,
+        "tasks": listed,
+    })
+}
+
+fn summarize_task(state: &State, service: &Service, one: TaskRef<'_>, is_current: bool) -> Value {
+    let task = one.task;
+    let host = node_id(task).unwrap_or_default();
+    let alias = alias_pattern(service).map(|pattern| expand_alias(state, pattern, task));
+    json!({
+        "id": task.id,
+        "name": slot_name(state, service, task),
+        "alias": alias.unwrap_or_default(),
+        "slot": task.slot,
+        "host": state.host_name(host),
+        "host_id": host,
+        "state": shown_state(state, one),
+        "is_active": !task.is_retired(),
+        "is_up_to_date": is_current,
+        "failures": task.failures,
+        "error": one.error(),
+        "time": last_change(one),
+    })
+}
+
+fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Assessment {
+    let (status, slots) = (state.services.status(service), count_slots(state, service, tasks));
+    let completed = count_finished_slots(state, service, tasks);
+    let has_no_host = service.current.settings.replicas.is_none() && slots.desired == 0;
+    let failure = failure_message(service, status).or_else(|| has_no_host.then(|| no_host_message(service)));
+    let mut active = tasks.iter().filter(|one| !one.task.is_retired() && !one.has_ended());
+    let unconfirmed = active
+        .find(|one| state.restored.contains_key(&one.task.host))
+        .map(|one| {
+            let host = state.host_name(&one.task.host);
+            format!("host {host} has not confirmed its tasks since the store was restored")
+        });
+    let health = if status.is_none_or(|status| status.phase == Phase::Deploying && status.failure.is_empty()) {
+        Health::Deploying
+    } else if failure.is_some() {
+        Health::Failed
+    } else if slots.up_to_date + completed >= slots.desired && unconfirmed.is_none() {
+        Health::Running
+    } else {
+        Health::Degraded
+    };
+    Assessment {
+        health,
+        failure: failure.or(unconfirmed),
+        iteration: None,
+        desired: slots.desired,
+        running: slots.running,
+        up_to_date: slots.up_to_date,
+        completed,
+    }
+}
+
+/// The slots whose task of the current revision has succeeded and gets no restart.
+fn count_finished_slots(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> usize {
+    let current = tasks
+        .iter()
+        .filter(|one| !one.task.is_retired() && one.task.revision == service.current.revision);
+    let finished = current.filter(|one| has_succeeded(service, **one) && has_given_up(service, **one));
+    let slots: BTreeSet<SlotId<'_>> = finished.map(|one| SlotId::of(one.task)).collect();
+    let wanted = wanted_slots(state, service, tasks);
+    slots.intersection(&wanted).count()
+}
+
+fn assess_job(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> Assessment {
+    let progress = job_progress(state, service, tasks);
+    let failure = job_failure(state, service, &progress);
+    let health = match state.services.status(service) {
+        Some(_) if cron_of(service).is_some() => Health::Scheduled,
+        Some(_) if failure.is_some() => Health::Failed,
+        Some(status) if status.phase == Phase::Completed => Health::Completed,
+        Some(_) | None => Health::Deploying,
+    };
+    Assessment {
+        health,
+        failure,
+        iteration: progress.iteration,
+        desired: progress.total,
+        running: progress.running,
+        up_to_date: progress.running + progress.completed,
+        completed: progress.completed,
+    }
+}
+
+/// Why a task waits, or else the last error of the first slot that has not recovered from it. `tasks` are sorted.
+fn first_problem(state: &State, tasks: &[TaskRef<'_>], is_current: impl Fn(TaskRef<'_>) -> bool) -> String {
+    let slots = tasks.chunk_by(|one, other| SlotId::of(one.task) == SlotId::of(other.task));
+    let since_success = slots.flat_map(|slot| {
+        let newest_first = slot.iter().rev();
+        newest_first.take_while(|one| !one.is_serving() && one.state() != TaskState::Complete)
+    });
+    let errors = since_success
+        .filter(|one| is_current(**one))
+        .map(|one| one.error().to_owned());
+    let waits = tasks.iter().map(|one| wait_reason(state, *one));
+    waits
+        .chain(errors)
+        .find(|problem| !problem.is_empty())
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests;

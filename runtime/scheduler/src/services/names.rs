@@ -1,0 +1,65 @@
+//! The names that outlast a task: `web.2`, `web.HOST` in global mode, and Compose's `shop-web-2`.
+
+use serde_json::Value;
+
+use crate::model::State;
+use crate::services::parse::labels::ALIAS_LABEL;
+use crate::services::{Desired, Service, Task, TaskState};
+
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// Stands for the slot in an alias.
+const SLOT_PLACEHOLDER: char = '#';
+
+/// Whether `berth compose` runs this project as services.
+#[must_use]
+pub fn is_compose_stack(state: &State, project: &str) -> bool {
+    let mut services = state.services.live();
+    services.any(|service| alias_pattern(service).is_some() && container_labels(service)[PROJECT_LABEL] == project)
+}
+
+/// The task that a slot's name or alias means now: the one that serves, or else the newest that has a container.
+#[must_use]
+pub fn find_slot_task<'a>(state: &'a State, name: &str) -> Option<&'a Task> {
+    state.services.live().find_map(|service| {
+        let pattern = alias_pattern(service);
+        let alias_prefix = pattern.and_then(|pattern| pattern.split(SLOT_PLACEHOLDER).next());
+        if !name.starts_with(&service.name) && !alias_prefix.is_some_and(|prefix| name.starts_with(prefix)) {
+            return None;
+        }
+        let has_name = |task: &Task| {
+            slot_name(state, service, task) == name
+                || pattern.is_some_and(|pattern| expand_alias(state, pattern, task) == name)
+        };
+        let tasks = state
+            .services
+            .tasks_where(|task| task.service == service.id && task.desired != Desired::Remove && has_name(task));
+        let best = tasks
+            .into_iter()
+            .filter(|one| one.report.is_some() && one.state() != TaskState::Rejected)
+            .max_by_key(|one| (one.is_serving() && !one.is_on_lost_host(state), one.task.sequence))?;
+        Some(&*best.task.value)
+    })
+}
+
+pub(crate) fn slot_name(state: &State, service: &Service, task: &Task) -> String {
+    format!("{}.{}", service.name, state.host_name(&task.slot_name()))
+}
+
+pub(crate) fn alias_pattern(service: &Service) -> Option<&str> {
+    container_labels(service)[ALIAS_LABEL].as_str()
+}
+
+pub(crate) fn expand_alias(state: &State, pattern: &str, task: &Task) -> String {
+    pattern.replace(SLOT_PLACEHOLDER, &number_or_host(state, task))
+}
+
+fn number_or_host(state: &State, task: &Task) -> String {
+    match task.slot {
+        0 => state.host_name(&task.home).to_owned(),
+        number => number.to_string(),
+    }
+}
+
+fn container_labels(service: &Service) -> &Value {
+    &service.current.spec["TaskTemplate"]["ContainerSpec"]["Labels"]
+}

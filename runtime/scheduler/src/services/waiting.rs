@@ -1,0 +1,32 @@
+//! What a task waits for.
+
+use super::constraints::restart::has_given_up;
+use super::constraints::{is_bound, task_volumes};
+use super::{Service, Task, TaskRef};
+use crate::model::State;
+
+/// Why an active task is pending, or which lost host it waits for; otherwise empty.
+pub(crate) fn wait_reason(state: &State, task: TaskRef<'_>) -> String {
+    if task.task.is_retired() {
+        return String::new();
+    }
+    if !task.is_on_lost_host(state) {
+        return task.task.pending_reason.clone();
+    }
+    let service = state.services.all.get(&task.task.service);
+    if service.is_some_and(|service| has_given_up(service, task)) {
+        return String::new();
+    }
+    let host = state.host_name(task.task.data_host());
+    match service.and_then(|service| bound_volume(state, service, task.task)) {
+        Some(volume) => format!("waits for host {host}, which has its volume {volume}"),
+        None => format!("waits for host {host}"),
+    }
+}
+
+/// The name of a volume that keeps the task on its host.
+pub(crate) fn bound_volume(state: &State, service: &Service, task: &Task) -> Option<String> {
+    is_bound(state, service, task)
+        .then(|| task_volumes(state, task))?
+        .pop_first()
+}
