@@ -90,14 +90,9 @@ fn sha512(message: &[u8]) -> Vec<u8> {
 }
 
 fn verify_p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
-    /// Size of a P-521 field element in bytes. Digests are zero-padded to this size, because the `p521` crate
-    /// rejects those shorter than half a field element.
-    const P521_FIELD_BYTES: usize = 66;
-    let mut padded = [0; P521_FIELD_BYTES];
-    padded[P521_FIELD_BYTES.checked_sub(hash.len())?..].copy_from_slice(hash);
     let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
     let signature = p521::ecdsa::Signature::from_der(signature).ok()?;
-    key.verify_prehash(&padded, &signature).ok()
+    key.verify_prehash(hash, &signature).ok()
 }
 
 fn verify_p384(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
@@ -142,7 +137,7 @@ impl SigningKey for P521Key {
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        let point = p521::ecdsa::VerifyingKey::from(&*self.0).to_encoded_point(false);
+        let point = p521::ecdsa::VerifyingKey::from(&*self.0).to_sec1_point(false);
         Some(public_key_to_spki(&alg_id::ECDSA_P521, point.as_bytes()))
     }
 

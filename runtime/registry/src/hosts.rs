@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use ipnet::IpNet;
+
 /// The default registry, as written in image references.
 pub(crate) const DOCKER_HUB: &str = "docker.io";
 
@@ -88,7 +90,7 @@ impl RegistryOptions {
     /// Returns the first invalid entry.
     pub fn validate(&self) -> Result<(), RegistryOptionsError> {
         for entry in &self.insecure {
-            let is_network = entry.contains('/') && parse_cidr(entry).is_some();
+            let is_network = entry.parse::<IpNet>().is_ok();
             let is_host = !entry.contains('/')
                 && entry
                     .parse::<http::uri::Authority>()
@@ -130,8 +132,7 @@ impl RegistryOptions {
         self.insecure.iter().any(|entry| {
             entry == authority
                 || entry == host
-                || address
-                    .is_some_and(|address| parse_cidr(entry).is_some_and(|network| cidr_contains(network, address)))
+                || address.is_some_and(|address| entry.parse::<IpNet>().is_ok_and(|network| network.contains(&address)))
         })
     }
 }
@@ -160,24 +161,6 @@ fn parse_mirror(url: &str) -> Option<Host> {
         insecure: false,
         is_mirror: true,
     })
-}
-
-fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
-    let (address, length) = text.split_once('/')?;
-    let address: IpAddr = address.parse().ok()?;
-    let length: u32 = length.parse().ok()?;
-    let max_length = if address.is_ipv4() { 32 } else { 128 };
-    (length <= max_length).then_some((address, length))
-}
-
-fn cidr_contains((network, length): (IpAddr, u32), address: IpAddr) -> bool {
-    let bits = |address: IpAddr| match address {
-        IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, true),
-        IpAddr::V6(address) => (address.to_bits(), false),
-    };
-    let ((network, network_is_v4), (address, address_is_v4)) = (bits(network), bits(address));
-    let differing = network ^ address;
-    network_is_v4 == address_is_v4 && (length == 0 || differing.leading_zeros() >= length)
 }
 
 #[cfg(test)]
