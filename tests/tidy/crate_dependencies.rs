@@ -75,6 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("berth-plan", &["berth-wire"]),
     ("berth-exec", &["berth-netlink", "berth-plan", "berth-wire"]),
+    ("berth-volumes", &[]),
     ("berth-images", &["berth-wire"]),
     ("berth-registry", &["berth-tls", "berth-wire"]),
     (
@@ -119,6 +120,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-scheduler",
             "berth-sdk",
             "berth-tls",
+            "berth-volumes",
             "berth-wire",
         ],
     ),
@@ -179,6 +181,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-relay",
             "berth-discovery",
             "berth-cluster",
+            "berth-volumes",
         ],
     ),
     ("clap", &["berth"]),

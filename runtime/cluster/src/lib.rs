@@ -19,7 +19,6 @@
 //! | `membership` | the heartbeat, admitting hosts, the peer server, the roles of stores |
 //! | `network` | this host's part in the cluster network |
 //! | `agent` | runs the containers and tasks that are placed on this host, and moves its volumes |
-//! | `volume_copy` | copies and verifies the files of volumes |
 //! | `secrets` | encrypts secrets and configs, and writes them to a tmpfs for tasks |
 //! | `transport` | TLS and HTTP between hosts, calls of engines, the gateway's relay |
 //! | `schedule` | runs this host's scheduler |
@@ -46,17 +45,17 @@ mod schedule;
 mod secrets;
 mod state;
 mod transport;
-mod volume_copy;
 
 pub use api::{Api, check_label};
 pub use berth_scheduler::Feature;
 pub use berth_scheduler::grants;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::writes_after_restore;
+pub use berth_volumes::VolumeSettings;
 pub use cluster::{Cluster, ClusterSettings, is_cloned_host, startup_store_role};
 pub use error::ClusterError;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
-pub use local_engine::{EngineFuture, LocalEngine, VolumeSettings, VolumeUsers};
+pub use local_engine::{EngineFuture, LocalEngine, VolumeUsers};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};
 pub use membership::store_flags::{ClientPorts, host_prefix};
 pub use secrets::detach_task_files;

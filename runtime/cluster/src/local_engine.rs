@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use berth_scheduler::volumes::mover::Mark;
-use serde::{Deserialize, Serialize};
+use berth_volumes::VolumeSettings;
 use tokio::sync::watch;
 
 /// The result of an asynchronous call of the [`LocalEngine`].
@@ -16,19 +16,6 @@ pub type EngineFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send
 
 /// The IDs of the containers, running or not, that mount each volume.
 pub type VolumeUsers = BTreeMap<String, BTreeSet<String>>;
-
-/// What defines a volume, apart from its files.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct VolumeSettings {
-    /// The volume's name.
-    pub name: String,
-    /// Its labels.
-    pub labels: BTreeMap<String, String>,
-    /// Whether the name was generated.
-    pub is_anonymous: bool,
-    /// Whether it has driver options, which mount its files from elsewhere.
-    pub has_options: bool,
-}
 
 /// The engine in this process. The methods that return an [`io::Result`] block on the disk.
 pub trait LocalEngine: Debug + Send + Sync {

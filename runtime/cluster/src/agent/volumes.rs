@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::volumes::mover::{LocalVolumes, Mark, MoverStep, plan_steps};
+use berth_volumes::pause;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, watch};
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +17,6 @@ use super::{AgentState, RETRY_INTERVAL, commit_transaction};
 use crate::error::ClusterError;
 use crate::local_engine::LocalEngine;
 use crate::state::view::View;
-use crate::volume_copy::pause;
 pub(crate) use incoming::receive;
 use outgoing::Outgoing;
 

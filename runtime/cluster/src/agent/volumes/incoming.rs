@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::volumes::{MovePhase, VolumeMove};
+use berth_volumes::{Connection, Offer, Receiver, check_space};
 
 use super::run_blocking;
 use crate::agent::{AgentState, images};
 use crate::local_engine::LocalEngine;
 use crate::state::view::View;
 use crate::transport::tls::Duplex;
-use crate::volume_copy::{Connection, Offer, Receiver, check_space};
 
 /// How long this host's view may lag behind the source's. Then the offer is rejected.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,15 +8,15 @@ use std::time::Duration;
 use berth_discovery::announce::SHORT_ID_LEN;
 use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::mover::Transfer;
+use berth_volumes::{Connection, Control, Offer, Sender, VolumeSettings, pause};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::run_blocking;
 use crate::agent::AgentState;
-use crate::local_engine::{LocalEngine, VolumeSettings, VolumeUsers};
+use crate::local_engine::{LocalEngine, VolumeUsers};
 use crate::transport::tls::PeerService;
-use crate::volume_copy::{Connection, Control, Offer, Sender, pause};
 
 /// How often the progress is reported. Each report is a write that every host receives.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
 
-use super::blocks::{Block, BlockReader};
-use super::control::Control;
-use super::pause;
-use super::protocol::{Change, Channel};
-use super::walk::Entry;
+use crate::blocks::{Block, BlockReader};
+use crate::control::Control;
+use crate::pause;
+use crate::protocol::{Change, Channel};
+use crate::walk::Entry;
 
 /// A later write cannot get the same ctime as one of this age, even where timestamps count whole seconds.
 const MIN_SETTLED_AGE: Duration = Duration::from_secs(2);
@@ -21,7 +21,7 @@ const XFS_SUPER_MAGIC: FsType = FsType(0x5846_5342);
 
 /// Whether every write after an `fdatasync` changes a file's ctime. On these file systems, writeback write-protects
 /// mapped pages, so that even a store to memory does. On tmpfs, for example, it does not.
-pub(super) fn has_reliable_timestamps(directory: &Path) -> bool {
+pub(crate) fn has_reliable_timestamps(directory: &Path) -> bool {
     statfs(directory)
         .is_ok_and(|found| [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC].contains(&found.filesystem_type()))
 }
@@ -54,8 +54,8 @@ impl Stamp {
 
 /// What the target has of a file. This stays true if the inode's number is reused for another file.
 #[derive(Debug, Default)]
-pub(super) struct SentContents {
-    pub(super) blocks: Vec<Block>,
+pub(crate) struct SentContents {
+    pub(crate) blocks: Vec<Block>,
     /// The stamp before the last read, if that was complete.
     stamp: Option<Stamp>,
     /// Whether the same stamp proves that the contents are the same.
@@ -63,18 +63,18 @@ pub(super) struct SentContents {
 }
 
 /// Sends the files of one pass.
-pub(super) struct ContentSender<'a, S> {
-    pub(super) channel: &'a mut Channel<S>,
-    pub(super) reader: &'a mut BlockReader,
-    pub(super) control: &'a Control,
+pub(crate) struct ContentSender<'a, S> {
+    pub(crate) channel: &'a mut Channel<S>,
+    pub(crate) reader: &'a mut BlockReader,
+    pub(crate) control: &'a Control,
     /// Whether the files are in use, and may shrink.
-    pub(super) is_live: bool,
-    pub(super) sent_bytes: u64,
+    pub(crate) is_live: bool,
+    pub(crate) sent_bytes: u64,
 }
 
 impl<S: Read + Write> ContentSender<'_, S> {
     /// Brings the target's object up to date. `now` is given if timestamps may spare later passes the read.
-    pub(super) fn send(
+    pub(crate) fn send(
         &mut self,
         entry: &Entry<'_>,
         object: u64,

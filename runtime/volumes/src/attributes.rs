@@ -9,8 +9,8 @@ use rustix::buffer::spare_capacity;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 
-use super::encoding::{Decoder, Encoder};
-use super::walk::{Entry, proc_path};
+use crate::encoding::{Decoder, Encoder};
+use crate::walk::{Entry, proc_path};
 
 /// The kernel's limit for a list of extended attributes, and for each value.
 const MAX_XATTR_BYTES: usize = 64 << 10;
@@ -21,7 +21,7 @@ const HOST_XATTRS: [&[u8]; 3] = [b"security.selinux", b"trusted.SGI_ACL_FILE", b
 type Time = (i64, i64);
 
 #[derive(Debug)]
-pub(super) struct Attributes {
+pub(crate) struct Attributes {
     /// Includes the type.
     mode: u32,
     user: u32,
@@ -36,7 +36,7 @@ pub(super) struct Attributes {
 }
 
 impl Attributes {
-    pub(super) fn read(entry: &Entry<'_>) -> io::Result<Self> {
+    pub(crate) fn read(entry: &Entry<'_>) -> io::Result<Self> {
         let (metadata, path) = (&entry.metadata, proc_path(&entry.handle));
         let mut xattrs = BTreeMap::new();
         for name in xattr_names(&path)? {
@@ -64,19 +64,19 @@ impl Attributes {
     }
 
     /// For comparisons: reading a directory or a symlink changes its access time.
-    pub(super) fn without_access_time(self) -> Self {
+    pub(crate) fn without_access_time(self) -> Self {
         Self {
             accessed: (0, 0),
             ..self
         }
     }
 
-    pub(super) fn file_type(&self) -> FileType {
+    pub(crate) fn file_type(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }
 
     /// Creates a symlink, a device, a FIFO or a socket.
-    pub(super) fn create_special(&self, directory: &File, name: &str) -> io::Result<()> {
+    pub(crate) fn create_special(&self, directory: &File, name: &str) -> io::Result<()> {
         if self.file_type() == FileType::Symlink {
             rustix::fs::symlinkat(self.target.as_slice(), directory, name)?;
         } else {
@@ -86,7 +86,7 @@ impl Attributes {
     }
 
     /// The owner comes first, since changing it clears the setuid bit and capabilities.
-    pub(super) fn apply(&self, handle: &File) -> io::Result<()> {
+    pub(crate) fn apply(&self, handle: &File) -> io::Result<()> {
         let path = proc_path(handle);
         std::os::unix::fs::chown(&path, Some(self.user), Some(self.group))?;
         // A new inode may have inherited an ACL from the engine's directory.
@@ -111,7 +111,7 @@ impl Attributes {
         Ok(rustix::fs::utimensat(CWD, &path, &times, AtFlags::empty())?)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = Encoder(&mut bytes);
         out.number(self.mode.into())
@@ -128,7 +128,7 @@ impl Attributes {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> io::Result<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
         let mut fields = Decoder(bytes);
         let mut attributes = Self {
             mode: fields.number()?,

@@ -7,14 +7,14 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256};
 
-use super::attributes::Attributes;
-use super::blocks::Block;
-use super::control::Control;
-use super::encoding::Encoder;
-use super::walk::{Inode, Visit, Walk, inode_of};
+use crate::attributes::Attributes;
+use crate::blocks::Block;
+use crate::control::Control;
+use crate::encoding::Encoder;
+use crate::walk::{Inode, Visit, Walk, inode_of};
 
 /// Digests names, attributes, hard links, sizes and the known hashes of each file's blocks.
-pub(super) fn digest_tree<'a>(
+pub(crate) fn digest_tree<'a>(
     root: &Path,
     control: &Control,
     blocks_of: impl Fn(Inode) -> Option<&'a [Block]>,

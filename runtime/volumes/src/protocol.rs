@@ -1,14 +1,14 @@
 //! The frames of `berth-volume/1`: an [`Offer`], then [`Request`]s. The receiver responds only to the offer, to `Sync`
 //! and to `Verify`, or at any time with an error, after which it closes the connection.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::attributes::Attributes;
-use super::blocks::CHUNK_BYTES;
-use super::encoding::{Decoder, Encoder, protocol_error};
-use crate::local_engine::VolumeSettings;
+use crate::attributes::Attributes;
+use crate::blocks::CHUNK_BYTES;
+use crate::encoding::{Decoder, Encoder, protocol_error};
 
 /// Enough for a chunk and its header. A longer frame fails the copy.
 const MAX_FRAME_BYTES: usize = CHUNK_BYTES + 64;
@@ -16,19 +16,34 @@ const MAX_FRAME_BYTES: usize = CHUNK_BYTES + 64;
 const BATCH_BYTES: usize = 128 << 10;
 const LENGTH_BYTES: usize = size_of::<u64>();
 
+/// What defines a volume, apart from its files.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct VolumeSettings {
+    /// The volume's name.
+    pub name: String,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// Whether the name was generated.
+    pub is_anonymous: bool,
+    /// Whether it has driver options, which mount its files from elsewhere.
+    pub has_options: bool,
+}
+
 /// What the source is about to send.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Offer {
-    pub(crate) move_id: String,
-    pub(crate) volumes: Vec<VolumeSettings>,
+pub struct Offer {
+    /// The move that the copy belongs to.
+    pub move_id: String,
+    /// The volumes, in the order in which requests select them.
+    pub volumes: Vec<VolumeSettings>,
     /// The owner of the files of a container's root, under `--userns-remap`.
-    pub(crate) remapped_root: Option<(u32, u32)>,
+    pub remapped_root: Option<(u32, u32)>,
     /// The size of all files without their holes. Both sides derive the block size from it.
-    pub(crate) total_bytes: u64,
+    pub total_bytes: u64,
 }
 
 #[derive(Debug)]
-pub(super) enum Request<'a> {
+pub(crate) enum Request<'a> {
     /// Selects the volume to change, by its position in the offer.
     Select(usize),
     Change(Change<'a>),
@@ -40,7 +55,7 @@ pub(super) enum Request<'a> {
 
 /// A change to the selected volume. An *object* is an inode other than a directory, under a number.
 #[derive(Debug)]
-pub(super) enum Change<'a> {
+pub(crate) enum Change<'a> {
     /// Opens or creates a regular file and sets its size. Its `Data` and `Hole`s follow in ascending order.
     Open { object: u64, size: u64 },
     /// Consecutive blocks.
@@ -116,17 +131,17 @@ impl<'a> Request<'a> {
 }
 
 /// The body of the receiver's response, or its error message.
-pub(super) type Response = Result<Vec<u8>, String>;
+pub(crate) type Response = Result<Vec<u8>, String>;
 
 /// Reads and writes frames, each of which starts with its length.
-pub(super) struct Channel<S> {
+pub(crate) struct Channel<S> {
     stream: BufReader<S>,
     input: Vec<u8>,
     output: Vec<u8>,
 }
 
 impl<S: Read + Write> Channel<S> {
-    pub(super) fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Self {
             stream: BufReader::with_capacity(BATCH_BYTES, stream),
             input: Vec::new(),
@@ -134,28 +149,28 @@ impl<S: Read + Write> Channel<S> {
         }
     }
 
-    pub(super) fn send_offer(&mut self, offer: &Offer) -> io::Result<()> {
+    pub(crate) fn send_offer(&mut self, offer: &Offer) -> io::Result<()> {
         let text = serde_json::to_vec(offer)?;
         self.write_frame(|out| out.0.extend_from_slice(&text))
     }
 
-    pub(super) fn receive_offer(&mut self) -> io::Result<Offer> {
+    pub(crate) fn receive_offer(&mut self) -> io::Result<Offer> {
         Ok(serde_json::from_slice(self.read_frame()?)?)
     }
 
-    pub(super) fn send(&mut self, request: &Request<'_>) -> io::Result<()> {
+    pub(crate) fn send(&mut self, request: &Request<'_>) -> io::Result<()> {
         self.write_frame(|out| request.encode(out))
     }
 
-    pub(super) fn send_change(&mut self, change: Change<'_>) -> io::Result<()> {
+    pub(crate) fn send_change(&mut self, change: Change<'_>) -> io::Result<()> {
         self.send(&Request::Change(change))
     }
 
-    pub(super) fn receive(&mut self) -> io::Result<Request<'_>> {
+    pub(crate) fn receive(&mut self) -> io::Result<Request<'_>> {
         Request::decode(Decoder(self.read_frame()?))
     }
 
-    pub(super) fn respond(&mut self, response: &Response) -> io::Result<()> {
+    pub(crate) fn respond(&mut self, response: &Response) -> io::Result<()> {
         self.write_frame(|out| {
             match response {
                 Ok(body) => out.number(0).bytes(body),
@@ -165,7 +180,7 @@ impl<S: Read + Write> Channel<S> {
         self.flush()
     }
 
-    pub(super) fn receive_response(&mut self) -> io::Result<Response> {
+    pub(crate) fn receive_response(&mut self) -> io::Result<Response> {
         let mut fields = Decoder(self.read_frame()?);
         Ok(match (fields.number::<u64>()?, fields.bytes()?) {
             (0, body) => Ok(body.to_vec()),
@@ -173,7 +188,7 @@ impl<S: Read + Write> Channel<S> {
         })
     }
 
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.stream.get_mut().write_all(&self.output)?;
         self.output.clear();
         self.stream.get_mut().flush()

@@ -11,6 +11,7 @@
 //!
 //! Live passes know no names, so renames, links and changes of type cannot confuse them. Both sides are blocking code
 //! over `Read + Write`; [`Connection`] joins them to the network. Any error ends the copy.
+#![forbid(unsafe_code)]
 
 mod attributes;
 mod blocks;
@@ -19,19 +20,19 @@ mod contents;
 mod control;
 mod digest;
 mod encoding;
-pub(crate) mod pause;
+pub mod pause;
 mod protocol;
 mod receiver;
 mod sender;
 mod staging;
 mod walk;
 
-pub(crate) use connection::Connection;
-pub(crate) use control::Control;
-pub(crate) use protocol::Offer;
-pub(crate) use receiver::Receiver;
-pub(crate) use sender::Sender;
-pub(crate) use staging::check_space;
+pub use connection::Connection;
+pub use control::Control;
+pub use protocol::{Offer, VolumeSettings};
+pub use receiver::Receiver;
+pub use sender::Sender;
+pub use staging::check_space;
 
 #[cfg(test)]
 mod tests;

@@ -4,18 +4,19 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::blocks::BlockReader;
-use super::control::Control;
-use super::encoding::protocol_error;
-use super::pause;
-use super::protocol::{Change, Channel, Offer, Request};
-use super::staging::StagedVolume;
+use crate::blocks::BlockReader;
+use crate::control::Control;
+use crate::encoding::protocol_error;
+use crate::pause;
+use crate::protocol::{Change, Channel, Offer, Request};
+use crate::staging::StagedVolume;
 
 /// The disk is synced after this much data. Gigabytes at once would stall the store's log on the same disk.
 const MAX_UNSYNCED_BYTES: usize = 64 << 20;
 
 /// The target's side of a copy. All methods block.
-pub(crate) struct Receiver<S> {
+#[expect(missing_debug_implementations, reason = "its buffers hold users' data")]
+pub struct Receiver<S> {
     channel: Channel<S>,
     control: Arc<Control>,
     offer: Offer,
@@ -23,7 +24,7 @@ pub(crate) struct Receiver<S> {
 
 impl<S: Read + Write> Receiver<S> {
     /// Waits for the offer.
-    pub(crate) fn new(stream: S, control: Arc<Control>) -> io::Result<Self> {
+    pub fn new(stream: S, control: Arc<Control>) -> io::Result<Self> {
         let mut channel = Channel::new(stream);
         let offer = channel.receive_offer()?;
         Ok(Self {
@@ -33,13 +34,14 @@ impl<S: Read + Write> Receiver<S> {
         })
     }
 
-    pub(crate) fn offer(&self) -> &Offer {
+    /// What the sender is about to copy.
+    pub fn offer(&self) -> &Offer {
         &self.offer
     }
 
     /// Receives into `roots`: empty data directories on one file system, in the order of the offer, or the reason to
     /// reject it. The sender gets any error too.
-    pub(crate) fn run(mut self, roots: io::Result<Vec<PathBuf>>) -> io::Result<()> {
+    pub fn run(mut self, roots: io::Result<Vec<PathBuf>>) -> io::Result<()> {
         let result = roots.and_then(|roots| self.receive(roots));
         if let Err(error) = &result {
             let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);

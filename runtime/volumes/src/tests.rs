@@ -12,11 +12,11 @@ use std::sync::Arc;
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, XattrFlags};
 use tempfile::TempDir;
 
-use super::blocks::{BlockReader, CHUNK_BYTES};
-use super::protocol::{Change, Channel};
-use super::staging::StagedVolume;
-use super::walk::MAX_DEPTH;
-use super::{Connection, Offer, Receiver, Sender, check_space};
+use crate::blocks::{BlockReader, CHUNK_BYTES};
+use crate::protocol::{Change, Channel};
+use crate::staging::StagedVolume;
+use crate::walk::MAX_DEPTH;
+use crate::{Connection, Offer, Receiver, Sender, check_space};
 
 fn volume() -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::attributes::Attributes;
-use super::blocks::BlockReader;
-use super::contents::{ContentSender, SentContents, has_reliable_timestamps};
-use super::control::Control;
-use super::digest::digest_tree;
-use super::protocol::{Change, Channel, Offer, Request};
-use super::walk::{Entry, Inode, Visit, Walk, inode_of};
+use crate::attributes::Attributes;
+use crate::blocks::BlockReader;
+use crate::contents::{ContentSender, SentContents, has_reliable_timestamps};
+use crate::control::Control;
+use crate::digest::digest_tree;
+use crate::protocol::{Change, Channel, Offer, Request};
+use crate::walk::{Entry, Inode, Visit, Walk, inode_of};
 
 /// After this many live passes the users stop, however much they still change.
 const MAX_LIVE_PASSES: usize = 5;
@@ -23,7 +23,8 @@ const SMALL_PASS_BYTES: u64 = 32 << 20;
 const SECTOR_BYTES: u64 = 512;
 
 /// The source's side of a copy. All methods block.
-pub(crate) struct Sender<S> {
+#[expect(missing_debug_implementations, reason = "its buffers hold users' data")]
+pub struct Sender<S> {
     channel: Channel<S>,
     reader: BlockReader,
     control: Arc<Control>,
@@ -33,7 +34,7 @@ pub(crate) struct Sender<S> {
 
 impl<S: Read + Write> Sender<S> {
     /// Measures the volumes, whose data directories are in the order of the offer.
-    pub(crate) fn new(stream: S, roots: Vec<PathBuf>, control: Arc<Control>) -> io::Result<Self> {
+    pub fn new(stream: S, roots: Vec<PathBuf>, control: Arc<Control>) -> io::Result<Self> {
         let total_bytes = measure(&roots, &control)?;
         Ok(Self {
             channel: Channel::new(stream),
@@ -45,17 +46,17 @@ impl<S: Read + Write> Sender<S> {
     }
 
     /// The size that the offer must state.
-    pub(crate) fn total_bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
 
     /// Copies the volumes while they are in use, until few changes are left.
-    pub(crate) fn copy_live(&mut self, offer: &Offer) -> io::Result<()> {
+    pub fn copy_live(&mut self, offer: &Offer) -> io::Result<()> {
         self.run_live_passes(offer).map_err(|error| self.find_cause(error))
     }
 
     /// Copies the rest, which nothing may change any more. On success the target has an equal, durable copy.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         self.send_pass(false)
             .and_then(|_| self.verify())
             .map_err(|error| self.find_cause(error))

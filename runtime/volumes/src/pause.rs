@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::control::Control;
+use crate::control::Control;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -20,14 +20,15 @@ fn reach(point: &str) -> Option<PathBuf> {
     (path.exists() && File::create(path.with_extension("reached")).is_ok()).then_some(path)
 }
 
-pub(crate) async fn wait_at(point: &str) {
+/// Returns at once, unless a test holds `point`.
+pub async fn wait_at(point: &str) {
     let Some(path) = reach(point) else { return };
     while path.exists() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-pub(super) fn block_at(point: &str, control: &Control) {
+pub(crate) fn block_at(point: &str, control: &Control) {
     let Some(path) = reach(point) else { return };
     while path.exists() && control.check().is_ok() {
         std::thread::sleep(POLL_INTERVAL);

@@ -14,27 +14,27 @@ const MIN_BLOCK_BYTES: usize = 8 << 10;
 /// Both hosts keep each [`Block`] in memory. A move that would have more uses larger blocks, up to a chunk.
 const MAX_BLOCKS: u64 = 8 << 20;
 /// How much of a file is read at once.
-pub(super) const CHUNK_BYTES: usize = 4 << 20;
+pub(crate) const CHUNK_BYTES: usize = 4 << 20;
 /// From this size on, a second thread saves more than it costs.
 const MIN_PARALLEL_BYTES: usize = 1 << 20;
 const HASH_BYTES: usize = 16;
 
 /// A block that is not entirely a hole. The last one of a file may be short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Block {
-    pub(super) offset: u64,
+pub(crate) struct Block {
+    pub(crate) offset: u64,
     /// The first half of its SHA-256.
-    pub(super) hash: [u8; HASH_BYTES],
+    pub(crate) hash: [u8; HASH_BYTES],
 }
 
-pub(super) struct BlockReader {
-    pub(super) block_bytes: usize,
+pub(crate) struct BlockReader {
+    pub(crate) block_bytes: usize,
     buffer: Vec<u8>,
 }
 
 impl BlockReader {
     /// Chooses the block size for a move of `total_bytes`.
-    pub(super) fn new(total_bytes: u64) -> Self {
+    pub(crate) fn new(total_bytes: u64) -> Self {
         let mut block_bytes = MIN_BLOCK_BYTES;
         while block_bytes < CHUNK_BYTES && total_bytes > MAX_BLOCKS * block_bytes as u64 {
             block_bytes *= 2;
@@ -46,7 +46,7 @@ impl BlockReader {
     }
 
     /// The first run of blocks with data in `range`, which starts at a block.
-    pub(super) fn next_extent(&self, file: &File, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
+    pub(crate) fn next_extent(&self, file: &File, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
         if range.is_empty() {
             return Ok(None);
         }
@@ -66,7 +66,7 @@ impl BlockReader {
 
     /// Reads the first chunk of `range`, and returns it with the hashes of those very bytes. Fails with `UnexpectedEof`
     /// if the file is too short.
-    pub(super) fn read(&mut self, file: &File, range: Range<u64>) -> io::Result<(&[u8], Vec<Block>)> {
+    pub(crate) fn read(&mut self, file: &File, range: Range<u64>) -> io::Result<(&[u8], Vec<Block>)> {
         let length = usize::try_from(range.end - range.start).map_or(CHUNK_BYTES, |length| length.min(CHUNK_BYTES));
         let (chunk, block_bytes) = (&mut self.buffer[..length], self.block_bytes);
         let blocks = if length < MIN_PARALLEL_BYTES {

@@ -12,9 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::control::Control;
-use super::encoding::protocol_error;
-use crate::transport::tls::Duplex;
+use crate::control::Control;
+use crate::encoding::protocol_error;
 
 /// A peer that sends nothing for this long, not even a keep-alive, fails the copy.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -25,14 +24,14 @@ const CANCELLED: &str = "the copy was cancelled";
 
 /// The relay of one copy. When it ends or is dropped, the socket closes and the copy is cancelled.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     control: Arc<Control>,
     relay: JoinSet<()>,
 }
 
 impl Connection {
     /// Also returns the blocking socket.
-    pub(crate) fn start(peer: Box<dyn Duplex>) -> io::Result<(Self, UnixStream)> {
+    pub fn start(peer: impl AsyncRead + AsyncWrite + Send + 'static) -> io::Result<(Self, UnixStream)> {
         let (socket, local) = UnixStream::pair()?;
         local.set_nonblocking(true)?;
         let mut local = tokio::net::UnixStream::from_std(local)?;
@@ -55,12 +54,13 @@ impl Connection {
         Ok((Self { control, relay }, socket))
     }
 
-    pub(crate) fn control(&self) -> Arc<Control> {
+    /// The control to pass to the sender or receiver on the socket.
+    pub fn control(&self) -> Arc<Control> {
         Arc::clone(&self.control)
     }
 
     /// Waits until the peer has closed the connection or is lost, and returns the reason.
-    pub(crate) async fn closed(&mut self) -> io::Error {
+    pub async fn closed(&mut self) -> io::Error {
         self.relay.join_next().await;
         io::Error::other(self.control.cancel(CANCELLED))
     }

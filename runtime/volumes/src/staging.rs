@@ -13,12 +13,12 @@ use std::path::PathBuf;
 
 use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
 
-use super::blocks::{Block, BlockReader};
-use super::control::Control;
-use super::digest::digest_tree;
-use super::encoding::protocol_error;
-use super::protocol::Change;
-use super::walk::{Inode, MAX_DEPTH, MAX_ENTRIES, inode_of, open_handle};
+use crate::blocks::{Block, BlockReader};
+use crate::control::Control;
+use crate::digest::digest_tree;
+use crate::encoding::protocol_error;
+use crate::protocol::Change;
+use crate::walk::{Inode, MAX_DEPTH, MAX_ENTRIES, inode_of, open_handle};
 
 const OBJECTS_DIR: &str = "objects";
 /// The target's store and containers need space too. A copy that would leave less fails.
@@ -27,7 +27,7 @@ const MIN_FREE_BYTES: u64 = 64 << 20;
 const MAX_FILES: usize = 2 * MAX_ENTRIES;
 
 /// Fails with `StorageFull` unless the file system of `file` can take `bytes` more.
-pub(crate) fn check_space(file: &File, bytes: u64) -> io::Result<()> {
+pub fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     let space = rustix::fs::fstatvfs(file)?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     // A tmpfs without a limit reports no blocks at all.
@@ -39,7 +39,7 @@ pub(crate) fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }
 
-pub(super) struct StagedVolume {
+pub(crate) struct StagedVolume {
     root: PathBuf,
     objects: File,
     /// The regular files other than the open one, by object, with the hashes that were read back from them.
@@ -50,7 +50,7 @@ pub(super) struct StagedVolume {
 }
 
 impl StagedVolume {
-    pub(super) fn create(root: PathBuf) -> io::Result<Self> {
+    pub(crate) fn create(root: PathBuf) -> io::Result<Self> {
         let objects = root.with_file_name(OBJECTS_DIR);
         DirBuilder::new().mode(0o700).create(&objects)?;
         Ok(Self {
@@ -62,7 +62,7 @@ impl StagedVolume {
         })
     }
 
-    pub(super) fn apply(&mut self, change: &Change<'_>, reader: &mut BlockReader) -> io::Result<()> {
+    pub(crate) fn apply(&mut self, change: &Change<'_>, reader: &mut BlockReader) -> io::Result<()> {
         if !matches!(change, Change::Data { .. } | Change::Hole { .. }) {
             self.close_file();
         }
@@ -95,12 +95,12 @@ impl StagedVolume {
     }
 
     /// Also reports any failed writeback since the volume was created.
-    pub(super) fn sync_file_system(&self) -> io::Result<()> {
+    pub(crate) fn sync_file_system(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(&self.objects)?)
     }
 
     /// Leaves only the tree, and returns its digest.
-    pub(super) fn finish(&mut self, control: &Control) -> io::Result<Vec<u8>> {
+    pub(crate) fn finish(&mut self, control: &Control) -> io::Result<Vec<u8>> {
         fs::remove_dir_all(self.root.with_file_name(OBJECTS_DIR))?;
         let files: HashMap<Inode, Vec<Block>> = std::mem::take(&mut self.files).into_values().collect();
         digest_tree(&self.root, control, |inode| files.get(&inode).map(Vec::as_slice))

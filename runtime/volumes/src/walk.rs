@@ -14,24 +14,24 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use super::control::Control;
+use crate::control::Control;
 
 /// Both hosts keep a record of each file in memory. A move with more entries fails.
-pub(super) const MAX_ENTRIES: usize = 2_000_000;
+pub(crate) const MAX_ENTRIES: usize = 2_000_000;
 /// Each level holds a descriptor and a stack frame. A move with deeper directories fails.
-pub(super) const MAX_DEPTH: usize = 256;
+pub(crate) const MAX_DEPTH: usize = 256;
 /// An error ends up in the store, so a longer path in it is cut.
 const MAX_PATH_CHARS: usize = 512;
 
 /// A device and an inode number; the subvolumes of Btrfs reuse the latter.
-pub(super) type Inode = (u64, u64);
+pub(crate) type Inode = (u64, u64);
 
-pub(super) fn inode_of(metadata: &Metadata) -> Inode {
+pub(crate) fn inode_of(metadata: &Metadata) -> Inode {
     (metadata.dev(), metadata.ino())
 }
 
 /// Opens an entry of any type with `O_PATH`.
-pub(super) fn open_handle(directory: &File, name: &[u8]) -> io::Result<File> {
+pub(crate) fn open_handle(directory: &File, name: &[u8]) -> io::Result<File> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match rustix::fs::openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
         Err(Errno::XDEV) => Err(io::Error::other("a mount inside a volume cannot move")),
@@ -40,12 +40,12 @@ pub(super) fn open_handle(directory: &File, name: &[u8]) -> io::Result<File> {
 }
 
 /// A path that resolves to exactly the inode of `handle`, even if that is a symlink.
-pub(super) fn proc_path(handle: &File) -> String {
+pub(crate) fn proc_path(handle: &File) -> String {
     format!("/proc/self/fd/{}", handle.as_raw_fd())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Visit {
+pub(crate) enum Visit {
     /// A directory other than the root, before its entries.
     Enter,
     /// Any directory, after its entries.
@@ -54,11 +54,11 @@ pub(super) enum Visit {
     Leaf,
 }
 
-pub(super) struct Entry<'a> {
+pub(crate) struct Entry<'a> {
     /// Empty for the root.
-    pub(super) name: &'a [u8],
-    pub(super) handle: File,
-    pub(super) metadata: Metadata,
+    pub(crate) name: &'a [u8],
+    pub(crate) handle: File,
+    pub(crate) metadata: Metadata,
 }
 
 impl<'a> Entry<'a> {
@@ -71,7 +71,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Opens an entry for reading. It must be a regular file.
-    pub(super) fn open(&self) -> io::Result<File> {
+    pub(crate) fn open(&self) -> io::Result<File> {
         let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::CLOEXEC;
         Ok(File::from(rustix::fs::open(
             proc_path(&self.handle),
@@ -82,7 +82,7 @@ impl<'a> Entry<'a> {
 }
 
 /// One pass over the volumes of a move.
-pub(super) struct Walk<'a> {
+pub(crate) struct Walk<'a> {
     control: &'a Control,
     /// Whether the volumes are in use, so that entries may vanish.
     is_live: bool,
@@ -92,7 +92,7 @@ pub(super) struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    pub(super) fn new(control: &'a Control, is_live: bool) -> Self {
+    pub(crate) fn new(control: &'a Control, is_live: bool) -> Self {
         Self {
             control,
             is_live,
@@ -102,7 +102,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Visits one volume depth first, in the order of the names' bytes. An error names its entry.
-    pub(super) fn run(
+    pub(crate) fn run(
         &mut self,
         root: &Path,
         mut visit: impl FnMut(Visit, &Entry<'_>) -> io::Result<()>,
