@@ -64,6 +64,27 @@ fn unused_request_bodies_are_drained() {
     ]);
 }
 
+/// A server that closes with unread input resets the connection, and the client may lose the response.
+#[test]
+fn body_that_arrives_after_the_response_causes_no_reset() {
+    const BODY_BYTES: usize = 128 << 10;
+    run_against_etcd_and_berth(|member| {
+        if matches!(member.program, ServerProcess::Etcd(_)) {
+            return;
+        }
+        let mut connection = RawConnection::open(member);
+        connection.send(format!(
+            "GET /version HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {BODY_BYTES}\r\n\r\n"
+        ));
+        assert_eq!(connection.read_response("GET").unwrap().status, 200);
+        assert!(connection.read_response("GET").is_none());
+        // After a reset, a write fails.
+        for chunk in vec![b'x'; BODY_BYTES].chunks(1 << 10) {
+            connection.send(chunk);
+        }
+    });
+}
+
 fn chunked_put_request(headers: &str, body: &str) -> String {
     format!(
         "PUT /v2/keys/c HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}Transfer-Encoding: chunked\r\n{headers}\r\n{body}"

@@ -38,6 +38,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-discovery",
             "berth-dns",
             "berth-sdk",
+            "berth-tls",
             "berth-wire",
         ],
     ),

@@ -6,6 +6,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_tls::close_lingering;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::server::conn::http1;
@@ -124,14 +125,19 @@ async fn serve_connection(caller: &Arc<Caller>, stream: TcpStream, _slot: Option
             Ok(store) => grpc::pipe(&caller.rate, stream, store).await,
             Err(error) => drop(timeout(REJECTION_TIMEOUT, grpc::reject(caller, stream, &error)).await),
         },
-        Some((false, stream)) => {
+        Some((false, mut stream)) => {
             let upstream = &Upstream::default();
             let service =
                 service_fn(
                     |request| async move { Ok::<_, Infallible>(routes::respond(caller, upstream, request).await) },
                 );
             // An error is the client's, or means that it has gone.
-            drop(http1_server().serve_connection(TokioIo::new(stream), service).await);
+            drop(
+                http1_server()
+                    .serve_connection(TokioIo::new(&mut stream), service)
+                    .await,
+            );
+            close_lingering(stream).await;
         }
     }
 }
@@ -142,7 +148,7 @@ async fn reject(caller: &Caller, stream: TcpStream, error: KeysError) {
         match detect_protocol(stream).await {
             None => {}
             Some((true, stream)) => grpc::reject(caller, stream, &error).await,
-            Some((false, stream)) => {
+            Some((false, mut stream)) => {
                 let error = &error;
                 let service =
                     service_fn(
@@ -151,9 +157,10 @@ async fn reject(caller: &Caller, stream: TcpStream, error: KeysError) {
                 drop(
                     http1_server()
                         .keep_alive(false)
-                        .serve_connection(TokioIo::new(stream), service)
+                        .serve_connection(TokioIo::new(&mut stream), service)
                         .await,
                 );
+                close_lingering(stream).await;
             }
         }
     };

@@ -2,19 +2,14 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::ServerConfig;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// Time and byte limits for draining a rejected connection. Closing with unread data sends a TCP reset, which
-/// can discard the error response.
-const LINGER_TIME: Duration = Duration::from_secs(1);
-const LINGER_BYTES: usize = 64 << 10;
+use crate::close_lingering;
 
 /// Response to plain HTTP on a TLS port. The text matches Go's HTTP server.
 const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
@@ -38,14 +33,15 @@ pub enum TlsAcceptError {
 ///
 /// # Errors
 /// If the client disconnects or sends plain HTTP.
-pub async fn reject_plain_http(socket: TcpStream) -> Result<TcpStream, TlsAcceptError> {
+pub async fn reject_plain_http(mut socket: TcpStream) -> Result<TcpStream, TlsAcceptError> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
         return Err(TlsAcceptError::Io(io::ErrorKind::UnexpectedEof.into()));
     }
     // An HTTP request starts with an uppercase method name, a TLS handshake with byte 22.
     if first[0].is_ascii_uppercase() {
-        send_and_drain(socket, PLAIN_HTTP_RESPONSE).await;
+        socket.write_all(PLAIN_HTTP_RESPONSE).await?;
+        close_lingering(socket).await;
         return Err(TlsAcceptError::Plain);
     }
     Ok(socket)
@@ -59,28 +55,10 @@ pub async fn accept_tls(socket: TcpStream, config: Arc<ServerConfig>) -> Result<
     match TlsAcceptor::from(config).accept(socket).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, socket)) => {
-            send_and_drain(socket, &[]).await;
+            close_lingering(socket).await;
             Err(TlsAcceptError::Handshake(error))
         }
     }
-}
-
-/// Sends a final message, then drains the connection before closing so that the message is delivered.
-async fn send_and_drain(mut socket: TcpStream, message: &[u8]) {
-    let drain = async {
-        socket.write_all(message).await?;
-        socket.shutdown().await?;
-        let (mut bytes, mut remaining) = ([0; 1_024], LINGER_BYTES);
-        while remaining > 0 {
-            match socket.read(&mut bytes).await? {
-                0 => break,
-                count => remaining = remaining.saturating_sub(count),
-            }
-        }
-        Ok::<(), io::Error>(())
-    };
-    // Draining the connection is best effort: errors and timeouts are ignored.
-    drop(timeout(LINGER_TIME, drain).await);
 }
 
 #[cfg(test)]

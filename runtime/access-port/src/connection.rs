@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_access::{Connecting, audit};
-use berth_tls::{PendingAuth, accept_tls, reject_plain_http};
+use berth_tls::{PendingAuth, accept_tls, close_lingering, reject_plain_http};
 use berth_wire::access::{ClientInfo, Identity, Person};
 use http::StatusCode;
 use rustix::net::sockopt;
 use rustls::ServerConfig;
-use tokio::io::{AsyncWriteExt as _, copy, sink, split};
+use tokio::io::{AsyncWriteExt as _, copy, split};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -26,8 +26,6 @@ const MAX_CONNECTIONS_PER_PERSON: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long responses still pass after a grant has ended, so that people can revoke their own.
 const REVOCATION_GRACE_PERIOD: Duration = Duration::from_millis(300);
-/// How long input is discarded after the last response. Closing with unread input could discard that response.
-pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Idle time before TCP keepalive probes start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// How often a half-closed connection is checked for a reset.
@@ -152,7 +150,7 @@ impl Server {
             // Without close_notify, the client would report a TLS fault.
             return timeout(REVOCATION_GRACE_PERIOD, to_client.shutdown()).await?;
         }
-        drop(timeout(LINGER_TIMEOUT, copy(&mut from_client, &mut sink())).await);
+        close_lingering(from_client.unsplit(to_client)).await;
         ended
     }
 }

@@ -2,11 +2,11 @@
 
 use std::io;
 
+use berth_tls::close_lingering;
 use http::{Response, StatusCode};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink};
-use tokio::time::timeout;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::connection::{LINGER_TIMEOUT, Server, TlsStream};
+use crate::connection::{Server, TlsStream};
 
 /// These bound the memory of a gRPC client without a grant. Further or larger calls are reset.
 const MAX_CALLS: u32 = 8;
@@ -36,8 +36,7 @@ impl Server {
             if is_head { "" } else { &body }
         );
         stream.write_all(response.as_bytes()).await?;
-        stream.shutdown().await?;
-        drop(timeout(LINGER_TIMEOUT, copy(&mut stream, &mut sink())).await);
+        close_lingering(stream).await;
         Ok(())
     }
 }

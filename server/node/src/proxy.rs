@@ -245,7 +245,7 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
         sniffed = tokio::time::timeout(HEADER_TIMEOUT, tunnel::detect_http2_preface(socket)) => sniffed.ok().flatten(),
         _ = draining.wait_for(|draining| *draining) => None,
     };
-    let Some((is_grpc, socket)) = sniffed else { return };
+    let Some((is_grpc, mut socket)) = sniffed else { return };
     if is_grpc {
         return tokio::select! {
             () = Box::pin(gateway.tunnel(socket)) => {}
@@ -266,22 +266,22 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
         .header_read_timeout(HEADER_TIMEOUT)
         .max_header_size(MAX_HEADER_BYTES)
         .max_buf_size(crate::http::timeouts::MAX_BUFFER_BYTES)
-        .serve_connection(TokioIo::new(socket), service);
-    let mut connection = pin!(connection);
-    let shutdown = async { drop(draining.wait_for(|draining| *draining).await) };
-    let served = tokio::select! {
-        served = connection.as_mut() => served,
-        () = shutdown => {
-            connection.as_mut().graceful_shutdown();
-            // Limit how long shutdown waits for this connection, because a watch may never end.
-            match tokio::time::timeout(DRAIN_TIMEOUT, connection).await {
-                Ok(served) => served,
-                Err(_) => return,
+        .serve_connection(TokioIo::new(&mut socket), service);
+    let served = {
+        let mut connection = pin!(connection);
+        let shutdown = async { drop(draining.wait_for(|draining| *draining).await) };
+        tokio::select! {
+            served = connection.as_mut() => served,
+            () = shutdown => {
+                connection.as_mut().graceful_shutdown();
+                // Limit how long shutdown waits for this connection, because a watch may never end.
+                return drop(tokio::time::timeout(DRAIN_TIMEOUT, connection).await);
             }
         }
     };
-    if let Err(error) = served {
-        tracing::debug!(%error, "connection ended");
+    match served {
+        Ok(()) => berth_tls::close_lingering(socket).await,
+        Err(error) => tracing::debug!(%error, "connection ended"),
     }
 }
 

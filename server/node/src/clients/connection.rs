@@ -311,6 +311,18 @@ async fn serve_fast_path<S: Socket>(
     }
 }
 
+fn http1_server() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        // Send header names in title case, because some old clients compare them case-sensitively.
+        .title_case_headers(true)
+        // We enforce our own timeouts, which differ for the first request's headers and for idle time between requests.
+        .header_read_timeout(None)
+        .max_header_size(MAX_HEAD_BYTES)
+        .max_buf_size(MAX_BUFFER_BYTES);
+    builder
+}
+
 /// Serves requests with hyper until the connection closes or a streaming response starts, which is returned
 /// with the socket.
 async fn serve_with_hyper<S: Socket>(
@@ -343,14 +355,7 @@ async fn serve_with_hyper<S: Socket>(
             Ok::<_, Infallible>(response)
         }
     });
-    let mut connection = http1::Builder::new()
-        // Send header names in title case, because some old clients compare them case-sensitively.
-        .title_case_headers(true)
-        // We enforce our own timeouts, which differ for the first request's headers and for idle time between requests.
-        .header_read_timeout(None)
-        .max_header_size(MAX_HEAD_BYTES)
-        .max_buf_size(MAX_BUFFER_BYTES)
-        .serve_connection(TokioIo::new(io), service);
+    let mut connection = http1_server().serve_connection(TokioIo::new(io), service);
     let mut timer = pin!(tokio::time::sleep(Duration::from_millis(HEADER_TIMEOUT_MS)));
     let mut last_phase = Phase::Open;
     let mut backlog_entry = None;
@@ -363,7 +368,7 @@ async fn serve_with_hyper<S: Socket>(
                     Metrics::add(&shared.metrics.evicted_connections, 1);
                     return Poll::Ready(None);
                 }
-                next
+                next.map(Some)
             }) => break next?,
             () = timer.as_mut() => match state.next_check() {
                 Some(left) => timer.as_mut().reset(Instant::now() + left),
@@ -384,6 +389,13 @@ async fn serve_with_hyper<S: Socket>(
     };
     let parts = connection.into_parts();
     let mut io = parts.io.into_inner();
+    let Some(response) = response else {
+        // A handler may respond without reading the body. An idle client must not delay a shutdown.
+        if last_phase == Phase::Open {
+            berth_tls::close_lingering(io.socket).await;
+        }
+        return None;
+    };
     // Keep any pipelined requests in order: first the unparsed bytes from hyper's buffer, then the bytes that
     // hyper has not read yet.
     let mut ahead = BytesMut::from(&parts.read_buf[..]);
