@@ -42,7 +42,7 @@ mod events;
 pub(crate) mod filters;
 mod find;
 mod forward;
-mod images;
+pub(crate) mod images;
 mod lists;
 mod merge;
 mod names;

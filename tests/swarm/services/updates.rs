@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use super::*;
+use crate::join::cluster_key_request;
 
 /// Sends requests to port 8080 of every host while `work` runs. They must get exactly these pages, in sorted
 /// order, and no error.
@@ -99,6 +100,29 @@ fn replaced_task_is_deregistered_and_stops_after_its_last_connection() {
     assert!(response.ends_with("\r\n\r\none"), "{response}");
     drop(connection);
     expect_eq(|| old[0].is_alive(), false);
+}
+
+#[test]
+fn deploy_takes_the_last_build_before_its_host_has_reported_it() {
+    let cluster = Fixture::start_berth();
+    let request = |method: &str, key: &str, form: &str| cluster_key_request(cluster.hosts(), method, key, form);
+    let reports = expect_that(
+        || request("GET", "status", "").json()["node"]["nodes"].take(),
+        |reports| reports[2].is_object(),
+    );
+    for report in reports.as_array().unwrap() {
+        let host = report["key"].as_str().unwrap().rsplit('/').next().unwrap();
+        let outdated = report["value"].as_str().unwrap().replace("app:latest", "other:latest");
+        let form = format!("value={}", percent_encode(&outdated));
+        assert_eq!(request("PUT", &format!("status/{host}"), &form).status, 200);
+    }
+    let task = cluster.run_service("web", 1, IDLE).remove(0);
+    let running = cluster.docker_on(
+        task.host.unwrap(),
+        &format!("inspect -f {{{{.Image}}}} {}", task.container),
+    );
+    // The last host has imported its image last.
+    assert_eq!(running.ok(), cluster.docker_on(2, "image inspect -f {{.Id}} app").ok());
 }
 
 #[test]

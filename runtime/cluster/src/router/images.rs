@@ -18,6 +18,15 @@ use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::{BufferedResponse, from_value, image_path, url_encode};
 
+/// Which other hosts are asked for an image name that this host has too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ImageSearch {
+    /// Only if one has reported another image of that name, or has not reported yet.
+    ByReports,
+    /// All that are ready, since a report lags behind a build.
+    AllHosts,
+}
+
 /// When the image was last tagged.
 pub(super) fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
@@ -225,7 +234,7 @@ impl Router {
         let mut images = Vec::new();
         for name in names {
             images.extend(
-                self.find_latest_image(&name)
+                self.find_latest_image(&name, ImageSearch::ByReports)
                     .await?
                     .map(|(host, image)| (name, host, image.id)),
             );
@@ -237,7 +246,7 @@ impl Router {
     pub(super) async fn save_images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut images = Vec::new();
         for name in head.parameters("names").collect::<Vec<_>>() {
-            let Some((host, image)) = self.find_latest_image(&name).await? else {
+            let Some((host, image)) = self.find_latest_image(&name, ImageSearch::ByReports).await? else {
                 // Let the local engine produce the not-found error.
                 let target = format!(
                     "/images/get?names={}",
@@ -289,7 +298,7 @@ impl Router {
 
     /// Copies the named image from another host if needed and returns its ID. See [`crate::Cluster::fetch_image`].
     pub(crate) async fn fetch_image(self: &Arc<Self>, name: &str) -> Result<Option<String>, ClusterError> {
-        let Some((host, image)) = self.find_latest_image(name).await? else {
+        let Some((host, image)) = self.find_latest_image(name, ImageSearch::ByReports).await? else {
             return Ok(None);
         };
         if self.engines.local().image(&image.id).await?.is_none() {
@@ -303,8 +312,9 @@ impl Router {
     pub(super) async fn find_latest_image(
         self: &Arc<Self>,
         name: &str,
+        search: ImageSearch,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
-        let (found, view) = (self.find_latest_tag(name).await?, self.store.snapshot());
+        let (found, view) = (self.find_latest_tag(name, search).await?, self.store.snapshot());
         let Some((host, id)) = find_lost_tag(&view, name, found.as_ref().map(|(_, image)| image)) else {
             return Ok(found);
         };
@@ -313,13 +323,16 @@ impl Router {
         Ok(engine.image(name).await?.map(|image| (host.to_owned(), image)))
     }
 
-    async fn find_latest_tag(self: &Arc<Self>, name: &str) -> Result<Option<(String, ImageInspect)>, ClusterError> {
+    async fn find_latest_tag(
+        self: &Arc<Self>,
+        name: &str,
+        search: ImageSearch,
+    ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
         let target = image_path(&self.disambiguate_image(name).await?, "json");
         let read = |(host, image)| Some((host, from_value::<ImageInspect>(&image).ok()?));
         let holders = self.locate_object(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
         if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.identity.id) {
-            // Query other hosts only if one has reported a different image under one of these tags.
             let view = self.store.snapshot();
             let with_same_tag = |host: &str| {
                 let status = view
@@ -333,7 +346,11 @@ impl Router {
                 .hosts
                 .keys()
                 .any(|host| with_same_tag(host).any(|(id, _)| *id != own.id));
-            let is_selected = |host: &str| is_contested && with_same_tag(host).next().is_some();
+            let is_selected = |host: &str| {
+                let is_unknown = search == ImageSearch::AllHosts || !view.status.contains_key(host);
+                is_contested && with_same_tag(host).next().is_some()
+                    || is_unknown && host != self.identity.id && view.is_host_ready(host)
+            };
             let responses = self.query_hosts(&target, is_selected, RESPONSE_TIMEOUT).await;
             images.extend(responses.into_iter().filter_map(|(host, response)| {
                 Some((
@@ -379,7 +396,7 @@ impl Router {
 
     /// The host that has an image; this one if none has it.
     pub(super) async fn find_image(self: &Arc<Self>, image: &str) -> String {
-        match self.find_latest_image(image).await {
+        match self.find_latest_image(image, ImageSearch::ByReports).await {
             Ok(Some((host, _))) => host,
             Ok(None) | Err(_) => self.identity.id.clone(),
         }

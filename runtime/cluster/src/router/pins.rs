@@ -9,7 +9,7 @@ use berth_wire::docker::{CreateRequest, HostConfig};
 use berth_wire::network::Mode;
 use serde_json::Value;
 
-use super::images::last_tag_time;
+use super::images::{ImageSearch, last_tag_time};
 use super::networks::network_id_in;
 use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
@@ -81,8 +81,9 @@ impl Router {
     pub(crate) async fn resolve_image_and_host(
         self: &Arc<Self>,
         name: &str,
+        search: ImageSearch,
     ) -> Result<Option<(Image, String)>, ClusterError> {
-        Ok(self.find_latest_image(name).await?.map(|(host, image)| {
+        Ok(self.find_latest_image(name, search).await?.map(|(host, image)| {
             let is_id = image
                 .id
                 .trim_start_matches("sha256:")

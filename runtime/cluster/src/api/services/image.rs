@@ -12,6 +12,7 @@ use http_body_util::Full;
 use crate::agent::images::familiar_name;
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
+use crate::router::images::ImageSearch;
 use crate::transport::http::{send, url_encode};
 
 const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
@@ -54,7 +55,8 @@ pub(super) async fn resolve(
     pull: Pull<'_>,
 ) -> Result<Images, ClusterError> {
     let reference = without_pinned_tag(name);
-    if let Some(found) = joined.router.resolve_image_and_host(&reference).await? {
+    let find = || joined.router.resolve_image_and_host(&reference, ImageSearch::AllHosts);
+    if let Some(found) = find().await? {
         let main = later_deployed(&joined.store.snapshot(), &found.0).unwrap_or(found);
         return Ok(with_other_architectures(joined, main, pull).await);
     }
@@ -62,7 +64,7 @@ pub(super) async fn resolve(
         return Ok(Images::unknown());
     };
     let cause = match pull_on(joined, &joined.identity.id, &reference, headers).await {
-        Ok(()) => match joined.router.resolve_image_and_host(&reference).await? {
+        Ok(()) => match find().await? {
             Some(main) => return Ok(with_other_architectures(joined, main, pull).await),
             None => "it was removed after the pull".to_owned(),
         },
