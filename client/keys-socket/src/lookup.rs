@@ -363,6 +363,8 @@ async fn serve_watch(
     let progress = parameters
         .index("progress")
         .map_err(|_| KeysError::invalid_field("progress"))?;
+    // The timer panics on a deadline near the end of its range.
+    let progress = progress.map(|seconds| seconds.min(u32::MAX.into()));
     let index = open_watch(caller, &mut watch, since).await?;
     let events = stream::unfold((Arc::clone(caller), watch), move |(caller, mut watch)| async move {
         let message = next_message(&caller, &mut watch, progress.map(Duration::from_secs)).await?;
