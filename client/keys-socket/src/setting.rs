@@ -79,6 +79,8 @@ impl Setting {
             .stream(watch.query("progress", PROGRESS_INTERVAL.as_secs()))
             .await
             .ok()?;
+        // The store may have been replaced since the read, and then the watch does not continue it.
+        self.set(self.read(store, true).await?.0);
         loop {
             let response = timeout(2 * PROGRESS_INTERVAL, events.next()).await.ok()?.ok()??;
             if response.event.action != "progress" {
