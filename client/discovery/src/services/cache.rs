@@ -18,8 +18,8 @@ use super::lookup::InstanceInfo;
 use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
 use crate::network::{self, Client, Network, Target};
 
-/// A key and its instance document arrive through separate watches. After this long, the key counts without one,
-/// but for a project only once a listing has confirmed that.
+/// A key and its instance document arrive through separate watches. After this long, a listing decides whether
+/// the key has one.
 pub(super) const DOCUMENT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Shared handle to the service cache, which one task keeps up to date.

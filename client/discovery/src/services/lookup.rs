@@ -91,7 +91,7 @@ impl Services {
             .map(|(key, endpoint)| FoundKey {
                 key,
                 written: &endpoint.written,
-                visibility: match self.document_deadline(endpoint, client.project.is_some(), Instant::now()) {
+                visibility: match self.document_deadline(endpoint, Instant::now()) {
                     Some(deadline) => Visibility::Undecided(Some(deadline)),
                     None => visibility(endpoint, &viewpoint, client.has_ipv6),
                 },
@@ -100,14 +100,14 @@ impl Services {
             .collect()
     }
 
-    /// Until when a client waits for the document. One in a project keeps waiting, since the key may be another's.
-    fn document_deadline(&self, endpoint: &Endpoint, has_project: bool, now: Instant) -> Option<Instant> {
+    /// Until when a client waits for the document, which decides the key's project and the address to show.
+    fn document_deadline(&self, endpoint: &Endpoint, now: Instant) -> Option<Instant> {
         if let DocumentState::Awaited(deadline) = endpoint.document
             && now < deadline
         {
             return Some(deadline);
         }
-        (has_project && endpoint.has_unknown_project()).then(|| {
+        endpoint.has_unknown_project().then(|| {
             self.document_overdue.notify_one();
             now + DOCUMENT_TIMEOUT
         })
@@ -183,7 +183,7 @@ mod tests {
     use crate::services::SharedServiceCache;
 
     #[test]
-    fn a_project_waits_until_a_listing_lacks_the_document() {
+    fn a_lookup_waits_until_a_listing_lacks_the_document() {
         let key = Node {
             key: "/s/db/80-tcp".to_owned(),
             value: Some("192.0.2.1:80".to_owned()),
@@ -201,8 +201,7 @@ mod tests {
         for (index, waits) in [(6, true), (7, false)] {
             services.confirm_absent_documents(index);
             let (_, endpoint) = services.endpoints_of("db", None).next().unwrap();
-            assert_eq!(services.document_deadline(endpoint, true, late).is_some(), waits);
-            assert_eq!(services.document_deadline(endpoint, false, late), None);
+            assert_eq!(services.document_deadline(endpoint, late).is_some(), waits);
         }
     }
 }
