@@ -11,6 +11,7 @@ use super::cache::{DOCUMENT_TIMEOUT, SharedServiceCache, is_deletion, split_key}
 use super::instances::{ReachabilityMap, check_reachability};
 use super::journal::Deletion;
 use crate::announce::{MAX_REQUEST_TIMEOUT, parse_endpoint_key};
+use crate::error_codes::UNAUTHORIZED;
 use crate::follow::{
     EventOrGap, IDLE_CONNECTION_TIMEOUT, RELIST_INTERVAL, ResumableWatch, index_from_not_found_error,
     time_until_aligned_tick,
@@ -156,10 +157,14 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
 
 /// Marks the cache as stale while the store has no quorum or denies the reads.
 async fn monitor_quorum(store: &EtcdClient, services: &SharedServiceCache) {
-    let key = format!("{}/majority", services.instances_directory());
+    // A key beside the directory is cheap to read, and a pattern that allows it allows the directory too.
+    let mut key = format!("{}_majority", services.directory());
     let mut last = SystemTime::now();
     loop {
-        match check_readable(store, [&key, services.directory()]).await {
+        match check_readable(store, &key).await {
+            Err(error) if error.is_store_refusal() && key != services.directory() => {
+                key = services.directory().to_owned()
+            }
             Ok(()) => {
                 last = SystemTime::now();
                 if services.set_stale(None) {
@@ -214,38 +219,24 @@ async fn look_up_routes(services: &SharedServiceCache) -> Option<ReachabilityMap
     tokio::task::spawn_blocking(|| check_reachability(addresses)).await.ok()
 }
 
-/// Like [`check_quorum`], but also fails if each of the keys is denied.
-async fn check_readable(store: &EtcdClient, keys: [&str; 2]) -> Result<(), SdkError> {
-    let mut denial = Ok(());
-    for key in keys {
-        match store
-            .get(
-                key,
-                GetOptions {
-                    quorum: true,
-                    recursive: false,
-                },
-            )
-            .await
-        {
-            Err(error) if error.store_code() == Some(crate::error_codes::UNAUTHORIZED) => denial = Err(error),
-            Err(error) if !error.is_store_refusal() => return Err(error),
-            Ok(_) | Err(_) => return Ok(()),
-        }
-    }
-    denial
-}
-
-/// Checks that the store has quorum with a quorum read of a key, which need not exist.
-pub async fn check_quorum(store: &EtcdClient, key: &str) -> Result<(), SdkError> {
+/// Like [`check_quorum`], but also fails if the key is denied.
+async fn check_readable(store: &EtcdClient, key: &str) -> Result<(), SdkError> {
     let options = GetOptions {
         quorum: true,
         ..GetOptions::default()
     };
     match store.get(key, options).await {
         // "Key not found" also proves that the store has quorum.
-        Err(error) if !error.is_store_refusal() => Err(error),
+        Err(error) if !error.is_store_refusal() || error.store_code() == Some(UNAUTHORIZED) => Err(error),
         Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Checks that the store has quorum with a quorum read of a key, which need not exist.
+pub async fn check_quorum(store: &EtcdClient, key: &str) -> Result<(), SdkError> {
+    match check_readable(store, key).await {
+        Err(error) if error.is_store_refusal() => Ok(()),
+        result => result,
     }
 }
 
