@@ -13,6 +13,8 @@ pub const KEYS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
 pub const KEYS_PORT: u16 = 2379;
 /// The only client URL that a container sees in member lists.
 pub const KEYS_URL: &str = "http://keys.berth.internal:2379";
+/// The longest time that a container's own registration outlives the app that renewed it.
+pub const MAX_TTL_SECONDS: u32 = 3600;
 
 /// The directory of Berth's own keys, which no label reaches.
 pub const RESERVED_DIRECTORY: &str = "/_berth";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use berth_discovery::announce::{KeysAtShutdown, services_directory};
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_sdk::{DeleteOptions, EtcdClient, SetOptions};
-use berth_wire::access::{KEYS_ADDRESS, KEYS_HOST, KEYS_PORT, KEYS_URL};
+use berth_wire::access::{KEYS_ADDRESS, KEYS_HOST, KEYS_PORT, KEYS_URL, MAX_TTL_SECONDS};
 use berth_wire::registration::Registrations;
 use tokio::net::lookup_host;
 use tokio::sync::{oneshot, watch};
@@ -15,6 +15,8 @@ use tokio::time::sleep;
 
 /// Two renewals may fail before a key expires.
 const RENEWALS_PER_TTL: u32 = 3;
+/// With a long TTL too, a failed registration is repeated this soon.
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// With `--network host`, the socket's name means an ordinary client port.
 pub(super) async fn is_keys_socket(store: &EtcdClient) -> bool {
@@ -35,6 +37,8 @@ pub(super) async fn run(
     mut services: watch::Receiver<Registrations>,
     mut stop: oneshot::Receiver<KeysAtShutdown>,
 ) {
+    let ttl = ttl.min(MAX_TTL_SECONDS.into());
+    let interval = MAX_RENEWAL_INTERVAL.min(Duration::from_secs(ttl) / RENEWALS_PER_TTL);
     let mut written = BTreeMap::new();
     loop {
         let wanted = wanted_keys(&services_directory(&prefix), &services.borrow_and_update());
@@ -42,7 +46,7 @@ pub(super) async fn run(
         tokio::select! {
             _ = &mut stop => return sync(&store, ttl, &mut written, BTreeMap::new()).await,
             Ok(()) = services.changed() => {}
-            () = sleep(Duration::from_secs(ttl) / RENEWALS_PER_TTL) => {}
+            () = sleep(interval) => {}
         }
     }
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS};
 use berth_discovery::services::is_service_name;
+use berth_wire::access::MAX_TTL_SECONDS;
 use http::{Method, StatusCode};
 
 use super::ServicePort;
@@ -13,8 +14,6 @@ use crate::ledger::Record;
 use crate::request::Parameters;
 use crate::response::KeysError;
 
-/// The longest time that a registration outlives the app that renewed it.
-const MAX_TTL_SECONDS: u32 = 3600;
 pub(crate) const NAME_RULE: &str =
     "a name has at most 63 bytes, no dot and no leading _: choose one with the label berth.service";
 
