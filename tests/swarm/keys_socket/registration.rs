@@ -3,6 +3,7 @@
 use berth_harness::{Hosts, eventually};
 
 use super::{App, SOCKET, docker_ok};
+use crate::services::fixture::{Fixture, Task};
 use crate::{TIMEOUT, berth, expect_berth_why_contains, registered_addresses, store_request};
 
 const KEY: &str = "services/orders/80-tcp";
@@ -131,4 +132,34 @@ fn bad_input_gets_the_codes_of_etcd(app: &App) {
     }
     let brief = app.request("PUT", KEY, "ttl=600&noValueOnSuccess=true");
     assert_eq!(brief.text().trim(), r#"{"action":"set"}"#);
+}
+
+#[test]
+fn update_waits_for_each_new_task_to_register() {
+    let cluster = Fixture::start_berth();
+    let register = |task: &Task| {
+        App::find(&cluster.swarm.docker(task.host.unwrap()), &task.container).put(KEY, "ttl=600");
+    };
+    let old = cluster.run_service("orders", 2, "--replicas 2 --stop-signal KILL app httpd -f");
+    old.iter().for_each(register);
+    eventually("the hosts to report both registrations", TIMEOUT, || {
+        let reports = crate::network::stored_documents(cluster.hosts(), "status");
+        let counts = reports
+            .iter()
+            .filter_map(|report| Some(report["monitoring"]["services"].as_object()?.len()));
+        (counts.sum::<usize>() == 2).then_some(())
+    });
+    cluster.update("orders", "-d --force").ok();
+    let mut registered = String::new();
+    for _ in &old {
+        let is_waiting = |task: &Task| task.state == "starting" && task.id != registered;
+        let tasks = cluster.expect_tasks("orders", |tasks| tasks.iter().any(is_waiting));
+        let new = tasks.into_iter().find(is_waiting).unwrap();
+        cluster.expect_kept("orders", &cluster.expect_running("orders", 1));
+        cluster.expect_registered("orders", 1);
+        register(&new);
+        registered = new.id;
+    }
+    cluster.expect_update_state("orders", "completed");
+    cluster.expect_registered("orders", 2);
 }

@@ -5,6 +5,7 @@ mod drain;
 mod observer;
 mod offline;
 mod records;
+mod registration;
 mod steps;
 
 use std::collections::{BTreeSet, HashMap};
@@ -26,6 +27,7 @@ use crate::state::view::View;
 use observer::TaskObserver;
 use offline::OfflineRestarts;
 use records::{ServiceRecords, TaskRecords};
+use registration::AwaitedRegistrations;
 
 /// The task agent's state, which outlives a restart of its loop.
 #[derive(Debug)]
@@ -84,14 +86,14 @@ pub(super) fn publish_fences(agent: &AgentState) {
 pub(crate) async fn run(agent: Arc<AgentState>) {
     let mut views = agent.store.view.clone();
     let (mut observer, mut running) = (TaskObserver::default(), RunningSteps::default());
-    let mut offline = OfflineRestarts::default();
+    let (mut offline, mut awaited) = (OfflineRestarts::default(), AwaitedRegistrations::default());
     // The version of the view that the last pass used; `None` forces another pass.
     let mut version = None;
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let has_changes = observer.collect_changes(&agent);
         if version != Some(view.version) || has_changes {
-            let is_complete = reconcile(&agent, &view, &mut observer, &mut running, &mut offline).await;
+            let is_complete = reconcile(&agent, &view, &mut observer, &mut running, &mut offline, &mut awaited).await;
             version = is_complete.then_some(view.version);
             if !is_complete {
                 continue;
@@ -101,6 +103,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             () = agent.events.wait_for_task_change() => {}
+            Some(()) = awaited.next_check() => version = None,
             Some(id) = offline.next_due() => {
                 // Within the loop, so that no successor starts before the restart has been observed.
                 offline.restart(&agent, &id).await;
@@ -124,10 +127,11 @@ async fn reconcile(
     observer: &mut TaskObserver,
     running: &mut RunningSteps,
     offline: &mut OfflineRestarts,
+    awaited: &mut AwaitedRegistrations,
 ) -> bool {
     // First, because a retired task must lose its registration even if the engine is slow.
     publish_fences(agent);
-    let local = match observer.observe(agent, view).await {
+    let mut local = match observer.observe(agent, view).await {
         Ok(local) => local,
         Err(error) => {
             tracing::debug!(reason = %error, "cannot inspect the containers of tasks");
@@ -136,6 +140,7 @@ async fn reconcile(
         }
     };
     offline.track(agent, view, &local);
+    awaited.hold_back(agent, view, &mut local);
     let (own, tasks) = (agent.identity.as_agent(), &agent.tasks);
     if !own.sees_own_lease(view) {
         return true;
