@@ -104,9 +104,6 @@ fn runtime_binary_cannot_be_overwritten() {
     let bench = TestBench::new();
     let program = Path::new(env!("CARGO_BIN_EXE_berth"));
     let before = fs::metadata(program).unwrap();
-    commit_image(&bench, "self", "/bin/busybox ln -s /proc/self/exe /entry");
-    let started = bench.docker.run(&["run", "--rm", "self", "/entry", "true"]);
-    assert!(!started.stdout.contains("berth"), "{}", started.stdout);
     bench.docker.ok(&[
         "run",
         "-d",
@@ -118,7 +115,7 @@ fn runtime_binary_cannot_be_overwritten() {
         "while true; do for p in /proc/[0-9]*; do echo x 2>/dev/null > $p/exe; done; done 2>/dev/null",
     ]);
     for _ in 0..10 {
-        bench.docker.run(&["exec", "waits", "true"]);
+        bench.docker.ok(&["exec", "waits", "true"]);
     }
     bench.docker.ok(&["rm", "-f", "waits"]);
     // The init binary is visible in the container but read-only.
@@ -126,7 +123,7 @@ fn runtime_binary_cannot_be_overwritten() {
         run_shell_script(
             &bench,
             &["--init"],
-            "(echo x > /sbin/.berth-init/run) 2>/dev/null || echo refused"
+            "[ -x /sbin/.berth-init/run ] && ! (echo x > /sbin/.berth-init/run) 2>/dev/null && echo refused"
         ),
         "refused"
     );
@@ -135,7 +132,6 @@ fn runtime_binary_cannot_be_overwritten() {
         (before.len(), before.ino(), before.mtime()),
         (after.len(), after.ino(), after.mtime())
     );
-    bench.docker.ok(&["rmi", "self"]);
     bench.finish();
 }
 

@@ -13,15 +13,14 @@ use crate::{Fixture, TIMEOUT, skip_on_reference};
 const RACE_DURATION: Duration = Duration::from_secs(2);
 const FULL_RACE_DURATION: Duration = Duration::from_secs(6);
 
-/// Whether a race test should make another attempt. It runs for `FULL_RACE_DURATION`; outside a full test
-/// run, it stops after `RACE_DURATION` if it has made enough attempts.
+/// Whether a race test should make another attempt. Fails if too few succeed, since those prove nothing.
 fn should_retry_race(start_time: Instant, has_enough_attempts: bool) -> bool {
-    let time = if has_enough_attempts {
-        short_or_full(RACE_DURATION, FULL_RACE_DURATION)
-    } else {
-        FULL_RACE_DURATION
-    };
-    start_time.elapsed() < time
+    let elapsed = start_time.elapsed();
+    assert!(
+        has_enough_attempts || elapsed < 3 * TIMEOUT,
+        "too few attempts succeeded"
+    );
+    !has_enough_attempts || elapsed < short_or_full(RACE_DURATION, FULL_RACE_DURATION)
 }
 
 /// What a ptrace tracer may see of a runtime process that is entering a container: stdio, its status channel
@@ -71,14 +70,12 @@ fn cp_from_container_never_reads_host_files() {
             let finished = fixture.docker.run(&args);
             tries += 1;
             if finished.code == 0 {
-                let text = fs::read_to_string(&copy).unwrap_or_default();
-                assert!(!text.contains("host"), "{flags:?}: {text}");
+                assert_eq!(fs::read_to_string(&copy).unwrap(), "inside\n", "{flags:?}");
                 copied += 1;
             }
             drop(fs::remove_file(&copy));
         }
     }
-    assert!(tries >= 4 && copied >= 1, "{copied} of {tries} copies");
     fixture.docker.ok(&["rm", "-f", "box"]);
     fixture.finish();
 }
@@ -91,16 +88,16 @@ fn cp_to_container_never_writes_host_files() {
     start_symlink_swapper(&fixture, &outside.to_string_lossy());
     let payload = fixture.scratch.join("gift");
     fs::write(&payload, "gift").unwrap();
-    let mut tries = 0;
+    let (mut tries, mut copied) = (0, 0);
     let start_time = Instant::now();
-    while should_retry_race(start_time, tries >= 4) {
-        fixture
+    while should_retry_race(start_time, tries >= 4 && copied >= 1) {
+        let finished = fixture
             .docker
             .run(&["cp", &payload.to_string_lossy(), "box:/real/gift"]);
         tries += 1;
+        copied += u32::from(finished.code == 0);
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "after {tries} tries");
     }
-    assert!(tries >= 4, "{tries} tries");
     fixture.docker.ok(&["rm", "-f", "box"]);
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     fixture.finish();
@@ -154,7 +151,6 @@ fn mounts_never_land_on_the_host() {
         started += u32::from(finished.code == 0);
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "after {started} starts");
     }
-    println!("{started} starts in the middle of the race");
     fixture.docker.ok(&["rm", "-f", "box"]);
     fixture.finish();
 }
@@ -193,6 +189,7 @@ fn processes_entering_a_container_leak_nothing() {
             let log = fixture.docker.ok(&["logs", "box"]);
             log.contains("over").then_some(log)
         });
+        assert!(log.contains("rounds"), "the probe did not run: {log}");
         let leaks: BTreeSet<&str> = log
             .lines()
             .filter(|line| !line.starts_with("rounds") && *line != "over")
@@ -347,7 +344,10 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     victim.kill().unwrap();
     victim.wait().unwrap();
     assert!(alive, "a process of the host was killed");
-    assert!(!log.contains("caught 0"), "nothing was ever stolen: {log}");
+    assert!(
+        log.contains("caught ") && !log.contains("caught 0"),
+        "nothing was ever stolen: {log}"
+    );
     fixture.docker.ok(&["exec", "box", "true"]);
     fixture.docker.ok(&["rm", "-f", "box"]);
     fixture.finish();
@@ -371,44 +371,43 @@ fn ptrace_leaks_nothing_with_user_namespaces() {
     fixture.finish();
 }
 
+/// CVE-2019-5736: a command that leads to `/proc/self/exe` runs the runtime, and the container can then open its file.
 #[test]
 fn proc_self_exe_never_runs_the_runtime_binary() {
-    let fixture = Fixture::new();
-    let run = |line: &[&str]| fixture.docker.run(line);
-    fixture.docker.ok(&[
-        "run",
-        "--name",
-        "builder",
-        "app",
-        "sh",
-        "-c",
-        "/bin/busybox ln -s /proc/self/exe /entry; printf '#!/proc/self/exe\\n' > /script; chmod 755 /script",
-    ]);
-    fixture.docker.ok(&["commit", "builder", "self"]);
-    // `/proc/self/exe` must not run the runtime's binary, whether used as entrypoint, exec command or interpreter.
-    for line in [
-        &["run", "--rm", "self", "/entry", "--version"][..],
-        &["run", "--rm", "self", "/script"],
-        &["run", "--rm", "self", "/proc/self/exe", "--help"],
-        &["run", "--rm", "self", "/proc/1/exe", "--help"],
-    ] {
-        let finished = run(line);
-        let output = format!("{}{}", finished.stdout, finished.stderr);
-        assert!(
-            !output.contains("__keeper") && !output.contains("Usage: berth"),
-            "{line:?}: {output}"
-        );
+    if skip_on_reference("runs Berth's own program") {
+        return;
     }
+    let fixture = Fixture::new();
+    let docker = |line: &str| fixture.docker.ok(&line.split_whitespace().collect::<Vec<_>>());
+    let script = "/bin/busybox ln -s /proc/self/exe /entry; mknod /fifo p
+        printf '#!/proc/self/exe --version\\n' > /script; chmod 755 /script";
     fixture
         .docker
-        .ok(&["run", "-d", "--name", "box", "self", "sleep", "1000"]);
-    for command in ["/entry", "/script", "/proc/self/exe"] {
-        let finished = run(&["exec", "box", command, "--version"]);
-        let output = format!("{}{}", finished.stdout, finished.stderr);
-        assert!(!output.contains("Usage: berth"), "{command}: {output}");
+        .ok(&["run", "--name", "builder", "app", "sh", "-c", script]);
+    docker("commit builder self");
+    // An attacker's image brings the libraries without which the program would not start.
+    let libraries = ["/lib", "/lib64"].into_iter().filter(|dir| fs::exists(dir).unwrap());
+    let image = libraries.map(|dir| format!("-v {dir}:{dir}:ro ")).collect::<String>() + "self";
+    docker(&format!("run -d --name box {image} sleep 1000"));
+    for command in ["/entry --version", "/script", "/proc/self/exe --version"] {
+        for line in [format!("run --rm {image} {command}"), format!("exec box {command}")] {
+            assert!(docker(&line).contains(env!("CARGO_PKG_VERSION")), "{line}");
+        }
     }
-    fixture.docker.ok(&["rm", "-f", "box", "builder"]);
-    fixture.docker.ok(&["rmi", "self"]);
+    // What runs must be the sealed copy. It waits for its input here, so that the container can inspect it.
+    let waiting = "/entry load -i /fifo";
+    docker(&format!("run -d --name first {image} {waiting}"));
+    docker(&format!("exec -d box {waiting}"));
+    for name in ["first", "box"] {
+        let program = until("the runtime's program in the container", TIMEOUT, || {
+            let script = "for p in /proc/[0-9]*; do /bin/busybox readlink $p/exe; done; true";
+            let programs = fixture.docker.ok(&["exec", name, "sh", "-c", script]);
+            programs.lines().find(|line| line.contains("berth")).map(str::to_owned)
+        });
+        assert!(program.starts_with("/memfd:"), "{name}: {program}");
+    }
+    docker("rm -f box first builder");
+    docker("rmi self");
     fixture.finish();
 }
 
