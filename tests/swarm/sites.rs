@@ -120,7 +120,10 @@ fn proxies_of_the_docker_config_reach_builds_and_containers() {
     }
     assert!(!output("image inspect web").contains("http://p"));
     output("build --no-cache -t own --build-arg http_proxy=mine .");
-    assert_eq!(output("run --rm -e HTTP_PROXY= -e no_proxy=x own"), "mine,,x");
+    assert_eq!(
+        output("run --rm -e HTTP_PROXY= -e no_proxy=x own"),
+        "mine,,x,keys.berth.internal"
+    );
     config["proxies"][format!("unix://{}", hosts.path(0, "berth.sock").display())] = json!({ "httpProxy": "q" });
     write("config.json", &config.to_string());
     assert_eq!(output("run --rm own"), "mine,q,keys.berth.internal");

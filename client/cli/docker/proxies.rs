@@ -3,7 +3,6 @@
 use std::sync::LazyLock;
 
 use berth_sdk::{Endpoint, EngineClient};
-use berth_wire::access::KEYS_HOST;
 use serde_json::Value;
 
 use crate::docker::docker_config::DockerConfig;
@@ -42,25 +41,11 @@ pub(crate) fn variables(client: &EngineClient) -> Vec<(String, String)> {
     found.flatten().collect()
 }
 
-/// Adds the variables that a container's environment does not set. No proxy reaches the container's keys API, so that
-/// is excepted.
+/// Adds the variables that a container's environment does not set.
 pub(crate) fn add_to_environment(client: &EngineClient, environment: &mut Vec<String>) {
-    let mut variables = variables(client);
-    if variables.is_empty() {
-        return;
-    }
-    let has =
-        |environment: &[String], name: &str| environment.iter().any(|entry| entry.split('=').next() == Some(name));
-    let names = ["NO_PROXY", "no_proxy"];
-    // Programs read only one spelling, so adding the other could hide the container's own list.
-    let has_own_list = names.iter().any(|name| has(environment, name));
-    for name in names {
-        match variables.iter_mut().find(|(known, _)| known == name) {
-            Some((_, list)) if list != "*" => *list = format!("{list},{KEYS_HOST}"),
-            None if !has_own_list => variables.push((name.to_owned(), KEYS_HOST.to_owned())),
-            Some(_) | None => {}
+    for (name, value) in variables(client) {
+        if !environment.iter().any(|entry| entry.split('=').next() == Some(&name)) {
+            environment.push(format!("{name}={value}"));
         }
     }
-    variables.retain(|(name, _)| !has(environment, name));
-    environment.extend(variables.iter().map(|(name, value)| format!("{name}={value}")));
 }

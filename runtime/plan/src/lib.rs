@@ -12,6 +12,7 @@ pub mod ipam;
 mod lsm;
 mod mounts;
 mod network;
+mod no_proxy;
 mod plan;
 mod remap;
 mod resolve;
@@ -30,6 +31,7 @@ pub use lsm::{
 };
 pub use mounts::GENERATED_ETC_FILES;
 pub use network::{missing_keys_entry, port_publishing_steps, render_etc_hosts, render_resolv_conf};
+pub use no_proxy::exempt_keys_from_proxy;
 pub use plan::{plan, plan_exec, resolve_uid_gid};
 pub use remap::{IdMap, IdRange, MIN_MAPPED_IDS, OVERFLOW_ID, SubidRangeError, find_subid_range};
 pub use resolve::{

@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use crate::cgroup::Cgroup;
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
+use crate::no_proxy::exempt_keys_from_proxy;
 use crate::remap::IdMap;
 use crate::spec::{ExecPlanInputs, ExecSpec, Spec, StartResources};
 use crate::step::{Command, HostStep, PLAN_VERSION, Plan, StageStep, StdinMode};
@@ -202,12 +203,7 @@ fn child_process_steps(
     } else {
         privileges
     });
-    let command = build_command(
-        &spec.command,
-        env_with_link_variables(spec, placement),
-        account,
-        terminal,
-    );
+    let command = build_command(&spec.command, start_env(spec, placement), account, terminal);
     steps.push(StageStep::Exec(if spec.init {
         mounts::wrap_with_init(command)
     } else {
@@ -348,11 +344,15 @@ fn switch_user_steps(capabilities: u64, account: &Account) -> [StageStep; 3] {
 }
 
 /// The container's own environment variables take precedence over those from links.
-fn env_with_link_variables(spec: &Spec, placement: &StartResources) -> Vec<String> {
+fn start_env(spec: &Spec, placement: &StartResources) -> Vec<String> {
     let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
     let from_links = placement.link_env.iter();
     let from_links = from_links.filter(|variable| spec.env.iter().all(|own| name(own) != name(variable)));
-    spec.env.iter().chain(from_links).cloned().collect()
+    let mut env = spec.env.iter().chain(from_links).cloned().collect();
+    if placement.keys.is_some() {
+        exempt_keys_from_proxy(&mut env);
+    }
+    env
 }
 
 fn build_command(argv: &[String], mut env: Vec<String>, account: &Account, terminal: bool) -> Command {
