@@ -22,6 +22,9 @@ pub(crate) const RELEASE_COMMIT: &str = "d13e35b";
 /// A Git commit with services, but without jobs, Compose stacks and volume moves.
 pub(crate) const SERVICES_V1_COMMIT: &str = "ebe6c2ac";
 
+/// The released Git commit with Compose stacks, schedules and volume moves.
+pub(crate) const STACKS_COMMIT: &str = "c8dbb102";
+
 /// Builds a commit from this checkout's history, caching the result.
 pub(crate) fn build_commit(commit: &str) -> Berth {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -1,0 +1,118 @@
+//! A stack with a secret, a schedule and a moved volume is the same to this version as to the released one.
+
+use std::collections::BTreeMap;
+
+use berth_harness::{Hosts, Swarm, is_full_run, need_root, report_skip};
+use serde_json::Value;
+
+use super::*;
+use crate::join::cluster_key_request;
+use crate::network::{expect_healthy, expect_published_paths};
+use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
+use crate::volumes::{drain, expect_old_copy};
+use crate::{berth, expect_voters};
+
+/// What the released version stored. `RECORD=1` makes the upgrade test write it again.
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/runtime/scheduler/src/tests/c8dbb102.json");
+
+/// The store index and value of each of the cluster's keys.
+type Documents = BTreeMap<String, (u64, String)>;
+
+fn write_project(cluster: &Fixture) -> Project {
+    let project = Project::new(cluster.hosts(), "shop", include_str!("upgrade.yaml"));
+    project.write("password", "sesame");
+    project
+}
+
+fn read_documents(hosts: &Hosts) -> Documents {
+    let mut nodes = vec![cluster_key_request(hosts, "GET", "?recursive=true", "").json()["node"].take()];
+    let mut documents = Documents::new();
+    while let Some(node) = nodes.pop() {
+        nodes.extend(node["nodes"].as_array().cloned().unwrap_or_default());
+        if let (Some(key), Some(value)) = (node["key"].as_str(), node["value"].as_str()) {
+            let without_path = |value: String, index| value.replace(hosts.path(index, "").to_str().unwrap(), "/srv/");
+            let value = (0..3).fold(value.to_owned(), without_path);
+            documents.insert(key.to_owned(), (node["modifiedIndex"].as_u64().unwrap(), value));
+        }
+    }
+    documents
+}
+
+/// Each service's spec, settings and task spec, without the IDs that differ between clusters.
+fn specs(documents: &Documents) -> BTreeMap<String, String> {
+    let parse = |key: &str| serde_json::from_str::<Value>(&documents[key].1).unwrap();
+    let services = documents
+        .keys()
+        .filter(|key| key.starts_with("/_berth/cluster/services/"));
+    let describe = |service: Value| {
+        let id = service["current"]["revision"].as_str().unwrap();
+        let revision = parse(&format!("/_berth/cluster/service-revisions/{id}"));
+        let text = json!([service["current"], revision["spec"]]).to_string();
+        let is_id = |part: &str| part.len() >= 16 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let parts: Vec<&str> = text.split('"').filter(|part| !is_id(part)).collect();
+        (service["name"].to_string(), parts.join("'"))
+    };
+    services.map(|key| describe(parse(key))).collect()
+}
+
+#[test]
+fn stack_is_stored_as_the_released_version_stored_it() {
+    let cluster = Fixture::start_berth();
+    assert_up(&write_project(&cluster), 0, &[]);
+    let released = specs(&serde_json::from_slice(&std::fs::read(FIXTURE).unwrap()).unwrap());
+    assert_eq!(released.len(), 4);
+    assert_eq!(specs(&read_documents(cluster.hosts())), released);
+}
+
+#[test]
+fn upgrade_from_the_released_version_replaces_no_task() {
+    if !is_full_run() {
+        return report_skip("a stack of the released version, without BERTH_TEST_FULL=1");
+    }
+    need_root();
+    let hosts = Hosts::start(&build_commit(STACKS_COMMIT), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    expect_published_paths(&hosts, 3);
+    let mut cluster = Fixture::new(Swarm::berth(hosts));
+    let old_client = write_project(&cluster);
+    assert_up(&old_client, 0, &[]);
+
+    let first = cluster.expect_running("shop_db", 1).remove(0);
+    std::fs::write(first.path("/data/rows"), "kept").unwrap();
+    let source = first.host.unwrap();
+    assert_prints(&drain(cluster.hosts(), source), 0, &["volume shop_data moved to host"]);
+    let (db, web) = (
+        cluster.expect_running("shop_db", 1),
+        cluster.expect_running("shop_web", 3),
+    );
+    expect_old_copy(cluster.hosts(), "shop_data", source, db[0].host.unwrap());
+    let assert_unchanged = |cluster: &Fixture, client: &Project| {
+        let output = client.compose("up -d");
+        for name in ["db", "web", "migration", "report"] {
+            assert_prints(&output, 0, &[&format!("Service shop_{name} Unchanged")]);
+        }
+        cluster.expect_kept("shop_db", &db);
+        cluster.expect_kept("shop_web", &web);
+        cluster.expect_page(8080, "hello");
+    };
+    assert_unchanged(&cluster, &old_client);
+    if std::env::var_os("RECORD").is_some() {
+        let text = serde_json::to_string_pretty(&read_documents(cluster.hosts())).unwrap();
+        std::fs::write(FIXTURE, text + "\n").unwrap();
+    }
+
+    cluster.swarm.hosts().set_binary(&berth());
+    let new_client = write_project(&cluster);
+    // The clients use the first host, so both of them meet both versions.
+    for index in [1, 0, 2] {
+        let hosts = cluster.swarm.hosts();
+        assert!(hosts.process(index).stop().success());
+        hosts.start_host(index, &format!("host{index}"));
+        expect_healthy(hosts);
+        assert_unchanged(&cluster, &old_client);
+        assert_unchanged(&cluster, &new_client);
+    }
+    assert_eq!(db[0].read("/data/rows"), "kept");
+    assert_eq!(db[0].read("/run/secrets/password"), "sesame");
+}
