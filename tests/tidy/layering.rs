@@ -109,10 +109,10 @@ fn scheduler_layers_depend_only_on_lower_layers() {
     };
     let mut violations = Vec::new();
     for (module, deps) in module_graph("runtime/scheduler/src", 1) {
-        let above = deps.into_iter().filter(|dep| rank(dep) > rank(&module));
+        let above = deps.into_iter().filter(|dep| rank(dep) >= rank(&module));
         violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
     }
-    assert_no_violations("modules that depend on a higher layer", &violations);
+    assert_no_violations("modules that depend on their own or a higher layer", &violations);
 }
 
 #[test]

@@ -80,6 +80,10 @@ impl<'a> ColocationGroup<'a> {
         self.members[0]
     }
 
+    pub(crate) fn containers(&self) -> impl Iterator<Item = (&'a str, &'a Container)> {
+        self.members.iter().map(|member| (member.id, member.container))
+    }
+
     /// The host of this group of colocated containers. A large group moves in several transactions, so its
     /// members may disagree; a pinned member decides, otherwise the most recently assigned one.
     pub(crate) fn current_host(&self) -> &'a str {

@@ -1,17 +1,16 @@
 //! Host selection: filters exclude hosts and record why, preferences narrow the rest, and the strategy picks one.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::fmt;
 
-use berth_wire::cluster::{Availability, Strategy};
+use berth_wire::cluster::Strategy;
 
 use crate::containers::group::ColocationGroup;
 use crate::containers::paths::PathChecks;
 use crate::model::{Container, Request, Rule, State};
-use crate::placement::{HostUsage, ResourceLedger, accounted_hosts, reserved_resources};
-
-/// Maximum number of hosts listed by name in a reason; the rest are only counted.
-const MAX_LISTED_NAMES: usize = 8;
+use crate::placement::{
+    Candidates, Demand, HostUsage, ResourceLedger, accounted_hosts, describe_ports, host_names, reserved_resources,
+};
 
 /// A hard filter or soft preference applied to a host.
 #[derive(Debug, Clone)]
@@ -20,19 +19,7 @@ pub(crate) enum HostCheck<'a> {
     OneOf(String, Vec<&'a str>),
     /// The candidate host must not be one of these hosts. The string describes the condition to users.
     NoneOf(String, Vec<&'a str>),
-    /// Like `OneOf`, for hosts that follow from probes, whose results may be on their way.
-    Network(String, Vec<&'a str>),
-    Ready,
-    Active,
-    SupportedVersion,
-    Architecture(&'a str),
-    Constraint(&'a Rule),
-    Affinity(&'a Rule),
-    Memory(u64),
-    Cpus(u64),
     Ports(Vec<&'a str>),
-    /// The host must have this many free container slots, as limited by classic Swarm's `containerslots` label.
-    Slots(usize),
     Images,
 }
 
@@ -43,6 +30,7 @@ pub(crate) struct PlacementQuery<'a> {
     /// Containers whose current reservations are ignored when computing a host's free capacity: those being
     /// placed, and those that they replace.
     replaced: Vec<&'a Container>,
+    demand: Demand<'a>,
     /// Checks that a candidate host must pass, applied before the containers' own placement constraints.
     pub(crate) filters: Vec<HostCheck<'a>>,
     /// Host preferences, highest priority first. They apply after the containers' own soft constraints and affinities.
@@ -84,14 +72,39 @@ impl<'a> PlacementQuery<'a> {
                 }
             }
         }
+        let mut demand = Demand::of(
+            members
+                .iter()
+                .filter_map(|(_, one, _)| Some(reserved_resources(one)?.0)),
+        );
+        for &old in &replaced {
+            for host in accounted_hosts(old) {
+                if let Some((reserved, ports)) = reserved_resources(old) {
+                    demand.replace(host, reserved, ports.map(Into::into));
+                }
+            }
+        }
         Self {
             members,
             replaced,
+            demand,
             filters: Vec::new(),
             preferences: Vec::new(),
             is_standby: false,
             assumed_lost: None,
         }
+    }
+
+    /// A query for the host that `group` would fail over to.
+    pub(crate) fn for_failover(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a>) -> Self {
+        let mut query = Self::new(ledger, group.containers());
+        query.assumed_lost = Some(group.current_host());
+        query.filters = vec![
+            HostCheck::NoneOf(String::new(), vec![group.current_host()]),
+            HostCheck::can_fetch_images(ledger.state, group, 0),
+            HostCheck::has_no_id_conflict(ledger.state, group),
+        ];
+        query
     }
 
     pub(crate) fn containers(&self) -> impl Iterator<Item = (&'a str, &'a Container)> {
@@ -105,14 +118,6 @@ impl<'a> PlacementQuery<'a> {
 
     fn requests(&self) -> impl Iterator<Item = &'a Request> {
         self.members.iter().map(|(.., request)| *request)
-    }
-
-    fn rule_checks(&self, is_soft: bool) -> impl Iterator<Item = HostCheck<'a>> {
-        self.requests().flat_map(move |request| {
-            let wanted = move |rule: &&Rule| rule.is_soft() == is_soft;
-            let constraints = request.constraints.iter().filter(wanted).map(HostCheck::Constraint);
-            constraints.chain(request.affinities.iter().filter(wanted).map(HostCheck::Affinity))
-        })
     }
 
     /// Returns two host preferences, in order: reachable from the host that received the create request, and
@@ -130,93 +135,52 @@ impl<'a> PlacementQuery<'a> {
         })
     }
 
-    /// Whether a host passes all mandatory placement checks; preferences are ignored.
-    pub(crate) fn fits(&self, ledger: &ResourceLedger<'a>, account: &HostUsage<'a>) -> bool {
-        let mut paths = PathChecks::new(self, ledger)
-            .into_iter()
-            .flat_map(|paths| paths.filters());
-        self.fits_without_network(ledger, account) && paths.all(|check| self.is_satisfied(&check, ledger, account))
-    }
-
-    pub(crate) fn fits_without_network(&self, ledger: &ResourceLedger<'a>, account: &HostUsage<'a>) -> bool {
-        self.hard_filters()
-            .iter()
-            .all(|check| self.is_satisfied(check, ledger, account))
-    }
-
-    fn hard_filters(&self) -> Vec<HostCheck<'a>> {
-        let mut checks = self.filters.clone();
-        checks.extend(self.rule_checks(false));
-        checks.extend([HostCheck::Ready, HostCheck::Active, HostCheck::SupportedVersion]);
-        let architectures = self.requests().map(|request| request.image.architecture.as_str());
-        checks.extend(
-            architectures
-                .filter(|name| !name.is_empty())
-                .map(HostCheck::Architecture),
-        );
-        let (mut memory, mut cpus, mut count, mut ports) = (0_u64, 0_u64, 0, BTreeSet::new());
-        for (reserved, _) in self
-            .members
-            .iter()
-            .filter_map(|(_, container, _)| reserved_resources(container))
-        {
-            memory = memory.saturating_add(reserved.memory);
-            cpus = cpus.saturating_add(reserved.nano_cpus);
-            ports.extend(reserved.ports.iter().map(String::as_str));
-            count += 1;
+    /// Those of `hosts` that pass all mandatory placement checks; preferences are ignored.
+    pub(crate) fn filter<'q>(&self, ledger: &ResourceLedger<'a>, hosts: &'q [HostUsage<'a>]) -> Candidates<'q, 'a> {
+        let mut candidates = Candidates::new(hosts);
+        self.filter_without_network(ledger, &mut candidates);
+        if let Some(paths) = PathChecks::new(self, ledger) {
+            paths.filter(&mut candidates);
         }
-        checks.extend((memory > 0).then_some(HostCheck::Memory(memory)));
-        checks.extend((cpus > 0).then_some(HostCheck::Cpus(cpus)));
-        checks.extend((!ports.is_empty()).then(|| HostCheck::Ports(ports.into_iter().collect())));
-        checks.push(HostCheck::Slots(count));
-        checks
+        candidates
     }
 
-    /// The containers being moved or replaced that currently reserve resources on the given host.
-    fn replaced_containers_on(&self, account: &HostUsage<'_>) -> impl Iterator<Item = &'a Container> {
-        let is_there = |item: &&Container| accounted_hosts(item).any(|host| host == account.host.id);
-        self.replaced.iter().copied().filter(is_there)
+    pub(crate) fn filter_without_network(&self, ledger: &ResourceLedger<'a>, candidates: &mut Candidates<'_, 'a>) {
+        for check in &self.filters {
+            candidates.require(check, |usage| self.is_satisfied(check, usage));
+        }
+        for request in self.requests() {
+            for rule in request.constraints.iter().filter(|rule| !rule.is_soft()) {
+                candidates.require(rule, |usage| satisfies_constraint(rule, usage));
+            }
+            for rule in request.affinities.iter().filter(|rule| !rule.is_soft()) {
+                candidates.require_reported(format_args!("affinity {rule}"), |usage| {
+                    self.satisfies_affinity(rule, ledger, usage)
+                });
+            }
+        }
+        candidates.require_ready();
+        candidates.require_active();
+        candidates.require("a version of berth that takes containers", |usage| {
+            usage.host.takes_containers
+        });
+        for request in self.requests() {
+            candidates.require_architecture(&[&request.image.architecture]);
+        }
+        candidates.require_capacity(&self.demand);
+        // Classic Swarm's `containerslots` label limits the number of containers.
+        let count = self.containers().filter_map(|(_, one)| reserved_resources(one)).count();
+        candidates.require_reported("a free container slot", |usage| {
+            let slots = usage.label("containerslots").and_then(|slots| slots.parse().ok());
+            slots.is_none_or(|slots| usage.count.saturating_sub(self.demand.freed_on(usage).count()) + count <= slots)
+        });
     }
 
-    pub(crate) fn is_satisfied(
-        &self,
-        check: &HostCheck<'_>,
-        ledger: &ResourceLedger<'_>,
-        account: &HostUsage<'_>,
-    ) -> bool {
-        let id = account.host.id.as_str();
-        let freed = || self.replaced_containers_on(account).filter_map(reserved_resources);
+    pub(crate) fn is_satisfied(&self, check: &HostCheck<'_>, account: &HostUsage<'_>) -> bool {
         match check {
-            HostCheck::OneOf(_, hosts) | HostCheck::Network(_, hosts) => hosts.contains(&id),
-            HostCheck::NoneOf(_, hosts) => !hosts.contains(&id),
-            HostCheck::Ready => account.is_ready,
-            HostCheck::Active => account.availability() == Availability::Active,
-            HostCheck::SupportedVersion => account.host.takes_containers,
-            HostCheck::Architecture(name) => account.host.facts.get("architecture").is_none_or(|own| own == name),
-            HostCheck::Constraint(rule) => satisfies_constraint(rule, account),
-            HostCheck::Affinity(rule) => self.satisfies_affinity(rule, ledger, account),
-            HostCheck::Memory(bytes) => {
-                let others = account
-                    .memory
-                    .saturating_sub(freed().map(|(item, _)| item.memory).sum());
-                others.saturating_add(*bytes) <= account.host.memory
-            }
-            HostCheck::Cpus(nanos) => {
-                let others = account
-                    .nano_cpus
-                    .saturating_sub(freed().map(|(item, _)| item.nano_cpus).sum());
-                others.saturating_add(*nanos) <= account.total_nano_cpus()
-            }
-            HostCheck::Ports(ports) => ports.iter().all(|port| {
-                let own = || freed().flat_map(|(_, ports)| ports).filter(|item| item == port).count();
-                account.ports.get(*port).is_none_or(|holders| *holders <= own())
-            }),
-            HostCheck::Slots(count) => {
-                let slots = account
-                    .label("containerslots")
-                    .and_then(|slots| slots.parse::<usize>().ok());
-                slots.is_none_or(|slots| account.count.saturating_sub(freed().count()) + count <= slots)
-            }
+            HostCheck::OneOf(_, hosts) => hosts.contains(&account.host.id.as_str()),
+            HostCheck::NoneOf(..) => !check.excludes(&account.host.id),
+            HostCheck::Ports(ports) => ports.iter().all(|port| self.demand.is_port_free(account, port)),
             HostCheck::Images => self.requests().all(|request| account.has_image(&request.image.id)),
         }
     }
@@ -274,50 +238,34 @@ impl<'a> PlacementQuery<'a> {
     }
 
     pub(crate) fn select_host(&self, ledger: &ResourceLedger<'a>) -> HostSelection<'a> {
-        let mut candidates: Vec<&HostUsage<'a>> = ledger.accounts.iter().collect();
-        let (mut reasons, mut may_change) = (Vec::new(), false);
-        let mut narrow = |candidates: &mut Vec<&HostUsage<'a>>, check: HostCheck<'a>, is_hard: bool| {
-            let (kept, excluded): (Vec<_>, Vec<_>) = candidates
-                .iter()
-                .partition(|account| self.is_satisfied(&check, ledger, account));
-            if excluded.is_empty() || kept.is_empty() && !is_hard {
-                return;
+        let mut candidates = self.filter(ledger, &ledger.accounts);
+        let paths = PathChecks::new(self, ledger).and_then(|paths| paths.preference(&candidates.hosts));
+        for check in paths.iter().chain(&self.reachability_preferences(ledger.state)) {
+            candidates.prefer(check, |usage| self.is_satisfied(check, usage));
+        }
+        for request in self.requests() {
+            for rule in request.constraints.iter().filter(|rule| rule.is_soft()) {
+                candidates.prefer(rule, |usage| satisfies_constraint(rule, usage));
             }
-            may_change |= check.may_be_stale();
-            reasons.push(format!("{}: not {}", check.description(), host_names(&excluded)));
-            *candidates = kept;
-        };
-        let paths = PathChecks::new(self, ledger);
-        for check in self
-            .hard_filters()
-            .into_iter()
-            .chain(paths.iter().flat_map(PathChecks::filters))
-        {
-            narrow(&mut candidates, check, true);
+            for rule in request.affinities.iter().filter(|rule| rule.is_soft()) {
+                candidates.prefer(format_args!("affinity {rule}"), |usage| {
+                    self.satisfies_affinity(rule, ledger, usage)
+                });
+            }
         }
-        let soft = paths
-            .and_then(|paths| paths.preference(&candidates))
-            .into_iter()
-            .chain(self.reachability_preferences(ledger.state))
-            .chain(self.rule_checks(true))
-            .chain(self.preferences.iter().cloned());
-        for check in soft {
-            narrow(&mut candidates, check, false);
+        for check in &self.preferences {
+            candidates.prefer(check, |usage| self.is_satisfied(check, usage));
         }
-        let strategy = ledger.state.strategy;
-        let best = candidates.iter().min_by_key(|account| self.rank(strategy, account));
-        if let Some(best) = best.filter(|_| candidates.len() > 1) {
-            reasons.push(format!(
-                "{}: {} of {}",
-                strategy.as_str(),
-                best.host.name,
-                host_names(&candidates)
-            ));
+        let (strategy, hosts) = (ledger.state.strategy, &candidates.hosts);
+        let best = hosts.iter().min_by_key(|account| self.rank(strategy, account));
+        if let Some(best) = best.filter(|_| hosts.len() > 1) {
+            let choice = format!("{}: {} of {}", strategy.as_str(), best.host.name, host_names(hosts));
+            candidates.reasons.push(choice);
         }
         HostSelection {
             host: best.map(|account| account.host.id.as_str()),
-            reasons,
-            may_change,
+            reasons: candidates.reasons,
+            may_change: candidates.may_change,
         }
     }
 }
@@ -353,37 +301,14 @@ impl<'a> HostCheck<'a> {
     pub(crate) fn excludes(&self, host: &str) -> bool {
         matches!(self, Self::NoneOf(_, hosts) if hosts.contains(&host))
     }
+}
 
-    /// Whether this host filter may be using stale data: hosts report their images, local containers and
-    /// container removals with a short delay.
-    fn may_be_stale(&self) -> bool {
-        matches!(
-            self,
-            Self::Affinity(_) | Self::Memory(_) | Self::Cpus(_) | Self::Ports(_) | Self::Slots(_) | Self::Network(..)
-        )
-    }
-
-    pub(crate) fn description(&self) -> String {
+impl fmt::Display for HostCheck<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OneOf(description, _) | Self::NoneOf(description, _) | Self::Network(description, _) => {
-                description.clone()
-            }
-            Self::Ready => "answers".to_owned(),
-            Self::Active => "neither drained nor paused".to_owned(),
-            Self::SupportedVersion => "a version of berth that takes containers".to_owned(),
-            Self::Architecture(name) => format!("architecture {name}"),
-            Self::Constraint(rule) => rule.to_string(),
-            Self::Affinity(rule) => format!("affinity {rule}"),
-            Self::Memory(bytes) if bytes % (1 << 30) == 0 => format!("{} GiB free", bytes >> 30),
-            Self::Memory(bytes) => format!("{} MiB free", bytes.div_ceil(1 << 20)),
-            Self::Cpus(nanos) => {
-                let number = format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000);
-                format!("{} CPUs free", number.trim_end_matches('0').trim_end_matches('.'))
-            }
-            Self::Ports(ports) if ports.len() == 1 => format!("port {} free", ports[0]),
-            Self::Ports(ports) => format!("ports {} free", truncated_list(ports.iter().copied())),
-            Self::Slots(_) => "a free container slot".to_owned(),
-            Self::Images => "has the image".to_owned(),
+            Self::OneOf(description, _) | Self::NoneOf(description, _) => f.write_str(description),
+            Self::Ports(ports) => f.write_str(&describe_ports(ports.iter().copied())),
+            Self::Images => f.write_str("has the image"),
         }
     }
 }
@@ -436,22 +361,4 @@ fn container_references<'a>(
         [label, None, None]
     };
     references.into_iter().flatten()
-}
-
-pub(crate) fn host_names(accounts: &[&HostUsage<'_>]) -> String {
-    let mut names: Vec<&str> = accounts.iter().map(|account| account.host.name.as_str()).collect();
-    if names.len() <= MAX_LISTED_NAMES {
-        names.sort_unstable();
-    }
-    truncated_list(names.into_iter())
-}
-
-fn truncated_list<'a>(items: impl ExactSizeIterator<Item = &'a str>) -> String {
-    let more = items.len().saturating_sub(MAX_LISTED_NAMES);
-    let named = items.take(MAX_LISTED_NAMES).collect::<Vec<_>>().join(", ");
-    if more == 0 {
-        named
-    } else {
-        format!("{named} and {more} more")
-    }
 }

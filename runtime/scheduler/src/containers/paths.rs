@@ -10,7 +10,7 @@ use berth_wire::cluster::Availability;
 use crate::containers::group::{ColocationGroup, colocation_groups};
 use crate::containers::host_selection::{HostCheck, PlacementQuery};
 use crate::placement::topology::{Member, Relation, overlays_of, relations_of};
-use crate::placement::{HostUsage, ResourceLedger};
+use crate::placement::{Candidates, HostUsage, ResourceLedger};
 
 /// How many other displaced groups a fail-over looks ahead to, for each candidate host. Further ones are ignored.
 const MAX_LOOKAHEAD_GROUPS: usize = 32;
@@ -73,17 +73,16 @@ impl<'q, 'a> PathChecks<'q, 'a> {
         })
     }
 
-    pub(crate) fn filters(&self) -> Vec<HostCheck<'a>> {
-        let topology = &self.ledger.topology;
-        let hosts = topology.tunnels.keys().copied().collect();
-        let mut checks = vec![HostCheck::Network("in the cluster network".to_owned(), hosts)];
-        if topology.has_broken_path(self.ledger.state) {
-            checks.extend(self.overlays.iter().map(|overlay| self.overlay_filter(overlay)));
+    pub(crate) fn filter(&self, candidates: &mut Candidates<'_, 'a>) {
+        candidates.require_tunnel(&self.ledger.topology);
+        if self.ledger.topology.has_broken_path(self.ledger.state) {
+            for overlay in &self.overlays {
+                self.filter_by_overlay(overlay, candidates);
+            }
         }
-        checks
     }
 
-    fn overlay_filter(&self, overlay: &'a str) -> HostCheck<'a> {
+    fn filter_by_overlay(&self, overlay: &'a str, candidates: &mut Candidates<'_, 'a>) {
         let (state, topology) = (self.ledger.state, &self.ledger.topology);
         let (mut all, mut connected) = (BTreeSet::new(), BTreeSet::new());
         for member in self.other_members(Relation::Overlay(overlay)) {
@@ -92,7 +91,7 @@ impl<'q, 'a> PathChecks<'q, 'a> {
                 connected.extend((!self.was_cut_off(&member)).then_some(member.host));
             }
         }
-        let fits = |host: &&str| topology.adds_no_split(host, &all) || topology.adds_no_split(host, &connected);
+        let fits = |host: &str| topology.adds_no_split(host, &all) || topology.adds_no_split(host, &connected);
         let endpoints = all.iter().filter_map(|host| topology.tunnels.get(host)?.1.endpoint);
         let ports: BTreeSet<String> = endpoints.map(|endpoint| format!("{}/udp", endpoint.port())).collect();
         let name = state
@@ -100,13 +99,9 @@ impl<'q, 'a> PathChecks<'q, 'a> {
             .overlays
             .get(overlay)
             .map_or(overlay, |overlay| &overlay.name);
-        HostCheck::Network(
-            format!(
-                "reaches the containers of network {name} at {}",
-                Vec::from_iter(ports).join(", ")
-            ),
-            topology.tunnels.keys().copied().filter(fits).collect(),
-        )
+        let ports = Vec::from_iter(ports).join(", ");
+        let description = format!("reaches the containers of network {name} at {ports}");
+        candidates.require_reported(description, |usage| fits(&usage.host.id));
     }
 
     /// The members that the containers are related to, directly or through others.
@@ -166,16 +161,18 @@ impl<'q, 'a> PathChecks<'q, 'a> {
         let mut planned = BTreeMap::from([(host, Vec::from_iter(self.query.containers()))]);
         let mut stranded = 0;
         for group in groups {
-            let members = || group.members.iter().map(|member| (member.id, member.container));
             let target = ledger.accounts.iter().find(|account| {
                 let id = account.host.id.as_str();
-                let together = planned.get(id).into_iter().flatten().copied().chain(members());
-                !self.is_lost(id)
-                    && planned.keys().all(|other| ledger.topology.are_linked(id, other))
-                    && PlacementQuery::new(ledger, together).fits_without_network(ledger, account)
+                let together = planned.get(id).into_iter().flatten().copied().chain(group.containers());
+                if self.is_lost(id) || !planned.keys().all(|other| ledger.topology.are_linked(id, other)) {
+                    return false;
+                }
+                let mut candidates = Candidates::new([*account]);
+                PlacementQuery::new(ledger, together).filter_without_network(ledger, &mut candidates);
+                !candidates.hosts.is_empty()
             });
             match target {
-                Some(account) => planned.entry(&account.host.id).or_default().extend(members()),
+                Some(account) => planned.entry(&account.host.id).or_default().extend(group.containers()),
                 None => stranded += 1,
             }
         }

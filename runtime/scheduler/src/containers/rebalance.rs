@@ -82,7 +82,7 @@ fn select_target<'a>(
     less_loaded: Vec<&'a str>,
 ) -> Option<&'a str> {
     let state = ledger.state;
-    let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
+    let mut demand = PlacementQuery::new(ledger, group.containers());
     demand.filters = demand.reachability_preferences(state).into();
     demand.filters.extend([
         HostCheck::OneOf(String::new(), less_loaded),

@@ -251,6 +251,12 @@ impl<'a> ResourceLedger<'a> {
         ledger
     }
 
+    /// The IDs of the hosts that pass.
+    pub(crate) fn hosts_where<C: FromIterator<&'a str>>(&self, passes: impl Fn(&HostUsage<'a>) -> bool) -> C {
+        let hosts = self.accounts.iter().filter(|usage| passes(usage));
+        hosts.map(|usage| usage.host.id.as_str()).collect()
+    }
+
     fn host_index(&self, host: &str) -> Option<usize> {
         self.accounts
             .binary_search_by(|account| account.host.id.as_str().cmp(host))

@@ -120,13 +120,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
     if !group.fails_over() {
         return "it waits for that host: only running containers with a restart policy move".to_owned();
     }
-    let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
-    demand.assumed_lost = Some(group.current_host());
-    demand.filters = vec![
-        HostCheck::NoneOf(String::new(), vec![group.current_host()]),
-        HostCheck::can_fetch_images(state, group, 0),
-        HostCheck::has_no_id_conflict(state, group),
-    ];
+    let mut demand = PlacementQuery::for_failover(ledger, group);
     let Some(first) = failover_host(ledger, group, &demand) else {
         return "it moves when another host fits; none does now".to_owned();
     };
@@ -163,7 +157,7 @@ fn failover_host<'a>(
 ) -> Option<&'a str> {
     let plan = group.first().container.plan.as_ref();
     let standby = plan.and_then(|plan| ledger.host_usage(&plan.standby));
-    let standby = standby.filter(|account| demand.fits(ledger, account));
+    let standby = standby.filter(|account| !demand.filter(ledger, std::slice::from_ref(account)).hosts.is_empty());
     standby
         .map(|account| account.host.id.as_str())
         .or_else(|| demand.select_host(ledger).host)

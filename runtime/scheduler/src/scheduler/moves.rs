@@ -102,13 +102,6 @@ impl<'a> SchedulingRound<'a, '_> {
         self.moving.extend(group.members.iter().map(|member| member.id));
     }
 
-    fn group_placement_query(&self, group: &ColocationGroup<'a>) -> PlacementQuery<'a> {
-        PlacementQuery::new(
-            self.ledger(),
-            group.members.iter().map(|member| (member.id, member.container)),
-        )
-    }
-
     /// The host that these containers are failing over from, if it has recovered and still has all of them.
     fn recovered_host(&self, group: &ColocationGroup<'a>) -> Option<&'a str> {
         let holder = group.first().container.unevicted_instance()?.host.as_str();
@@ -201,7 +194,7 @@ impl<'a> SchedulingRound<'a, '_> {
         filters: Vec<HostCheck<'a>>,
     ) -> HostSelection<'a> {
         let plans = || group.members.iter().filter_map(|member| member.container.plan.as_ref());
-        let mut query = self.group_placement_query(group);
+        let mut query = PlacementQuery::new(self.ledger(), group.containers());
         query.filters = filters;
         query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
         let failed = plans().flat_map(|plan| plan.value.failed.keys()).map(String::as_str);
@@ -352,14 +345,8 @@ impl<'a> SchedulingRound<'a, '_> {
         self.timers
             .may_search_for_standby(placement, self.state)
             .then_some(())?;
-        let mut query = self.group_placement_query(group);
-        query
-            .filters
-            .push(HostCheck::NoneOf(String::new(), vec![group.current_host()]));
-        query.filters.push(HostCheck::can_fetch_images(self.state, group, 0));
-        query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
+        let mut query = PlacementQuery::for_failover(self.ledger(), group);
         query.is_standby = true;
-        query.assumed_lost = Some(group.current_host());
         let Some(host) = query.select_host(self.ledger()).host else {
             self.timers.record_failed_standby_search(placement);
             return None;
@@ -442,7 +429,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let failed_over = state
             .is_host_lost(group.current_host())
             .then(|| group.ids_to_start_on_failover());
-        let query = self.group_placement_query(group);
+        let query = PlacementQuery::new(self.ledger(), group.containers());
         let shared = relocation.plan(&moved, reasons);
         for members in moved.chunks(MAX_MOVES_PER_TRANSACTION) {
             let mut writes = self.new_move_transaction(host);
@@ -456,7 +443,7 @@ impl<'a> SchedulingRound<'a, '_> {
                     starts: failed_over
                         .as_ref()
                         .map_or_else(|| member.starts_after_handover(), |started| started.contains(member.id)),
-                    keeps_ports: account.is_some_and(|account| query.is_satisfied(&chosen, self.ledger(), account)),
+                    keeps_ports: account.is_some_and(|account| query.is_satisfied(&chosen, account)),
                     ..shared.clone()
                 };
                 if plan.volume_move.is_empty() {

@@ -151,20 +151,13 @@ impl<'a> Replicas<'a> {
     fn select_target(&self, ledger: &ResourceLedger<'a>, one: TaskRef<'a>, goal: Goal) -> Option<&'a str> {
         let from = one.task.host.as_str();
         let (own_replicas, own_tasks) = self.load(ledger, from);
-        let is_emptier = |host: &&str| {
-            let (replicas, tasks) = self.load(ledger, host);
+        let emptier: BTreeSet<&str> = ledger.hosts_where(|usage| {
+            let (replicas, tasks) = self.load(ledger, &usage.host.id);
             match goal {
                 Goal::Replicas => replicas + 2 <= own_replicas,
                 Goal::Tasks => replicas < own_replicas && tasks + 2 <= own_tasks,
             }
-        };
-        let emptier: BTreeSet<&str> = ledger
-            .state
-            .hosts
-            .keys()
-            .map(String::as_str)
-            .filter(is_emptier)
-            .collect();
+        });
         if emptier.is_empty() {
             return None;
         }

@@ -4,16 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::slots::Slot;
 use crate::scheduler::round::SchedulingRound;
+use crate::services::Service;
 use crate::services::constraints::awaited_move;
-use crate::services::constraints::query::{TaskQuery, hosts_for_all};
-use crate::services::{Service, TaskRef};
+use crate::services::constraints::query::TaskQuery;
 
 impl<'a> SchedulingRound<'a, '_> {
-    /// The active hosts that fit all these tasks together, volumes aside, best first; else `no suitable node (…)`.
-    pub(in crate::scheduler) fn hosts_for_tasks(&self, tasks: &[TaskRef<'a>]) -> Result<Vec<&'a str>, String> {
-        hosts_for_all(self.ledger(), tasks)
-    }
-
     /// Gives the pending task of `slots[index]`, if there is one, a host or the reason why none fits.
     pub(super) fn place_task(&mut self, service: &Service, slots: &mut [Slot<'a>], index: usize) {
         let (state, slot) = (self.state, &mut slots[index]);

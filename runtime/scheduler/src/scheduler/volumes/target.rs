@@ -7,6 +7,7 @@ use crate::containers::host_selection::{HostCheck, PlacementQuery};
 use crate::model::State;
 use crate::scheduler::round::SchedulingRound;
 use crate::services::constraints::meets_constraints;
+use crate::services::constraints::query::hosts_for_all;
 use crate::volumes::{VolumeDrain, original_name};
 
 impl<'a> SchedulingRound<'a, '_> {
@@ -38,7 +39,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .extend(chosen.map(|host| HostCheck::OneOf("has the copy".to_owned(), vec![host])));
         let tasks = set.live_tasks();
         let ranking = if !tasks.is_empty() {
-            let hosts = self.hosts_for_tasks(&tasks).map_err(Obstacle::Stays)?;
+            let hosts = hosts_for_all(self.ledger(), &tasks).map_err(Obstacle::Stays)?;
             query
                 .filters
                 .push(HostCheck::OneOf("fits its tasks".to_owned(), hosts.clone()));
@@ -63,27 +64,18 @@ impl<'a> SchedulingRound<'a, '_> {
 
     fn volume_target_filters(&self, source: &'a str, set: &VolumeSet<'a>, drain: &VolumeDrain) -> Vec<HostCheck<'a>> {
         let (state, ledger) = (self.state, self.ledger());
-        let hosts_where = |is_selected: &dyn Fn(&str) -> bool| -> Vec<&'a str> {
-            state
-                .hosts
-                .keys()
-                .map(String::as_str)
-                .filter(|host| is_selected(host))
-                .collect()
-        };
         let restored = state.restored.keys().map(String::as_str).collect();
         let mut filters = vec![
             HostCheck::NoneOf("another host".to_owned(), vec![source]),
             HostCheck::NoneOf("confirmed since the restore".to_owned(), restored),
         ];
         for name in &set.volumes {
-            let holders =
-                hosts_where(&|host: &str| ledger.host_usage(host).is_some_and(|usage| usage.has_volume(name)));
+            let holders = ledger.hosts_where(|usage| usage.has_volume(name));
             filters.push(HostCheck::NoneOf(format!("has no volume {name}"), holders));
         }
         let failures = set.volumes.first().and_then(|first| drain.failed.get(first));
         for (failed, error) in failures.into_iter().flatten() {
-            let hosts = hosts_where(&|host: &str| host == failed);
+            let hosts = ledger.hosts_where(|usage| usage.host.id == *failed);
             filters.push(HostCheck::NoneOf(format!("can take it ({error})"), hosts));
         }
         filters.extend(
@@ -95,7 +87,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let ended = set.tasks.iter().filter(|one| one.has_ended());
         let ended = ended.filter_map(|one| state.services.all.get(&one.task.service).map(|stored| &*stored.value));
         for service in ended.chain(set.idle_services.iter().copied()) {
-            let hosts = hosts_where(&|host: &str| meets_constraints(state, service, host));
+            let hosts = ledger.hosts_where(|usage| meets_constraints(state, service, &usage.host.id));
             filters.push(HostCheck::OneOf(
                 format!("the constraints of service {}", service.name),
                 hosts,

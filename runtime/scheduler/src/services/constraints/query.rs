@@ -5,54 +5,19 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::cluster::{Availability, Reserved};
-
-use super::has_architecture;
-use crate::containers::host_selection::{HostCheck, host_names};
 use crate::model::Feature;
-use crate::placement::{HostUsage, ResourceLedger, TaskResources};
+use crate::placement::{Candidates, Demand, HostUsage, ResourceLedger, TaskResources};
 use crate::services::{Revision, Service, Task, TaskRef};
 
-/// The hosts that have passed all filters so far.
-struct Candidates<'q, 'a> {
-    hosts: Vec<&'q HostUsage<'a>>,
-    /// Each filter that excluded hosts, with the names of those hosts.
-    reasons: Vec<String>,
+fn require_task_agent(candidates: &mut Candidates<'_, '_>) {
+    candidates.require_ready();
+    candidates.require("a version of berth that runs services", |usage| {
+        Feature::Services.is_supported_by(usage.host)
+    });
 }
 
-impl<'q, 'a> Candidates<'q, 'a> {
-    fn all(ledger: &'q ResourceLedger<'a>) -> Self {
-        Self {
-            hosts: ledger.accounts.iter().collect(),
-            reasons: Vec::new(),
-        }
-    }
-
-    fn require(&mut self, description: &str, passes: impl Fn(&HostUsage<'a>) -> bool) {
-        let (kept, excluded): (Vec<_>, Vec<_>) = self.hosts.iter().copied().partition(|usage| passes(usage));
-        if !excluded.is_empty() {
-            self.reasons
-                .push(format!("{description}: not {}", host_names(&excluded)));
-        }
-        self.hosts = kept;
-    }
-
-    fn require_ready(&mut self) {
-        self.require(&HostCheck::Ready.description(), |usage| usage.is_ready);
-        self.require("a version of berth that runs services", |usage| {
-            Feature::Services.is_supported_by(usage.host)
-        });
-    }
-
-    fn require_active(&mut self) {
-        self.require(&HostCheck::Active.description(), |usage| {
-            usage.availability() == Availability::Active
-        });
-    }
-
-    fn rejection(&self) -> String {
-        format!("no suitable node ({})", self.reasons.join("; "))
-    }
+fn rejection(candidates: &Candidates<'_, '_>) -> String {
+    format!("no suitable node ({})", candidates.reasons.join("; "))
 }
 
 /// Counts the tasks that are neither retired nor ended, by host.
@@ -76,15 +41,10 @@ pub(crate) fn hosts_for_all<'a>(ledger: &ResourceLedger<'a>, tasks: &[TaskRef<'a
             .or_default()
             .insert(query.task.slot, query);
     }
-    let mut total = Reserved::default();
-    for query in services.values().flat_map(BTreeMap::values) {
-        let own = &query.revision.spec.reserved;
-        total.memory = total.memory.saturating_add(own.memory);
-        total.nano_cpus = total.nano_cpus.saturating_add(own.nano_cpus);
-        total.ports.extend(own.ports.iter().cloned());
-    }
-    let mut candidates = Candidates::all(ledger);
-    candidates.require_ready();
+    let queries = services.values().flat_map(BTreeMap::values);
+    let total = Demand::of(queries.map(|query| &query.revision.spec.reserved));
+    let mut candidates = Candidates::new(&ledger.accounts);
+    require_task_agent(&mut candidates);
     candidates.require_active();
     for (id, slots) in &mut services {
         let others = ledger
@@ -95,12 +55,11 @@ pub(crate) fn hosts_for_all<'a>(ledger: &ResourceLedger<'a>, tasks: &[TaskRef<'a
         for query in slots.values_mut() {
             query.other_slots.clone_from(&other_slots);
             query.filter_by_constraints(&mut candidates);
-            query.filter_by_platform(&mut candidates);
-            query.filter_by_capacity(&mut candidates, &total, count);
+            query.filter_by_demand(&mut candidates, &total, count);
         }
     }
     if candidates.hosts.is_empty() {
-        return Err(candidates.rejection());
+        return Err(rejection(&candidates));
     }
     Ok(match services.values().flat_map(BTreeMap::values).next() {
         Some(query) => query.rank(&candidates.hosts).iter().map(|rank| rank.host).collect(),
@@ -142,7 +101,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
 
     /// Returns the ID of the best host for a pending task, or why none fits. `only` excludes all other hosts.
     pub(crate) fn select_host(&self, only: Option<&str>) -> Result<&'a str, String> {
-        let (task, mut candidates) = (self.task, Candidates::all(self.ledger));
+        let (task, mut candidates) = (self.task, Candidates::new(&self.ledger.accounts));
         candidates
             .hosts
             .retain(|usage| only.is_none_or(|only| usage.host.id == only));
@@ -152,7 +111,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
             self.filter_by_volumes(&mut candidates);
         }
         self.exclude_old_copies(&mut candidates);
-        candidates.require_ready();
+        require_task_agent(&mut candidates);
         if task.home.is_empty() && !self.follows_shared_volume() {
             candidates.require_active();
         }
@@ -160,47 +119,25 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         if task.slot == 0 || task.home.is_empty() {
             self.filter_by_constraints(&mut candidates);
         }
-        self.filter_by_platform(&mut candidates);
-        self.filter_by_capacity(&mut candidates, &self.revision.spec.reserved, 1);
+        self.filter_by_demand(&mut candidates, &self.demand(), 1);
         let best = self.rank(&candidates.hosts).first().map(|best| best.host);
-        best.ok_or_else(|| candidates.rejection())
+        best.ok_or_else(|| rejection(&candidates))
     }
 
     /// The hosts that fit a replacement of a replica that no volume binds.
     pub(crate) fn hosts_for_replacement(&self) -> Vec<&'q HostUsage<'a>> {
-        let mut candidates = Candidates::all(self.ledger);
-        candidates.require_ready();
+        let mut candidates = Candidates::new(&self.ledger.accounts);
+        require_task_agent(&mut candidates);
         candidates.require_active();
         self.exclude_old_copies(&mut candidates);
         self.filter_by_constraints(&mut candidates);
-        self.filter_by_platform(&mut candidates);
-        self.filter_by_capacity(&mut candidates, &self.revision.spec.reserved, 1);
+        self.filter_by_demand(&mut candidates, &self.demand(), 1);
         candidates.hosts
     }
 
     fn filter_by_constraints(&self, candidates: &mut Candidates<'_, 'a>) {
         for constraint in &self.service.current.settings.constraints {
-            candidates.require(&constraint.to_string(), |usage| {
-                constraint.holds_on(self.ledger.state, usage.host)
-            });
-        }
-    }
-
-    fn filter_by_platform(&self, candidates: &mut Candidates<'_, 'a>) {
-        let (ledger, revision) = (self.ledger, self.revision);
-        let mut architectures = vec![revision.image.architecture.as_str()];
-        architectures.extend(
-            revision
-                .other_images
-                .iter()
-                .map(|(image, _)| image.architecture.as_str()),
-        );
-        let description = HostCheck::Architecture(&architectures.join(" or ")).description();
-        candidates.require(&description, |usage| has_architecture(usage.host, revision));
-        if self.needs_tunnel() {
-            candidates.require("in the cluster network", |usage| {
-                ledger.topology.has_working_tunnel(&usage.host.id)
-            });
+            candidates.require(constraint, |usage| constraint.holds_on(self.ledger.state, usage.host));
         }
     }
 
@@ -208,59 +145,37 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         !self.revision.spec.overlays.is_empty() || !self.revision.spec.ingress_targets.is_empty()
     }
 
-    /// Requires capacity for `reserved`, and for that many further `replicas` of the service.
-    fn filter_by_capacity(&self, candidates: &mut Candidates<'_, 'a>, reserved: &Reserved, replicas: u64) {
-        let Reserved {
-            memory,
-            nano_cpus,
-            ref ports,
-        } = *reserved;
-        if memory > 0 {
-            candidates.require(&HostCheck::Memory(memory).description(), |usage| {
-                let freed = self.freed_on(usage).map(|own| own.reserved.memory);
-                freed.fold(usage.memory, u64::saturating_sub).saturating_add(memory) <= usage.host.memory
-            });
+    /// What the task reserves, given what its slot will have freed by the time it starts.
+    fn demand(&self) -> Demand<'a> {
+        let mut demand = Demand::of([&self.revision.spec.reserved]);
+        for (host, held) in self.predecessors().filter(|_| !self.starts_first) {
+            demand.replace(host, held.reserved, held.ports());
         }
-        if nano_cpus > 0 {
-            candidates.require(&HostCheck::Cpus(nano_cpus).description(), |usage| {
-                let freed = self.freed_on(usage).map(|own| own.reserved.nano_cpus);
-                let used = freed.fold(usage.nano_cpus, u64::saturating_sub);
-                used.saturating_add(nano_cpus) <= usage.total_nano_cpus()
-            });
+        demand
+    }
+
+    /// Requires the task's platform, and capacity for `demand` and for that many further `replicas` of the service.
+    fn filter_by_demand(&self, candidates: &mut Candidates<'_, 'a>, demand: &Demand<'_>, replicas: u64) {
+        let others = self.revision.other_images.iter().map(|(image, _)| image);
+        let images = [&self.revision.image].into_iter().chain(others);
+        candidates.require_architecture(&Vec::from_iter(images.map(|image| image.architecture.as_str())));
+        if self.needs_tunnel() {
+            candidates.require_tunnel(&self.ledger.topology);
         }
-        if !ports.is_empty() {
-            let check = HostCheck::Ports(ports.iter().map(String::as_str).collect());
-            candidates.require(&check.description(), |usage| {
-                ports.iter().all(|port| self.is_port_free(usage, port))
-            });
-        }
+        candidates.require_capacity(demand);
         let limit = self.service.current.settings.max_per_host;
         if limit > 0 {
-            candidates.require(&format!("max replicas per node {limit}"), |usage| {
-                let overlaps = self.starts_first && self.held_on(usage).next().is_some();
+            candidates.require(format_args!("max replicas per node {limit}"), |usage| {
+                let overlaps = self.starts_first && self.predecessors().any(|(host, _)| host == usage.host.id);
                 self.other_slots_on(usage) + u64::from(overlaps) + replicas <= limit
             });
         }
     }
 
-    fn is_port_free(&self, usage: &HostUsage<'a>, port: &str) -> bool {
-        usage.ports.get(port).is_none_or(|holders| {
-            let freed = self.freed_on(usage).flat_map(TaskResources::ports);
-            *holders <= freed.filter(|own| own == port).count()
-        })
-    }
-
-    /// What the other tasks of the slot hold on a host.
-    fn held_on(&self, usage: &HostUsage<'a>) -> impl Iterator<Item = TaskResources<'a>> {
-        let (state, host) = (self.ledger.state, usage.host.id.as_str());
-        let there = self.history.iter().filter(move |one| one.task.host == host);
-        there.filter_map(move |one| TaskResources::of(state, *one))
-    }
-
-    /// What will be free on a host by the time the task starts.
-    fn freed_on(&self, usage: &HostUsage<'a>) -> impl Iterator<Item = TaskResources<'a>> {
-        let stops_first = !self.starts_first;
-        self.held_on(usage).filter(move |_| stops_first)
+    /// What the other tasks of the slot hold, each with its host.
+    fn predecessors(&self) -> impl Iterator<Item = (&'a str, TaskResources<'a>)> {
+        let held = |one: &TaskRef<'a>| Some((one.task.host.as_str(), TaskResources::of(self.ledger.state, *one)?));
+        self.history.iter().filter_map(held)
     }
 
     fn other_slots_on(&self, usage: &HostUsage<'a>) -> u64 {

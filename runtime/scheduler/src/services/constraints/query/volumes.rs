@@ -30,8 +30,7 @@ impl<'a> TaskQuery<'_, 'a> {
     }
 
     fn hosts_where(&self, passes: impl Fn(&HostUsage<'a>) -> bool) -> BTreeSet<&'a str> {
-        let hosts = self.ledger.accounts.iter().filter(|usage| passes(usage));
-        hosts.map(|usage| usage.host.id.as_str()).collect()
+        self.ledger.hosts_where(passes)
     }
 
     /// The hosts with a copy of the volume that the task may use.
@@ -118,7 +117,7 @@ impl<'a> TaskQuery<'_, 'a> {
                 holders = BTreeSet::from([usage.host.id.as_str()]);
             }
             if let Some(first) = holders.first() {
-                candidates.require(&format!("has volume {}", self.name_on(volume, first)), |usage| {
+                candidates.require(format_args!("has volume {}", self.name_on(volume, first)), |usage| {
                     holders.contains(usage.host.id.as_str())
                 });
             }
@@ -138,7 +137,7 @@ impl<'a> TaskQuery<'_, 'a> {
         };
         let (name, host) = (self.name_on(volume, host), state.host_name(host));
         candidates.require(
-            &format!("has volume {name}, which {host} may have got since the backup"),
+            format_args!("has volume {name}, which {host} may have got since the backup"),
             |usage| usage.has_volume(&self.name_on(volume, &usage.host.id)),
         );
     }
@@ -163,7 +162,7 @@ impl<'a> TaskQuery<'_, 'a> {
             if needed.is_some_and(|needed| copies.len() as u64 > needed) {
                 let remedies = "choose a host with a constraint, remove unused copies, or set berth.stateless=true";
                 candidates.require(
-                    &format!("known to have the current copy of volume {name} ({remedies})"),
+                    format_args!("known to have the current copy of volume {name} ({remedies})"),
                     |_| false,
                 );
             }
