@@ -21,6 +21,7 @@ pub(crate) enum HostCheck<'a> {
     NoneOf(String, Vec<&'a str>),
     Ports(Vec<&'a str>),
     Images,
+    DiskSpace,
 }
 
 /// Containers that must be placed together on one host.
@@ -181,6 +182,7 @@ impl<'a> PlacementQuery<'a> {
             HostCheck::OneOf(_, hosts) => hosts.contains(&account.host.id.as_str()),
             HostCheck::NoneOf(..) => !check.excludes(&account.host.id),
             HostCheck::Ports(ports) => ports.iter().all(|port| self.demand.is_port_free(account, port)),
+            HostCheck::DiskSpace => !account.is_disk_full,
             HostCheck::Images => self.requests().all(|request| account.has_image(&request.image.id)),
         }
     }
@@ -253,7 +255,8 @@ impl<'a> PlacementQuery<'a> {
                 });
             }
         }
-        for check in &self.preferences {
+        // Disk space comes last, because a new container's preferences may keep it with its project's data.
+        for check in self.preferences.iter().chain([&HostCheck::DiskSpace]) {
             candidates.prefer(check, |usage| self.is_satisfied(check, usage));
         }
         let (strategy, hosts) = (ledger.state.strategy, &candidates.hosts);
@@ -308,6 +311,7 @@ impl fmt::Display for HostCheck<'_> {
         match self {
             Self::OneOf(description, _) | Self::NoneOf(description, _) => f.write_str(description),
             Self::Ports(ports) => f.write_str(&describe_ports(ports.iter().copied())),
+            Self::DiskSpace => f.write_str("has free disk space"),
             Self::Images => f.write_str("has the image"),
         }
     }

@@ -86,6 +86,7 @@ fn select_target<'a>(
     demand.filters = demand.reachability_preferences(state).into();
     demand.filters.extend([
         HostCheck::OneOf(String::new(), less_loaded),
+        HostCheck::DiskSpace,
         HostCheck::can_fetch_images(state, group, 0),
         HostCheck::has_no_id_conflict(state, group),
     ]);

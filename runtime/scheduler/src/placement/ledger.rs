@@ -14,6 +14,8 @@ use crate::placement::topology::Topology;
 
 /// Nano-CPUs per CPU.
 const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
+/// A host with less is chosen last: it would probably reject the container or task.
+const MIN_FREE_DISK_BYTES: u64 = 64 << 20;
 
 /// The resources reserved on one host.
 #[derive(Debug)]
@@ -22,6 +24,7 @@ pub(crate) struct HostUsage<'a> {
     pub(crate) settings: Option<&'a HostSettings>,
     pub(crate) status: Option<&'a HostStatus>,
     pub(crate) is_ready: bool,
+    pub(crate) is_disk_full: bool,
     pub(crate) memory: u64,
     pub(crate) nano_cpus: u64,
     /// The number of containers and tasks that hold each port.
@@ -103,6 +106,7 @@ impl<'a> TaskResources<'a> {
 impl<'a> HostUsage<'a> {
     pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
         let status = state.status.get(&host.id).map(|status| &status.host);
+        let disk = state.status.get(&host.id).and_then(|status| status.monitoring.disk);
         let local = status.map(|status| &status.inventory.reserved);
         let containers = state.containers_listed_on(&host.id);
         let running = containers
@@ -113,6 +117,7 @@ impl<'a> HostUsage<'a> {
             settings: state.settings.get(&host.id).map(|settings| &settings.value.host),
             status,
             is_ready: state.is_host_ready(&host.id),
+            is_disk_full: disk.is_some_and(|disk| disk.free < MIN_FREE_DISK_BYTES),
             memory: local.map_or(0, |local| local.memory),
             nano_cpus: local.map_or(0, |local| local.nano_cpus),
             ports: ports.map(|port| (Cow::Borrowed(port.as_str()), 1)).collect(),

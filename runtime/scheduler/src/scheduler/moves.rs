@@ -187,7 +187,7 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 
     /// Selects a new host for a group of colocated containers. Prefers a host where they have not failed
-    /// before, their ports are free and their images are present.
+    /// before, the disk has space, their ports are free and their images are present.
     pub(super) fn select_host_for_group(
         &self,
         group: &ColocationGroup<'a>,
@@ -202,6 +202,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let standby = plans().map(|plan| plan.value.standby.as_str());
         query.preferences = vec![
             HostCheck::NoneOf("has not failed with it".to_owned(), failed.collect()),
+            HostCheck::DiskSpace,
             HostCheck::Ports(chosen.map(String::as_str).collect()),
             HostCheck::Images,
             HostCheck::can_fetch_images(self.state, group, 0),

@@ -290,3 +290,35 @@ fn removed_container_is_ignored_in_a_stale_host_status() {
         .collect();
     assert_eq!(ids, ["kept", "own"]);
 }
+
+fn fill_disk(cluster: &mut Cluster, host: &str) {
+    let mut status = json!(cluster.state.status.get(host));
+    status["monitoring"]["disk"] = json!({ "free": 0, "total": GIB });
+    cluster.put_json(&keys::document_key("status", host), &status);
+}
+
+#[test]
+fn a_full_disk_is_the_last_resort() {
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
+    fill_disk(&mut cluster, "a");
+    assert_eq!(
+        ["1", "2", "3"].map(|name| cluster.run_container(&named_request(name))),
+        ["b"; 3]
+    );
+    fill_disk(&mut cluster, "a");
+    assert!(crate::propose_rebalance(&cluster.state).is_empty());
+    assert_eq!(cluster.explain_placement("1").reasons, ["has free disk space: not a"]);
+    cluster.set_availability("b", Availability::Pause);
+    assert_eq!(cluster.run_container(&named_request("4")), "a");
+}
+
+#[test]
+fn a_failover_avoids_a_standby_whose_disk_has_filled() {
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
+    assert_eq!(cluster.run_container(&named_request("web")), "a");
+    assert_eq!(cluster.state.containers["web"].clone_plan().standby, "b");
+    fill_disk(&mut cluster, "b");
+    cluster.lose_hosts(&["a"]);
+    cluster.wait(60_000);
+    assert_eq!(cluster.state.containers["web"].host(), Some("c"));
+}

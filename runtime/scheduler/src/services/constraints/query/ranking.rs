@@ -10,9 +10,6 @@ use crate::placement::HostUsage;
 use crate::services::Revision;
 use crate::services::constraints::restart::run_time_ms;
 
-/// A host with less is chosen last: it would probably reject the task, and so fail the update.
-const MIN_FREE_DISK_BYTES: u64 = 64 << 20;
-
 /// How well a host suits a task. Lower is better, and earlier fields count more.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank<'a> {
@@ -59,13 +56,12 @@ impl<'a> TaskQuery<'_, 'a> {
         let mut ranks = Vec::with_capacity(hosts.len());
         for usage in hosts {
             let host = usage.host.id.as_str();
-            let disk = state.status.get(host).and_then(|status| status.monitoring.disk);
             let groups = self.spread_groups(usage).into_iter();
             ranks.push(Rank {
                 lacks_shared_volumes: !sharing.contains(host),
                 risks: Risks {
                     splits_overlay: splitting.contains(host),
-                    is_disk_full: disk.is_some_and(|disk| disk.free < MIN_FREE_DISK_BYTES),
+                    is_disk_full: usage.is_disk_full,
                     has_failed_task: self.has_failed_on(host),
                     broken_paths: anchors
                         .as_ref()
