@@ -16,5 +16,5 @@ mod tasks;
 pub use kind::ProjectKind;
 pub use rollout::{DeployAction, Rollout, RolloutFailure, ServiceWrite, Target};
 pub use spec::{ServicePlan, StackPlan};
-pub use status::{ServiceState, StackService, StackStatus, removal_order};
+pub use status::{StackService, StackStatus, removal_order};
 pub use tasks::{PENDING_STATE, is_task};

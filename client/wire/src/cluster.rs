@@ -354,3 +354,23 @@ pub struct SshAccess {
     /// Path of an SSH config file on the host that created the machine.
     pub config: String,
 }
+
+/// How the last deploy of a service stands, as `/berth/stacks` reports it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+#[serde(rename_all = "lowercase")]
+pub enum ServiceState {
+    /// The deploy or its rollback is in progress.
+    #[default]
+    Deploying,
+    /// The deploy has failed, and may have been rolled back.
+    Failed,
+    /// Each slot runs the current spec or has finished.
+    Running,
+    /// The deploy has ended, but not every slot runs.
+    Degraded,
+    /// The job has succeeded.
+    Completed,
+    /// The job runs on a schedule.
+    Scheduled,
+}

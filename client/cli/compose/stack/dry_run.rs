@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_compose::stack::{DeployAction, ServicePlan, ServiceState, StackPlan, Target};
+use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, Target};
 use berth_compose::{EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
+use berth_wire::cluster::ServiceState;
 use serde_json::Value;
 
 use super::changes::{Change, plan_changes};

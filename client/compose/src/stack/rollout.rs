@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::cluster::ServiceState;
 use serde::Deserialize;
 
-use super::status::{ServiceState, StackService, StackStatus, StackTask};
+use super::status::{StackService, StackStatus, StackTask};
 use crate::service::Dependency;
 
 /// Outside an update, the cluster restarts a task until the deadline. After this many failures the deploy has failed.

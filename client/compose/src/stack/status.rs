@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::cluster::ServiceState;
 use serde::Deserialize;
 
 use crate::names;
@@ -45,25 +46,6 @@ pub struct StackService {
     pub(super) up_to_date: u64,
     pub(super) completed: u64,
     pub(super) tasks: Vec<StackTask>,
-}
-
-/// How the last deploy of a service stands.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ServiceState {
-    /// The deploy or its rollback is in progress.
-    #[default]
-    Deploying,
-    /// The deploy has failed, and may have been rolled back.
-    Failed,
-    /// Each slot runs the current spec or has finished.
-    Running,
-    /// The deploy has ended, but not every slot runs.
-    Degraded,
-    /// The job has succeeded.
-    Completed,
-    /// The job runs on a schedule.
-    Scheduled,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

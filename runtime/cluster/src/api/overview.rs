@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use berth_scheduler::report::stacks::summaries;
 use berth_scheduler::{Container, ContainerState, StoredStatus};
-use berth_wire::cluster::{HostDetails, HostRow};
+use berth_wire::cluster::{HostDetails, HostRow, ServiceState};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::network::{Mode, NetworkReport};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -341,9 +341,9 @@ impl Overview {
 /// What is wrong with a service, given its summary.
 fn service_problem(summary: &Value) -> Option<Value> {
     let (name, message) = (summary["name"].as_str()?, summary["message"].as_str()?);
-    let (kind, text) = match (summary["state"].as_str()?, message) {
-        ("failed", _) => ("deploy_failed", format!("{name}: {message}")),
-        ("degraded", "") => {
+    let (kind, text) = match (ServiceState::deserialize(&summary["state"]).ok()?, message) {
+        (ServiceState::Failed, _) => ("deploy_failed", format!("{name}: {message}")),
+        (ServiceState::Degraded, "") => {
             let (current, desired) = (&summary["up_to_date"], &summary["desired"]);
             (
                 "service_degraded",
@@ -351,7 +351,9 @@ fn service_problem(summary: &Value) -> Option<Value> {
             )
         }
         // A schedule has a message if its last run has failed or cannot start.
-        ("degraded" | "scheduled", _) if !message.is_empty() => ("service_degraded", format!("{name}: {message}")),
+        (ServiceState::Degraded | ServiceState::Scheduled, _) if !message.is_empty() => {
+            ("service_degraded", format!("{name}: {message}"))
+        }
         _ => return None,
     };
     Some(json!({ "kind": kind, "text": text, "service": name }))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::Serialize;
+use berth_wire::cluster::ServiceState;
 use serde_json::{Value, json};
 
 use super::docker::{
@@ -19,28 +19,10 @@ use crate::services::parse::mode_name;
 use crate::services::waiting::wait_reason;
 use crate::services::{Desired, Phase, Service, TaskRef, TaskState};
 
-/// A summary's `state`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Health {
-    /// The outcome of the deploy is open, or it is being rolled back.
-    Deploying,
-    /// The deploy has failed, even if a rollback has restored the service.
-    Failed,
-    /// Each slot serves the current spec, or has finished.
-    Running,
-    /// The deploy is over, and some slot does not.
-    Degraded,
-    /// A job has succeeded.
-    Completed,
-    /// A job runs on a schedule.
-    Scheduled,
-}
-
 /// How a service or job is doing. The numbers count slots.
 #[derive(Debug)]
 struct Assessment {
-    health: Health,
+    health: ServiceState,
     failure: Option<String>,
     /// A job's current run.
     iteration: Option<u64>,
@@ -79,7 +61,7 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
     let is_current =
         |one: TaskRef<'_>| one.task.iteration == assessment.iteration && is_up_to_date(state, service, one.task);
     let message = match (assessment.health, assessment.failure.clone()) {
-        (Health::Running | Health::Completed, _) => String::new(),
+        (ServiceState::Running | ServiceState::Completed, _) => String::new(),
         (_, failure) => failure.unwrap_or_else(|| first_problem(state, tasks, is_current)),
     };
     let listed: Vec<Value> = tasks
@@ -140,13 +122,13 @@ fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>
             format!("host {host} has not confirmed its tasks since the store was restored")
         });
     let health = if status.is_none_or(|status| status.phase == Phase::Deploying && status.failure.is_empty()) {
-        Health::Deploying
+        ServiceState::Deploying
     } else if failure.is_some() {
-        Health::Failed
+        ServiceState::Failed
     } else if slots.up_to_date + completed >= slots.desired && unconfirmed.is_none() {
-        Health::Running
+        ServiceState::Running
     } else {
-        Health::Degraded
+        ServiceState::Degraded
     };
     Assessment {
         health,
@@ -174,10 +156,10 @@ fn assess_job(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> Assess
     let progress = job_progress(state, service, tasks);
     let failure = job_failure(state, service, &progress);
     let health = match state.services.status(service) {
-        Some(_) if cron_of(service).is_some() => Health::Scheduled,
-        Some(_) if failure.is_some() => Health::Failed,
-        Some(status) if status.phase == Phase::Completed => Health::Completed,
-        Some(_) | None => Health::Deploying,
+        Some(_) if cron_of(service).is_some() => ServiceState::Scheduled,
+        Some(_) if failure.is_some() => ServiceState::Failed,
+        Some(status) if status.phase == Phase::Completed => ServiceState::Completed,
+        Some(_) | None => ServiceState::Deploying,
     };
     Assessment {
         health,
