@@ -6,6 +6,7 @@ use berth_compose::stack::{StackStatus, is_task};
 use berth_compose::{ExistingResources, Project, names};
 use berth_sdk::{EngineClient, ListOptions, SdkError};
 use berth_wire::docker::{ContainerSummary, ImageInspect};
+use berth_wire::reasons::ApiError;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -122,7 +123,9 @@ async fn stack_document(client: &EngineClient, name: &str) -> Result<Value, SdkE
 
 /// Whether the engine has no route for stacks, or belongs to no cluster.
 fn lacks_stacks(error: &SdkError) -> bool {
-    !error.may_pass() || error.engine_status() == Some(501) || error.to_string().contains("belongs to no cluster")
+    !error.may_pass()
+        || error.engine_status() == Some(501)
+        || matches!(ApiError::parse(&error.to_string()), Some(ApiError::NoCluster(_)))
 }
 
 /// Encodes a path segment or the value of a query parameter.

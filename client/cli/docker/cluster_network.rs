@@ -1,6 +1,7 @@
 //! `berth network check`, and what `up`, `join` and `why` report about the cluster network.
 
 use berth_wire::network::{Backend, HostReport, Mode, NetworkReport};
+use berth_wire::reasons::NetworkProblem;
 
 use crate::args::{GlobalFlags, Output};
 use crate::docker::containers::engine_client;
@@ -55,12 +56,7 @@ fn host_row(host: &HostReport, problems: &[String]) -> Vec<String> {
     };
     let state = match host.unreachable.len() {
         _ if host.problem.is_some() || host.block.is_none() => "not connected".to_owned(),
-        0 if problems
-            .iter()
-            .any(|text| text.starts_with(&format!("{}: ", host.name))) =>
-        {
-            "not checked".to_owned()
-        }
+        0 if NetworkProblem::find_unchecked(problems, &host.name).is_some() => "not checked".to_owned(),
         0 => "ok".to_owned(),
         count => format!("{count} unreachable"),
     };

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_sdk::EngineClient;
-use berth_wire::cluster::{Availability, HostRow, LEFT_DATA, MoveRow, PlacementRow, SettingsChange};
+use berth_wire::cluster::{Availability, HostRow, MoveRow, PlacementRow, SettingsChange};
+use berth_wire::reasons::{MoveNote, Pin, Stay, Wait};
 use tokio::time::sleep;
 
 use crate::args::{DrainArgs, GlobalFlags, Output, RebalanceArgs};
@@ -45,7 +46,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
         return Ok(0);
     }
     let code = report_drain(&engine, &name, before).await?;
-    let has_volume = |row: &PlacementRow| row.host == name && row.stays.starts_with("volume ");
+    let has_volume = |row: &PlacementRow| row.host == name && matches!(Pin::parse(&row.stays), Some(Pin::Volume(_)));
     if engine.placements(None).await?.iter().any(has_volume) {
         eprint_line(&format!(
             "berth drain --volumes {name} also moves volumes, with what uses them"
@@ -78,7 +79,8 @@ async fn report_drain(engine: &EngineClient, name: &str, before: Vec<PlacementRo
     // of running containers is stale right after an aborted move.
     let has_failed = |row: &PlacementRow| {
         if row.host == name {
-            row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
+            matches!(Stay::parse(&row.stays), Some(Stay::NoHostFits(_)))
+                || !row.waits.is_empty() && row.stays.is_empty()
         } else {
             !row.waits.is_empty()
         }
@@ -102,9 +104,9 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
     let mut pending: BTreeMap<String, MoveStatusPrinter> = BTreeMap::new();
     let mut done = Vec::new();
     // Also track containers that an earlier command already started moving off this host.
-    let origin = format!("moved from {name},");
     let is_leaving = |row: &PlacementRow| {
-        row.host == name || !row.is_settled && row.reasons.first().is_some_and(|reason| reason.starts_with(&origin))
+        let note = row.reasons.first().and_then(|reason| MoveNote::parse(reason));
+        row.host == name || !row.is_settled && matches!(note, Some(MoveNote::Origin(host, _)) if host == name)
     };
     loop {
         for row in all.iter().filter(|row| is_leaving(row) && !done.contains(&row.id)) {
@@ -160,7 +162,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
 
 /// Whether a move has failed and is being retried, or has taken a replica's volume to a host that is now lost.
 fn waits_indefinitely(row: &PlacementRow) -> bool {
-    row.waits.contains(" tries again: ") || row.waits.contains(", which has its volume ")
+    Wait::parse(&row.waits).is_some_and(|wait| wait.is_retry() || matches!(wait, Wait::LostVolume(..)))
 }
 
 /// Without a majority no lease expires, so the reported progress would never change.
@@ -175,15 +177,17 @@ fn require_quorum(hosts: &[HostRow], grace_seconds: u64) -> Result<(), Failure> 
 
 /// Why a container cannot leave a drained host; `None` while it may still move.
 fn unmovable_reason<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a String> {
+    let wait = Wait::parse(&row.waits);
     let is_stuck =
-        row.waits.contains(" tries again: ") || drained.silent.is_some() && !row.waits.ends_with(" to fetch its image");
+        wait.is_some_and(Wait::is_retry) || drained.silent.is_some() && !matches!(wait, Some(Wait::Image(_)));
     let mut reasons = [&row.stays].into_iter().chain(is_stuck.then_some(&row.waits));
     reasons.find(|reason| !reason.is_empty())
 }
 
 /// Message suffix for a move that left anonymous volumes on the old host.
 fn volumes_left_behind_note(row: &PlacementRow) -> String {
-    let reason = row.reasons.iter().find(|reason| reason.starts_with(LEFT_DATA));
+    let mut notes = row.reasons.iter().filter_map(|reason| MoveNote::parse(reason));
+    let reason = notes.find(|note| matches!(note, MoveNote::LeftData(..)));
     reason.map(|reason| format!("; {reason}")).unwrap_or_default()
 }
 
@@ -284,7 +288,7 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
         match rows.iter().find(|row| !row.is_settled).ok_or(rows.first()) {
             Ok(row) => {
                 progress.report(row);
-                if row.waits.contains(" tries again: ") {
+                if Wait::parse(&row.waits).is_some_and(Wait::is_retry) {
                     return Ok(false);
                 }
             }

@@ -17,6 +17,8 @@ pub mod network;
 pub mod oci;
 pub mod ports;
 pub mod prometheus;
+#[doc(hidden)]
+pub mod reasons;
 pub mod registration;
 pub mod request_lines;
 pub mod signal;

@@ -27,6 +27,7 @@ use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use berth_scheduler::report::docker::Filters;
+use berth_wire::reasons::ApiError;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
@@ -170,7 +171,7 @@ impl FromRequestParts<Arc<Cluster>> for InCluster {
 
     async fn from_request_parts(parts: &mut Parts, cluster: &Arc<Cluster>) -> Result<Self, ClusterError> {
         let message = if parts.uri.path().starts_with("/berth") {
-            "this host belongs to no cluster: berth up creates one, berth join joins one"
+            &ApiError::NoCluster("berth up creates one, berth join joins one").to_string()
         } else {
             // Use Docker's exact wording, because its clients match on this error message.
             "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm \

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use berth_compose::Volume;
 use berth_compose::stack::{DeployAction, ServicePlan, StackService, StackStatus};
 use berth_sdk::{EngineClient, SdkError};
+use berth_wire::reasons::ApiError;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -33,7 +34,7 @@ pub(super) struct Change {
 struct Planner {
     client: EngineClient,
     with_hosts: bool,
-    /// How errors name the services that are removed before the deploy.
+    /// The names of the services that are removed before the deploy.
     orphans: Vec<String>,
     permits: Semaphore,
 }
@@ -49,10 +50,7 @@ pub(super) async fn plan_changes(
     let planner = Arc::new(Planner {
         client: client.clone(),
         with_hosts,
-        orphans: orphans
-            .iter()
-            .map(|orphan| format!("service '{}'", orphan.name))
-            .collect(),
+        orphans: orphans.iter().map(|orphan| orphan.name.clone()).collect(),
         permits: Semaphore::new(MAX_CONCURRENT_PLANS),
     });
     let mut calls = Vec::new();
@@ -97,7 +95,7 @@ impl Planner {
         {
             Ok(document) => serde_json::from_value(document)?,
             // A renamed service wants the port that it still has under its old name.
-            Err(error) if self.orphans.iter().any(|orphan| error.to_string().contains(orphan)) => Change {
+            Err(error) if self.conflicts_with_orphan(&error) => Change {
                 action: if stored.is_some() {
                     DeployAction::Update
                 } else {
@@ -120,6 +118,15 @@ impl Planner {
             }
         }
         Ok(change)
+    }
+
+    fn conflicts_with_orphan(&self, error: &SdkError) -> bool {
+        match ApiError::parse(&error.to_string()) {
+            Some(ApiError::PortOfService(_, owner, ..) | ApiError::AliasOfService(_, owner)) => {
+                self.orphans.iter().any(|orphan| orphan == owner)
+            }
+            Some(ApiError::NoCluster(_)) | None => false,
+        }
     }
 
     /// Unlike a listing, an inspection fails if the volume's host is down.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use berth_wire::network::Cidr;
+use berth_wire::reasons::RegistrationWarning;
 use serde::Serialize;
 
 use super::engine::ContainerLookup;
@@ -80,10 +81,12 @@ struct InstanceDiagnosis {
 /// failed to register under.
 pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
     let by_id = name.len() >= MIN_ID_PREFIX_LEN && instance.id.starts_with(name);
+    let warning = RegistrationWarning::parse(&instance.reason);
     instance.service == name
         || instance.name == name
         || by_id
-        || !name.is_empty() && instance.reason.contains(&format!("{name:?}"))
+        || !name.is_empty()
+            && matches!(warning, Some(RegistrationWarning::InvalidName(quoted, _)) if quoted == format!("{name:?}"))
 }
 
 /// Builds the explanation from the collected evidence.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::ServiceState;
+use berth_wire::reasons::DeployFailure;
 use serde::Deserialize;
 
 use super::status::{StackService, StackStatus, StackTask};
@@ -13,8 +14,6 @@ use crate::service::Dependency;
 const MAX_TASK_FAILURES: u32 = 3;
 /// A host's view may lag behind a write. A new service that is missing from this many polls counts as removed.
 const MAX_MISSED_POLLS: u32 = 100;
-/// A task's ID is this prefix of its container's.
-const TASK_ID_LEN: usize = 25;
 
 const REMOVED: &str = "another client has removed it";
 const REPLACED: &str = "another client has changed it";
@@ -315,7 +314,12 @@ impl Entry {
                 let message = format!("its task has failed {failures} times in a row: {cause}");
                 self.phase = Phase::Failed(RolloutFailure::new(message, Some(stored)));
             }
-        } else if self.target.version == Some(stored.version) && stored.message.starts_with("update rolled back") {
+        } else if self.target.version == Some(stored.version)
+            && matches!(
+                DeployFailure::parse(&stored.message),
+                Some(DeployFailure::RolledBack(_))
+            )
+        {
             // This waited for the rollback of an earlier deploy, whose failure a write clears.
             self.phase = Phase::Queued;
         } else {
@@ -380,9 +384,9 @@ fn failures_in_a_row(service: &StackService) -> u32 {
 /// The task that the service's message names, or else the last one of its current spec that failed.
 fn failed_task(service: &StackService) -> Option<&StackTask> {
     let is_named = |task: &&StackTask| {
-        task.id
-            .get(..TASK_ID_LEN)
-            .is_some_and(|id| service.message.contains(id))
+        // A task's ID is a prefix of its container's.
+        DeployFailure::chain(&service.message)
+            .any(|failure| matches!(failure, DeployFailure::Task(id, _) if task.id.starts_with(id)))
     };
     let has_failed = |task: &&StackTask| task.is_up_to_date && ["failed", "rejected"].contains(&task.state.as_str());
     let last = service.tasks.iter().filter(has_failed).max_by_key(|task| task.time);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::reasons::RegistrationWarning;
 use berth_wire::registration::{RegisteredPort, Registration};
 use serde::{Deserialize, Serialize};
 
@@ -270,8 +271,7 @@ fn state_and_reason(
         match address_to_register(endpoint, host_settings.advertised) {
             Ok(_) => {
                 let warning = refused_name.map(|refused| {
-                    let (name, reason) = (refused.name, refused.reason);
-                    format!("found under its own name only: {name:?} cannot be a service, for {reason}")
+                    RegistrationWarning::InvalidName(&format!("{:?}", refused.name), refused.reason).to_string()
                 });
                 return (STATE_HEALTHY.to_owned(), warning.unwrap_or_default());
             }

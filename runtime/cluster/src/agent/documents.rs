@@ -9,9 +9,6 @@ pub(crate) use berth_scheduler::volumes::{MAX_INVENTORY_ITEMS, is_anonymous_volu
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub(crate) const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 
-/// Follows the path or device in the description of a request's pin.
-pub(crate) const HOST_PATH_SUFFIX: &str = " of the host that was asked";
-
 /// The driver of networks that span all hosts.
 pub(crate) const OVERLAY_DRIVER: &str = "overlay";
 

@@ -5,15 +5,13 @@
 use std::collections::BTreeMap;
 
 use berth_scheduler::{LocalResource, Request};
+use berth_wire::reasons::Pin;
 use serde_json::{Value, json};
 
 /// The `HostConfig` fields that can share another container's namespace, each with the value to use instead
 /// if that container was removed. A container that needs such a fallback moves to another host only while
 /// stopped.
 const NAMESPACE_MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
-/// Prefix of the text `container NAME_OR_ID`, which says that a container is pinned to its host because it
-/// depends on that other container.
-pub(crate) const CONTAINER_DEPENDENCY_PREFIX: &str = "container ";
 
 /// Maps each outdated container name or ID in a create request to the ID it originally resolved to, or to
 /// `None` if that container was removed.
@@ -22,10 +20,13 @@ pub(super) type ReferenceReplacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
 /// The other containers that a create request refers to: each name or ID as given, with the ID it resolved to
 /// at creation.
 pub(super) fn resolved_references(request: &Request) -> impl Iterator<Item = (&str, &str)> {
-    request.pins.iter().filter_map(|pin| match &pin.tie {
-        LocalResource::Container(id) => Some((pin.description.strip_prefix(CONTAINER_DEPENDENCY_PREFIX)?, id.as_str())),
-        LocalResource::Network(_) | LocalResource::Volume(_) | LocalResource::Host => None,
-    })
+    request
+        .pins
+        .iter()
+        .filter_map(|pin| match (&pin.tie, Pin::parse(&pin.description)?) {
+            (LocalResource::Container(id), Pin::Container(reference)) => Some((reference, id.as_str())),
+            _ => None,
+        })
 }
 
 /// Splits `NAME[:SUFFIX]` into container name and suffix.

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use berth_scheduler::{ContainerStatus, Health, LocalResource, Request, Requirements, RunState};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
+use berth_wire::reasons::Pin;
 use serde_json::{Value, json};
 
 use super::documents::{
-    HOST_PATH_SUFFIX, fixed_host_ports, is_anonymous_volume, is_overlay, is_system_file, pick_fields,
-    reserved_resources, user_defined_networks,
+    fixed_host_ports, is_anonymous_volume, is_overlay, is_system_file, pick_fields, reserved_resources,
+    user_defined_networks,
 };
 use super::recreate::{ContainerChanges, link_alias};
 
@@ -146,10 +147,10 @@ fn pin_reason(inspected: &ContainerInspect, request: &Request) -> Option<String>
     if requested.bound.is_some() && requested.bound_volume().is_none() {
         return requested.bound.clone();
     }
-    let mut descriptions = request.pins.iter().map(|pin| pin.description.as_str());
-    let of_host = descriptions.find_map(|text| {
-        let address = text.starts_with("address ").then_some(text);
-        text.strip_suffix(HOST_PATH_SUFFIX).or(address)
+    let of_host = request.pins.iter().find_map(|pin| match Pin::parse(&pin.description)? {
+        Pin::OfAskedHost(resource) => Some(resource),
+        Pin::Address(_) => Some(pin.description.as_str()),
+        Pin::Volume(_) | Pin::Container(_) => None,
     });
     // Mounts may be inherited from a container that has since been removed.
     let mounts = &inspected.mounts;
@@ -163,7 +164,7 @@ fn pin_reason(inspected: &ContainerInspect, request: &Request) -> Option<String>
         .map(str::to_owned)
         .or_else(|| path.map(|mount| format!("path {}", mount.source)))
         .or_else(|| requested.bound.clone())
-        .or_else(|| volume.map(|mount| format!("volume {}", mount.name)))
+        .or_else(|| volume.map(|mount| Pin::Volume(&mount.name).to_string()))
 }
 
 /// The container's requested endpoint settings per network, without engine-assigned values.

@@ -10,6 +10,7 @@ use berth_scheduler::{Container, ContainerState, StoredStatus};
 use berth_wire::cluster::{HostDetails, HostRow, ServiceState};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::network::{Mode, NetworkReport};
+use berth_wire::reasons::NetworkProblem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -191,6 +192,10 @@ impl Overview {
 
     /// Cuts a reason where it starts to quote a path, a value or an error, unless the client may see those.
     pub(super) fn redact(&self, reason: &str) -> String {
+        self.redact_for("berth why", reason)
+    }
+
+    fn redact_for(&self, command: &str, reason: &str) -> String {
         let starts = [" /", "\"", "(", "affinity "]
             .into_iter()
             .filter_map(|marker| reason.find(marker));
@@ -198,7 +203,7 @@ impl Overview {
             .min()
             .filter(|start| !self.shows_details && !is_exit_code(&reason[*start..]))
         {
-            Some(start) => format!("{} … (berth why has the details)", reason[..start].trim_end()),
+            Some(start) => format!("{} … ({command} has the details)", reason[..start].trim_end()),
             None => reason.to_owned(),
         }
     }
@@ -260,12 +265,15 @@ impl Overview {
     /// The cluster network as the hosts have published it; `None` while it is off.
     pub(super) fn network(&self) -> Option<NetworkReport> {
         let mut report = build_report(&self.view, &LocalReports::new());
+        // Lost hosts are reported on their own.
+        for host in report.hosts.iter().filter(|host| self.view.is_host_lost(&host.id)) {
+            let lost = Some(NetworkProblem::OfHost(&host.name, HOST_LOST));
+            report.problems.retain(|text| NetworkProblem::parse(text) != lost);
+        }
         let of_hosts = report.hosts.iter_mut().filter_map(|host| host.problem.as_mut());
         for text in report.problems.iter_mut().chain(of_hosts) {
-            *text = self.redact(text).replace("berth why", "berth network check");
+            *text = self.redact_for("berth network check", text);
         }
-        // Lost hosts are reported on their own.
-        report.problems.retain(|text| !text.ends_with(HOST_LOST));
         (report.mode != Mode::Off).then_some(report)
     }
 

@@ -11,6 +11,7 @@ use berth_scheduler::volumes::commands::check_drainable;
 use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_order};
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
+use berth_wire::reasons::Failover;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -159,9 +160,10 @@ pub(super) async fn get_placements(State(cluster): State<Arc<Cluster>>, name: Op
             rows.extend(explain_service(&view, &name).or_else(|| explain_rejection(&view, &name)));
         }
         let hosts = joined.host_rows_with_voter_status().await;
-        for row in rows.iter_mut().filter(|row| row.fail_over.starts_with("it moves")) {
-            if !has_majority_without(&hosts, &row.host) {
-                "it waits for that host: without it the store has no majority".clone_into(&mut row.fail_over);
+        for row in &mut rows {
+            let moves = !matches!(Failover::parse(&row.fail_over), None | Some(Failover::Waits(_)));
+            if moves && !has_majority_without(&hosts, &row.host) {
+                row.fail_over = Failover::Waits("without it the store has no majority").to_string();
             }
         }
     }

@@ -6,8 +6,9 @@ use std::net::Ipv4Addr;
 use berth_scheduler::State;
 use berth_wire::docker::EndpointSettings;
 use berth_wire::network::{HostReport, Mode, NetworkReport, PathReport};
+use berth_wire::reasons::NetworkProblem;
 
-use super::report::{ADDRESS_CONFLICT, NOT_CHECKED, describe_old_copy};
+use super::report::{ADDRESS_CONFLICT, describe_old_copy};
 
 /// A container at one end of a path.
 #[derive(Debug, Default)]
@@ -33,8 +34,7 @@ pub(crate) fn explain_path(state: &State, report: &NetworkReport, from: &PathEnd
         .filter(|_| from.host != to.host && !to.networks.contains_key("host"))
         .find_map(|end| {
             let host = report.hosts.iter().find(|host| host.id == end.host)?;
-            let prefix = format!("{}: {NOT_CHECKED}", host.name);
-            let unchecked = report.problems.iter().find(|text| text.starts_with(&prefix));
+            let unchecked = NetworkProblem::find_unchecked(&report.problems, &host.name);
             describe_problem(host).or_else(|| unchecked.map(|text| format!("host {text}")))
         });
     PathReport {

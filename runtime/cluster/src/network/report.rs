@@ -7,6 +7,7 @@ use berth_discovery::remote_machines::behind_default_route;
 use berth_scheduler::{Feature, State};
 use berth_wire::cluster::HostDocument;
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport};
+use berth_wire::reasons::NetworkProblem;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
@@ -15,9 +16,6 @@ use crate::error::ClusterError;
 
 /// The problem of a host without a lease.
 pub(crate) const HOST_LOST: &str = "the host is lost";
-
-/// Begins the problem of a host that did not report on its network.
-pub(super) const NOT_CHECKED: &str = "not checked";
 
 /// The problem of an address that a container has kept while its host was outside the network.
 pub(super) const ADDRESS_CONFLICT: &str = "now has another owner: restart it, or give it another --ip";
@@ -187,20 +185,13 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkRe
             by_port.entry(peer.port).or_default().push(peer.name.clone());
         }
         let error = responses.get(&host.id).and_then(|response| response.as_ref().err());
-        let problem = local
-            .status
-            .problem
-            .clone()
-            .or(error.map(|error| format!("{NOT_CHECKED}: {error}")));
+        let of_host = |text: &str| NetworkProblem::OfHost(&host.name, text).to_string();
+        let unchecked = error.map(|error| NetworkProblem::NotChecked(&host.name, &error.to_string()).to_string());
+        let problem = local.status.problem.as_deref().map(of_host).or(unchecked);
         let paths = by_port
             .iter()
-            .map(|(port, names)| format!("no response from {} at {port}/udp", names.join(", ")));
-        report.problems.extend(
-            problem
-                .into_iter()
-                .chain(paths)
-                .map(|text| format!("{}: {text}", host.name)),
-        );
+            .map(|(port, names)| of_host(&format!("no response from {} at {port}/udp", names.join(", "))));
+        report.problems.extend(problem.into_iter().chain(paths));
         report.problems.extend(local.describe_conflicts(&host.name));
         report.problems.extend(describe_old_copies(state, host));
         report.hosts.push(HostReport {

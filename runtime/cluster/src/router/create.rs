@@ -220,8 +220,8 @@ impl Router {
             return outcome;
         }
         let waits = plan
-            .map(|plan| format!(": it {}", plan.waits))
-            .filter(|waits| waits != ": it ");
+            .filter(|plan| !plan.waits.is_empty())
+            .map(|plan| format!(": it {}", plan.waits));
         Err(ClusterError::unavailable(format!(
             "no host has created the container in time{}",
             waits.unwrap_or_default()

@@ -7,6 +7,7 @@ use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_con
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use berth_wire::network::Mode;
+use berth_wire::reasons::Pin;
 use serde_json::Value;
 
 use super::images::{ImageSearch, last_tag_time};
@@ -14,9 +15,8 @@ use super::networks::network_id_in;
 use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{
-    COMPOSE_PROJECT_LABEL, HOST_PATH_SUFFIX, is_overlay, is_user_network, network_create_body, referenced_containers,
+    COMPOSE_PROJECT_LABEL, is_overlay, is_user_network, network_create_body, referenced_containers,
 };
-use crate::agent::references::CONTAINER_DEPENDENCY_PREFIX;
 use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::url_encode;
@@ -115,7 +115,7 @@ impl Router {
                 add_host_restriction(
                     request,
                     LocalResource::Container(id),
-                    format!("{CONTAINER_DEPENDENCY_PREFIX}{name}"),
+                    Pin::Container(name).to_string(),
                     vec![host],
                     false,
                 );
@@ -138,21 +138,13 @@ impl Router {
             request
                 .requirements
                 .bound
-                .get_or_insert_with(|| format!("volume {name}"));
+                .get_or_insert_with(|| Pin::Volume(name).to_string());
         }
         if let Some(address) = first_specific_host_ip(config).map(|address| address.to_string()) {
             let owner = self.host_with_address(&address);
-            request
-                .requirements
-                .bound
-                .get_or_insert_with(|| format!("address {address}"));
-            add_host_restriction(
-                request,
-                LocalResource::Host,
-                format!("address {address}"),
-                vec![owner],
-                false,
-            );
+            let description = Pin::Address(&address).to_string();
+            request.requirements.bound.get_or_insert_with(|| description.clone());
+            add_host_restriction(request, LocalResource::Host, description, vec![owner], false);
         }
         self.pin_to_path_host(request, parsed);
         Ok(pinned)
@@ -169,7 +161,7 @@ impl Router {
             // to the host that the constraint selects, not to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
             request.requirements.bound.get_or_insert_with(|| description.clone());
-            let description = format!("{description}{HOST_PATH_SUFFIX}");
+            let description = Pin::OfAskedHost(&description).to_string();
             add_host_restriction(
                 request,
                 LocalResource::Host,

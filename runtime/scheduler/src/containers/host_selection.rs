@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use berth_wire::cluster::Strategy;
+use berth_wire::reasons::Stay;
 
 use crate::containers::group::ColocationGroup;
 use crate::containers::paths::PathChecks;
@@ -57,7 +58,7 @@ pub(crate) struct HostSelection<'a> {
 impl HostSelection<'_> {
     /// The error message that explains why no host is suitable.
     pub(crate) fn rejection_message(&self) -> String {
-        format!("no host fits: {}", self.reasons.join("; "))
+        Stay::NoHostFits(&self.reasons.join("; ")).to_string()
     }
 }
 

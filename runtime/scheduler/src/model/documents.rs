@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{DiskSpace, HostDocument, HostSettings, HostStatus, Reserved};
+use berth_wire::reasons::Pin;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -445,7 +446,10 @@ impl Requirements {
     /// The volume that `bound` names. A host reports a volume there only if nothing else pins the container.
     #[must_use]
     pub fn bound_volume(&self) -> Option<&str> {
-        self.bound.as_deref()?.strip_prefix("volume ")
+        let Pin::Volume(name) = Pin::parse(self.bound.as_deref()?)? else {
+            return None;
+        };
+        Some(name)
     }
 }
 

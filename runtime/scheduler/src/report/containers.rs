@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::PlacementRow;
+use berth_wire::reasons::Failover;
 
 use crate::containers::group::{ColocationGroup, colocation_groups};
 use crate::containers::host_selection::{HostCheck, PlacementQuery};
@@ -112,17 +113,17 @@ fn describe_move_progress(state: &State, container: &Container) -> Option<String
 fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a>) -> String {
     let state = ledger.state;
     if let Some(bound) = group.pin_reason() {
-        return format!("it waits for that host: {bound}");
+        return Failover::Waits(&bound).to_string();
     }
     if group.awaits_restore_confirmation(state) || state.restored.contains_key(group.current_host()) {
         return "it waits for that host, until the host has confirmed it after the restore, or berth hosts rm has removed the host".to_owned();
     }
     if !group.fails_over() {
-        return "it waits for that host: only running containers with a restart policy move".to_owned();
+        return Failover::Waits("only running containers with a restart policy move").to_string();
     }
     let mut demand = PlacementQuery::for_failover(ledger, group);
     let Some(first) = failover_host(ledger, group, &demand) else {
-        return "it moves when another host fits; none does now".to_owned();
+        return Failover::Conditional("when another host fits; none does now").to_string();
     };
     let mut host = first;
     if let Some(network) = networks::conflicting_name(state, group, first) {
@@ -130,7 +131,8 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
         let taken = hosts.filter(|host| networks::conflicting_name(state, group, host).is_some());
         demand.filters.push(HostCheck::NoneOf(String::new(), taken.collect()));
         let Some(other) = failover_host(ledger, group, &demand) else {
-            return format!("it moves only if another host can replace its own network {network}");
+            return Failover::Conditional(&format!("only if another host can replace its own network {network}"))
+                .to_string();
         };
         host = other;
     }
@@ -140,11 +142,14 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
         images.all(|image| state.has_image(host, image)),
         networks::network_with_static_address(group),
     ) {
-        (true, None) => format!("it moves; {name} keeps its image ready"),
-        (true, Some(network)) => format!(
-            "it moves only to a host where the subnet of network {network} is free; {name} keeps its image ready"
-        ),
-        (false, _) => format!("it moves only if {name} can get its image, which it lacks now"),
+        (true, None) => Failover::ToStandby(name).to_string(),
+        (true, Some(network)) => Failover::Conditional(&format!(
+            "only to a host where the subnet of network {network} is free; {name} keeps its image ready"
+        ))
+        .to_string(),
+        (false, _) => {
+            Failover::Conditional(&format!("only if {name} can get its image, which it lacks now")).to_string()
+        }
     }
 }
 

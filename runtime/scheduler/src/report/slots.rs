@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use berth_wire::cluster::{Availability, PlacementRow};
+use berth_wire::reasons::{Failover, Pin, Stay, Wait};
 
 use crate::model::{State, Stored};
 use crate::services::constraints::restart::{exit_reason, has_given_up, run_time_ms};
@@ -87,14 +88,14 @@ fn summarize(row: &PlacementRow) -> String {
 fn volume_stay_reason(state: &State, task: &Task, volume: &str) -> Option<String> {
     let host = task.data_host();
     if !state.drains_volumes(host) {
-        return Some(format!("volume {volume}"));
+        return Some(Pin::Volume(volume).to_string());
     }
     let drain = state.volume_drains.get(host);
     let drain = drain.filter(|drain| Some(drain.since) == state.availability_index(host))?;
     let reason = task_volumes(state, task)
         .iter()
         .find_map(|name| drain.stays.get(name).cloned());
-    reason.or_else(|| drain.is_finished.then(|| format!("volume {volume}")))
+    reason.or_else(|| drain.is_finished.then(|| Pin::Volume(volume).to_string()))
 }
 
 /// `tasks` must be sorted by slot.
@@ -114,10 +115,6 @@ fn split_into_slots<'a>(state: &'a State, service: &'a Stored<Service>, tasks: &
 enum Obstacle {
     Lasting(String),
     Retried(String),
-}
-
-fn retry_message(reason: &str) -> String {
-    format!("cannot move yet and tries again: {reason}")
 }
 
 struct SlotView<'a> {
@@ -172,7 +169,7 @@ impl<'a> SlotView<'a> {
         let (stays, waits) = if state.availability(&oldest.task.host) == Availability::Drain {
             self.drain_status(oldest, volume.as_deref(), obstacle)
         } else if is_ordered && let Some(Obstacle::Lasting(reason) | Obstacle::Retried(reason)) = obstacle {
-            (None, Some(retry_message(reason)))
+            (None, Some(Wait::MoveRetry(reason).to_string()))
         } else {
             (None, None)
         };
@@ -187,9 +184,9 @@ impl<'a> SlotView<'a> {
             host: state.host_name(host).to_owned(),
             is_settled: is_serving && !is_ordered && present.next().is_none(),
             fail_over: match volume {
-                Some(volume) => format!("it waits for that host: volume {volume}"),
-                None if is_global => "it waits for that host: the service is global".to_owned(),
-                None => "it moves, as a new task, if another host fits".to_owned(),
+                Some(volume) => Failover::Waits(&Pin::Volume(&volume).to_string()).to_string(),
+                None if is_global => Failover::Waits("the service is global").to_string(),
+                None => Failover::AsNewTask.to_string(),
             },
             waits: waits.or_else(|| self.waits(oldest)).unwrap_or_default(),
             stays: stays.unwrap_or_default(),
@@ -216,8 +213,8 @@ impl<'a> SlotView<'a> {
                 }
                 reason => (reason, None),
             },
-            (None, Some(Obstacle::Lasting(reason))) => (Some(format!("no host fits: {reason}")), None),
-            (None, Some(Obstacle::Retried(reason))) => (None, Some(retry_message(reason))),
+            (None, Some(Obstacle::Lasting(reason))) => (Some(Stay::NoHostFits(reason).to_string()), None),
+            (None, Some(Obstacle::Retried(reason))) => (None, Some(Wait::MoveRetry(reason).to_string())),
             (None, None) => (None, None),
         }
     }
@@ -228,13 +225,13 @@ impl<'a> SlotView<'a> {
         let (old_host, new_host) = (state.host_name(&oldest.task.host), state.host_name(&newest.task.host));
         if newest.task.host.is_empty() {
             awaited_move(state, self.service, newest.task)
-                .or_else(|| Some(format!("is pending and tries again: {}", newest.task.pending_reason)))
+                .or_else(|| Some(Wait::PlacementRetry(&newest.task.pending_reason).to_string()))
         } else if has_given_up(self.service, newest) {
             exit_reason(newest).map(|reason| format!("has a replacement that is not restarted: {reason}"))
         } else if newest.is_on_lost_host(state) {
             Some(wait_reason(state, newest))
         } else if let Some(reason) = self.failure(newest) {
-            Some(format!("failed and tries again: {reason}"))
+            Some(Wait::TaskRetry(reason).to_string())
         } else if !state.is_host_ready(&oldest.task.host) {
             Some(format!("waits for host {old_host}"))
         } else if oldest.task.is_retired() {

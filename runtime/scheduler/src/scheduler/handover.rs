@@ -4,16 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use super::moves::{MAX_MOVES_PER_TRANSACTION, REASON_NO_RESTART_POLICY, Relocation};
+use berth_wire::reasons::{MoveNote, Stay, Wait};
+
+use super::moves::{MAX_MOVES_PER_TRANSACTION, Relocation};
 use super::round::SchedulingRound;
 use crate::containers::group::{ColocationGroup, GroupMember};
 use crate::containers::host_selection::HostCheck;
 use crate::model::{MoveOrder, RunState, Stored, keys};
-
-/// User-facing reasons why containers stay on a drained host.
-const REASON_STOPPED: &str = "it does not run";
-const REASON_STARTED_AFTER_DRAIN: &str = "it was started after the drain; repeat berth drain to move it";
-const REASON_HOST_UNRESPONSIVE: &str = "its host was silent; repeat berth drain to move it";
 
 impl<'a> SchedulingRound<'a, '_> {
     /// Moves a group of colocated containers off a live host, because an operator requested the move
@@ -58,7 +55,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .iter()
             .all(|member| state.has_image(host, &member.request.image.id))
         {
-            let waits = format!("waits for {} to fetch its image", state.host_name(host));
+            let waits = Wait::Image(state.host_name(host)).to_string();
             return self.update_plans(group, host, &waits, "");
         }
         if state.is_host_ready(source) && !self.has_pending_member(group) && self.handing_over.insert(source) {
@@ -69,7 +66,7 @@ impl<'a> SchedulingRound<'a, '_> {
             };
             choice
                 .reasons
-                .insert(0, format!("moved from {}, {why}", state.host_name(source)));
+                .insert(0, MoveNote::Origin(state.host_name(source), why).to_string());
             let failed: BTreeMap<String, String> = failed
                 .into_iter()
                 .map(|(host, error)| (host.clone(), error.clone()))
@@ -88,21 +85,24 @@ impl<'a> SchedulingRound<'a, '_> {
             return Some(reason);
         }
         if !group.members.iter().any(GroupMember::starts_after_handover) {
-            return Some(REASON_STOPPED.to_owned());
+            return Some(Stay::NotRunning.to_string());
         }
         // Do not move a container that was stopped when the host was drained: `berth drain` has already
         // reported that it stays, and a move would lose its files.
         let plan = group.first().container.plan.as_ref();
-        let stays = plan.filter(|plan| plan.index > since).map(|plan| plan.stays.as_str());
-        if matches!(stays, Some(REASON_STOPPED | REASON_STARTED_AFTER_DRAIN)) {
-            return Some(REASON_STARTED_AFTER_DRAIN.to_owned());
+        let stays = plan
+            .filter(|plan| plan.index > since)
+            .and_then(|plan| Stay::parse(&plan.stays));
+        if matches!(stays, Some(Stay::NotRunning | Stay::StartedAfterDrain)) {
+            return Some(Stay::StartedAfterDrain.to_string());
         }
         // Do not move a container that did not fail over while its host was down: recreating it elsewhere
         // would lose its files.
-        let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(REASON_NO_RESTART_POLICY));
+        let wait = plan.and_then(|plan| Wait::parse(&plan.waits));
+        let was_lost = matches!(wait, Some(Wait::LostHost(_, why)) if Stay::parse(why) == Some(Stay::NoRestartPolicy));
         let is_away = !self.state.is_host_ready(group.current_host()) && !group.fails_over();
-        if stays == Some(REASON_HOST_UNRESPONSIVE) || was_lost || is_away {
-            return Some(REASON_HOST_UNRESPONSIVE.to_owned());
+        if stays == Some(Stay::HostWasSilent) || was_lost || is_away {
+            return Some(Stay::HostWasSilent.to_string());
         }
         // If a replica that already left this host is failing, do not move the next one: that could take the
         // whole service down.

@@ -8,7 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_wire::cluster::{Availability, LEFT_DATA};
+use berth_wire::cluster::Availability;
+use berth_wire::reasons::{MoveNote, Stay, Wait};
 
 use super::round::SchedulingRound;
 use super::timers::Timer;
@@ -20,8 +21,6 @@ use crate::volumes::VolumeMove;
 /// Maximum containers moved per transaction. The store allows 100 conditions and writes, and a container
 /// needs at most eight.
 pub(super) const MAX_MOVES_PER_TRANSACTION: usize = 12;
-/// The reason shown for a running container that is not failed over when its host goes down.
-pub(super) const REASON_NO_RESTART_POLICY: &str = "no restart policy";
 /// Milliseconds before a host retries a container that it failed to create, when no other host fits.
 const RETRY_DELAY_MS: u64 = 5_000;
 
@@ -128,16 +127,14 @@ impl<'a> SchedulingRound<'a, '_> {
             if !state.hosts.contains_key(current_host) {
                 return self.delete_group_records(group);
             }
-            let why = pin_reason.unwrap_or_else(|| {
-                let is_running = group.members.iter().any(GroupMember::is_running);
-                if is_running {
-                    REASON_NO_RESTART_POLICY
-                } else {
-                    "it does not run"
-                }
-                .to_owned()
-            });
-            return self.mark_waiting(group, &format!("waits for host {name}: {why}"));
+            let is_running = group.members.iter().any(GroupMember::is_running);
+            let stay = if is_running {
+                Stay::NoRestartPolicy
+            } else {
+                Stay::NotRunning
+            };
+            let why = pin_reason.unwrap_or_else(|| stay.to_string());
+            return self.mark_waiting(group, &Wait::LostHost(name, &why).to_string());
         }
         self.mark_moving(group);
         if self.losses.mass_loss.contains(current_host) {
@@ -153,7 +150,7 @@ impl<'a> SchedulingRound<'a, '_> {
         match choice.host {
             Some(host) => {
                 let origin = if state.hosts.contains_key(current_host) {
-                    format!("moved from {name}, which was lost")
+                    MoveNote::Origin(name, "which was lost").to_string()
                 } else {
                     "moved from a host that was removed".to_owned()
                 };
@@ -270,7 +267,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 Some(_) if is_due => self.retry(member, tries_others),
                 Some(failure) => {
                     let host = self.state.host_name(&member.placement.host);
-                    let waits = format!("waits: {host} tries again: {}", failure.message);
+                    let waits = Wait::CreateRetry(host, &failure.message).to_string();
                     self.modify_plan(member.id, member.container, |plan| plan.waits = waits);
                 }
                 None => {}
@@ -511,14 +508,9 @@ fn describe_abandoned_volumes(
         && (!container.is_created_on_assigned_host() || group.members.iter().any(has_failed))
     {
         let mut reasons = container.clone_plan().reasons.into_iter();
-        return reasons.find(|reason| reason.starts_with(LEFT_DATA));
+        return reasons.find(|reason| matches!(MoveNote::parse(reason), Some(MoveNote::LeftData(..))));
     }
     let (paths, holder) = (&member.observed.anonymous_volumes, member.container.instance_host()?);
-    (!paths.is_empty() && holder != to).then(|| {
-        format!(
-            "{LEFT_DATA} at {} stays on {}",
-            paths.join(", "),
-            state.host_name(holder)
-        )
-    })
+    (!paths.is_empty() && holder != to)
+        .then(|| MoveNote::LeftData(&paths.join(", "), state.host_name(holder)).to_string())
 }

@@ -3,6 +3,7 @@
 mod ports;
 mod revisions;
 
+use berth_wire::reasons::ApiError;
 use berth_wire::transaction::Transaction;
 use serde_json::{Map, Value};
 
@@ -351,19 +352,18 @@ fn check_alias(state: &State, service: &Service) -> Result<(), ServiceError> {
     let Some(alias) = alias_of(service).filter(|alias| known.as_ref() != Some(alias)) else {
         return Ok(());
     };
-    let owner = match state
+    let message = match state
         .services
         .live()
         .find(|other| alias_of(other).as_ref() == Some(&alias))
     {
-        Some(other) => format!("service '{}'", other.name),
-        None if state.containers.values().any(|other| other.name() == alias) => "a container".to_owned(),
+        Some(other) => ApiError::AliasOfService(&alias, &other.name).to_string(),
+        None if state.containers.values().any(|other| other.name() == alias) => {
+            format!("the container name {alias} is already in use by a container")
+        }
         None => return Ok(()),
     };
-    Err(error(
-        409,
-        format!("the container name {alias} is already in use by {owner}"),
-    ))
+    Err(error(409, message))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! What a task waits for.
 
+use berth_wire::reasons::Wait;
+
 use super::constraints::restart::has_given_up;
 use super::constraints::{is_bound, task_volumes};
 use super::{Service, Task, TaskRef};
@@ -19,7 +21,7 @@ pub(crate) fn wait_reason(state: &State, task: TaskRef<'_>) -> String {
     }
     let host = state.host_name(task.task.data_host());
     match service.and_then(|service| bound_volume(state, service, task.task)) {
-        Some(volume) => format!("waits for host {host}, which has its volume {volume}"),
+        Some(volume) => Wait::LostVolume(host, &volume).to_string(),
         None => format!("waits for host {host}"),
     }
 }

@@ -1,6 +1,7 @@
 //! The progress and outcome of a deploy, as clients see it.
 
 use berth_wire::clock;
+use berth_wire::reasons::DeployFailure;
 use serde_json::{Value, json};
 
 use crate::model::State;
@@ -76,8 +77,8 @@ pub(crate) fn failure_message(service: &Service, status: Option<&ServiceStatus>)
     match (service.rollback_cause.as_str(), failure) {
         ("", "") => None,
         ("", _) => Some(failure.to_owned()),
-        (cause, "") => Some(format!("update rolled back: {cause}")),
-        (cause, _) => Some(format!("update rolled back: {cause}; the rollback failed: {failure}")),
+        (cause, "") => Some(DeployFailure::RolledBack(cause).to_string()),
+        (cause, _) => Some(DeployFailure::RolledBack(&format!("{cause}; the rollback failed: {failure}")).to_string()),
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::reasons::MoveNote;
+
 use crate::containers::group::{ColocationGroup, GroupMember};
 use crate::model::{Container, ContainerState, State, Stored};
 use crate::scheduler::moves::Relocation;
@@ -42,7 +44,7 @@ impl<'a> SchedulingRound<'a, '_> {
 
     pub(super) fn hand_over_with_volumes(&mut self, groups: &[&ColocationGroup<'a>], moving: &'a Stored<VolumeMove>) {
         let source = self.state.host_name(&moving.source);
-        let reasons = [format!("moved from {source}, which was drained with its volumes")];
+        let reasons = [MoveNote::Origin(source, "which was drained with its volumes").to_string()];
         for group in groups.iter().filter(|group| !group.first().container.is_handing_over()) {
             self.relocate(group, &moving.value.target, &reasons, Relocation::WithVolumes(moving));
         }

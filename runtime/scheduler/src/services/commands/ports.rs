@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use berth_wire::network::Transport;
+use berth_wire::reasons::ApiError;
 
 use crate::model::grants::{DOCKER_PORT, KEYS_PORT};
 use crate::model::{DEFAULT_PEER_PORT, State, peer_port};
@@ -33,9 +34,12 @@ enum Owner<'a> {
 
 impl Owner<'_> {
     fn conflict(self, number: u16) -> ServiceError {
+        let of_service = |Service { name, id, .. }: &Service, usage: &str| {
+            ApiError::PortOfService(&number.to_string(), name, id, usage).to_string()
+        };
         let owner = match self {
-            Self::Ingress(Service { name, id, .. }) => format!("service '{name}' ({id}) as an ingress port"),
-            Self::Tasks(Service { name, id, .. }) => format!("service '{name}' ({id}) as a host-published port"),
+            Self::Ingress(service) => return error(400, of_service(service, "an ingress port")),
+            Self::Tasks(service) => return error(400, of_service(service, "a host-published port")),
             Self::PlacedContainer(name) => format!("container '{name}'"),
             Self::ContainerOnHost(host) => format!("a container on host {host}"),
             Self::Host(host) => format!("host {host} as its cluster port"),

@@ -1,5 +1,7 @@
 //! The restart policy: whether an ended task is replaced, and after which delay.
 
+use berth_wire::reasons::DeployFailure;
+
 use crate::model::Stored;
 use crate::services::{RestartCondition, Service, Settings, TaskRef, TaskState, swarm_id};
 
@@ -103,7 +105,7 @@ pub(crate) fn exit_reason(task: TaskRef<'_>) -> Option<&str> {
 
 /// The [`exit_reason`] with the task's ID.
 pub(crate) fn describe_failure(task: TaskRef<'_>) -> Option<String> {
-    exit_reason(task).map(|reason| format!("task {} failed: {reason}", swarm_id(&task.task.id)))
+    exit_reason(task).map(|reason| DeployFailure::Task(swarm_id(&task.task.id), reason).to_string())
 }
 
 /// How long a slot waits for its next start after `failures` short runs in a row.
