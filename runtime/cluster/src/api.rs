@@ -27,7 +27,6 @@ use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use berth_scheduler::report::docker::Filters;
-use berth_wire::reasons::ApiError;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
@@ -91,7 +90,7 @@ impl Api {
         *request.uri_mut() = target.parse().ok()?;
         let Ok(mut response) = self.0.call(request.map(Body::from)).await;
         if !response.status().is_success() {
-            response = to_json_error(response).await?;
+            response = to_json_error(response, target.starts_with("/berth/")).await?;
         }
         let headers = response.headers_mut();
         // The server that sends the response derives the length from its body.
@@ -107,20 +106,35 @@ impl Api {
 }
 
 /// Converts Axum's own errors: an unknown route or method becomes `None`, and plain text is wrapped in JSON.
-async fn to_json_error(response: Response) -> Option<Response> {
+/// Docker's routes keep Docker's format, which has no `code`.
+async fn to_json_error(response: Response, has_code: bool) -> Option<Response> {
     let status = response.status();
     let body = to_bytes(response.into_body(), usize::MAX).await.ok()?;
     if body.is_empty() && matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
         return None;
     }
     let text = || json!({ "message": String::from_utf8_lossy(&body) });
-    let document: Value = serde_json::from_slice(&body).unwrap_or_else(|_| text());
+    let mut document: Value = serde_json::from_slice(&body).unwrap_or_else(|_| text());
+    if let Some(fields) = document.as_object_mut().filter(|_| has_code) {
+        let code = match status {
+            StatusCode::SERVICE_UNAVAILABLE => "unavailable",
+            StatusCode::NOT_FOUND => "not_found",
+            StatusCode::CONFLICT => "conflict",
+            _ if status.is_client_error() => "rejected",
+            _ => "failed",
+        };
+        fields.entry("code").or_insert(code.into());
+    }
     Some((status, document.to_string()).into_response())
 }
 
 impl IntoResponse for ClusterError {
     fn into_response(self) -> Response {
-        (self.status(), json!({ "message": self.to_string() }).to_string()).into_response()
+        let mut document = json!({ "message": self.to_string() });
+        if self == Self::NoCluster {
+            document["code"] = "no_cluster".into();
+        }
+        (self.status(), document.to_string()).into_response()
     }
 }
 
@@ -170,17 +184,46 @@ impl FromRequestParts<Arc<Cluster>> for InCluster {
     type Rejection = ClusterError;
 
     async fn from_request_parts(parts: &mut Parts, cluster: &Arc<Cluster>) -> Result<Self, ClusterError> {
-        let message = if parts.uri.path().starts_with("/berth") {
-            &ApiError::NoCluster("berth up creates one, berth join joins one").to_string()
-        } else {
-            // Use Docker's exact wording, because its clients match on this error message.
-            "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm \
-             and try again."
+        // Use Docker's exact wording, because its clients match on this error message.
+        let message = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect \
+                       this node to swarm and try again.";
+        let joined = match cluster.joined() {
+            Some(joined) => joined,
+            None if parts.uri.path().starts_with("/berth") => return Err(ClusterError::NoCluster),
+            None => return Err(ClusterError::unavailable(message)),
         };
-        let joined = cluster.joined().ok_or_else(|| ClusterError::unavailable(message))?;
         if parts.method != Method::GET {
             joined.identity.require_not_cloned()?;
         }
         Ok(Self(joined))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn body_of(error: impl IntoResponse, has_code: bool) -> Value {
+        let response = to_json_error(error.into_response(), has_code).await.unwrap();
+        serde_json::from_slice(&to_bytes(response.into_body(), usize::MAX).await.unwrap()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_errors_of_own_routes_have_a_code() {
+        assert_eq!(body_of(ClusterError::NoCluster, true).await["code"], "no_cluster");
+        for (error, code) in [
+            (ClusterError::unavailable("no majority"), "unavailable"),
+            (ClusterError::NotFound("no such host".to_owned()), "not_found"),
+            (ClusterError::Conflict("in use".to_owned()), "conflict"),
+            (ClusterError::Internal("broken".to_owned()), "failed"),
+        ] {
+            let message = error.to_string();
+            assert_eq!(body_of(error.clone(), false).await, json!({ "message": message }));
+            assert_eq!(body_of(error, true).await, json!({ "message": message, "code": code }));
+        }
+        assert_eq!(
+            body_of((StatusCode::BAD_REQUEST, "invalid query"), true).await["code"],
+            "rejected"
+        );
     }
 }

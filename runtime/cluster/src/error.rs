@@ -2,6 +2,7 @@
 
 use berth_wire::failure::chain;
 use berth_wire::network::NetworkRejection;
+use berth_wire::reasons::ApiError;
 use http::StatusCode;
 
 /// Why a request failed.
@@ -25,6 +26,9 @@ pub enum ClusterError {
     /// The request may succeed later.
     #[error("{0}")]
     Unavailable(String),
+    /// A route under `/berth` needs a cluster.
+    #[error("{}", ApiError::NoCluster("berth up creates one, berth join joins one"))]
+    NoCluster,
     /// An unexpected failure on this host.
     #[error("{0}")]
     Internal(String),
@@ -71,7 +75,7 @@ impl ClusterError {
             Self::NotFound(_) => StatusCode::NOT_FOUND,
             Self::Conflict(_) => StatusCode::CONFLICT,
             Self::NotImplemented(_) => StatusCode::NOT_IMPLEMENTED,
-            Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unavailable(_) | Self::NoCluster => StatusCode::SERVICE_UNAVAILABLE,
             Self::Internal(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Upstream(status, _) => *status,
         }
