@@ -5,6 +5,7 @@ use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
 
 pub use crate::model::grants::{DOCKER_PORT, Grant, KEYS_PORT, directory};
+use crate::model::services::error;
 use crate::model::{Feature, State, TransactionBuilder, keys};
 use crate::services::commands::service_on_port;
 
@@ -27,10 +28,6 @@ pub struct GrantResponse {
     pub warnings: Vec<String>,
 }
 
-fn rejection<T>(status: u16, message: String) -> Result<T, NetworkRejection> {
-    Err(NetworkRejection { status, message })
-}
-
 /// Checks that a name is safe in paths, shells and logs.
 ///
 /// # Errors
@@ -50,7 +47,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 /// 400 if the grant is invalid, and 409 if the cluster's state forbids it.
 pub fn add(state: &State, grant: &Grant, now: i64) -> Result<Transaction, NetworkRejection> {
     let Grant { name, fingerprint, .. } = grant;
-    let reject = |status, cause: &str| rejection(status, format!("grant {name:?}: {cause}"));
+    let reject = |status, cause: &str| Err(error(status, format!("grant {name:?}: {cause}")));
     if let Err(rule) = check_name(name) {
         return reject(400, &rule);
     }
@@ -108,7 +105,10 @@ pub fn revoke(state: &State, name: &str) -> Result<Transaction, NetworkRejection
     }
     let transaction = writes.build();
     if transaction.writes.is_empty() {
-        return rejection(404, format!("no grant is named {name:?}: berth access ls lists them"));
+        return Err(error(
+            404,
+            format!("no grant is named {name:?}: berth access ls lists them"),
+        ));
     }
     Ok(transaction)
 }

@@ -20,8 +20,6 @@ mod overlays;
 mod prober;
 mod setting;
 
-use berth_wire::network::NetworkRejection;
-
 pub use crate::model::network::{Attachments, Balancer, BalancerTask, Claim, NetworkState, TunnelDocument};
 pub use address_tables::AddressTables;
 pub(crate) use claims::claim_virtual_address;
@@ -37,11 +35,6 @@ const BAD_REQUEST: u16 = 400;
 const FORBIDDEN: u16 = 403;
 const NOT_FOUND: u16 = 404;
 const CONFLICT: u16 = 409;
-
-fn rejection(status: u16, message: impl Into<String>) -> NetworkRejection {
-    let message = message.into();
-    NetworkRejection { status, message }
-}
 
 /// All offsets below `count`, starting at the FNV-1a hash of `id`. Concurrent allocations thus rarely collide, and
 /// what was just freed, which stale views still show, is rarely reused.

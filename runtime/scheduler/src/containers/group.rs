@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::{
-    Container, ContainerStatus, LocalResource, Placement, Request, ReschedulePolicy, RunState, State, Stored,
+    Container, ContainerStatus, LocalResource, Placement, Plan, Request, ReschedulePolicy, RunState, State, Stored,
 };
 
 /// One of a group of containers that must share a host. It is assigned to a host and has been created at least once.
@@ -82,6 +82,20 @@ impl<'a> ColocationGroup<'a> {
 
     pub(crate) fn containers(&self) -> impl Iterator<Item = (&'a str, &'a Container)> {
         self.members.iter().map(|member| (member.id, member.container))
+    }
+
+    pub(crate) fn plans(&self) -> impl Iterator<Item = &'a Plan> {
+        self.containers().filter_map(|(_, container)| container.plan.as_deref())
+    }
+
+    /// The hosts that have failed to create or start one of the containers.
+    pub(crate) fn failed_hosts(&self) -> impl Iterator<Item = &'a str> {
+        self.plans().flat_map(|plan| plan.failed.keys()).map(String::as_str)
+    }
+
+    pub(crate) fn has_images_on(&self, state: &State, host: &str) -> bool {
+        let mut images = self.members.iter().map(|member| &member.request.image.id);
+        images.all(|image| state.has_image(host, image))
     }
 
     /// The host of this group of colocated containers. A large group moves in several transactions, so its
@@ -211,6 +225,10 @@ pub(crate) fn colocation_groups<'a>(
     groups.map(|members| ColocationGroup { members }).collect()
 }
 
+fn groups_on<'a>(state: &'a State, host: &str) -> Vec<ColocationGroup<'a>> {
+    colocation_groups(state.containers.iter().filter(|(_, one)| one.host() == Some(host)))
+}
+
 fn find_root(parents: &mut [usize], mut index: usize) -> usize {
     while parents[index] != index {
         parents[index] = parents[parents[index]];
@@ -223,11 +241,7 @@ fn find_root(parents: &mut [usize], mut index: usize) -> usize {
 /// consulting the cluster.
 #[must_use]
 pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
-    let on_host = state
-        .containers
-        .iter()
-        .filter(|(_, container)| container.host() == Some(host));
-    let pinned = colocation_groups(on_host)
+    let pinned = groups_on(state, host)
         .into_iter()
         .filter(|group| group.pin_reason().is_some());
     pinned.flat_map(|group| group.members).map(|member| member.id).collect()
@@ -236,15 +250,8 @@ pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a st
 /// The containers on `host` that would be started after a failover only because other containers depend on them.
 #[must_use]
 pub fn failover_dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
-    let on_host = state
-        .containers
-        .iter()
-        .filter(|(_, container)| container.host() == Some(host));
     let mut dependencies = BTreeSet::new();
-    for group in colocation_groups(on_host)
-        .iter()
-        .filter(|group| group.members.len() > 1)
-    {
+    for group in groups_on(state, host).iter().filter(|group| group.members.len() > 1) {
         let started = group.ids_to_start_on_failover();
         let others = group.members.iter().filter(|member| !member.fails_over());
         dependencies.extend(others.map(|member| member.id).filter(|id| started.contains(id)));

@@ -46,16 +46,8 @@ impl<'q, 'a> PathChecks<'q, 'a> {
     }
 
     fn other_members(&self, relation: Relation<'a>) -> impl Iterator<Item = Member<'a>> {
-        let members = self
-            .ledger
-            .topology
-            .members
-            .get(&relation)
-            .into_iter()
-            .flat_map(BTreeMap::values);
-        members
-            .copied()
-            .filter(|member| !member.container.is_some_and(|container| self.query.replaces(container)))
+        let members = self.ledger.topology.members(relation).copied();
+        members.filter(|member| !member.container.is_some_and(|container| self.query.replaces(container)))
     }
 
     /// Whether the containers fail over from a host that did not reach `member` either.

@@ -11,7 +11,8 @@ use berth_wire::transaction::Transaction;
 
 use super::overlay_request::{address_count, is_assignable, not_in_subnet};
 use super::overlays::{require_overlay, write_back};
-use super::{Attachments, CONFLICT, Claim, offsets_from_hash, rejection};
+use super::{Attachments, CONFLICT, Claim, offsets_from_hash};
+use crate::model::services::error;
 use crate::model::{ContainerState, State, Stored, TransactionBuilder, keys};
 
 /// Returns a container's address in an overlay and, if it is new, the transaction that claims it.
@@ -30,7 +31,7 @@ pub fn claim(
             "host {} is not in the cluster network: run berth network check",
             state.host_name(host)
         );
-        return Err(rejection(CONFLICT, message));
+        return Err(error(CONFLICT, message));
     }
     let existing = state.network.claims_of(&request.container).filter(|(address, claim)| {
         claim.belongs_to(&request.network, &request.container) && request.address.is_none_or(|fixed| fixed == **address)
@@ -79,7 +80,7 @@ fn free_address(
     match fixed {
         Some(address) if !is_assignable(*subnet, address) => Err(not_in_subnet(address)),
         Some(address) if is_free(&address) => Ok(address),
-        Some(address) => Err(rejection(
+        Some(address) => Err(error(
             CONFLICT,
             format!("Address already in use: {address} in network {name}"),
         )),
@@ -88,7 +89,7 @@ fn free_address(
             .find(|address| is_assignable(*subnet, *address) && is_free(address))
             .ok_or_else(|| {
                 let message = format!("no available IPv4 addresses on this network's address pools: {name} ({id})");
-                rejection(CONFLICT, message)
+                error(CONFLICT, message)
             }),
     }
 }

@@ -7,7 +7,8 @@ use std::ops::RangeInclusive;
 use berth_wire::docker::{IpamConfig, NetworkCreate};
 use berth_wire::network::{Cidr, NetworkRejection, Overlay};
 
-use super::{BAD_REQUEST, FORBIDDEN, NOT_FOUND, rejection};
+use super::{BAD_REQUEST, FORBIDDEN, NOT_FOUND};
+use crate::model::services::error;
 use crate::model::to_json;
 
 /// Size limit of a request as JSON, since every host keeps every overlay. Larger ones are refused.
@@ -46,11 +47,11 @@ pub(super) fn requires_encryption(options: &BTreeMap<String, String>) -> bool {
 
 pub(super) fn not_in_subnet(address: Ipv4Addr) -> NetworkRejection {
     let message = format!("invalid address {address}: It does not belong to any of this network's subnets");
-    rejection(BAD_REQUEST, message)
+    error(BAD_REQUEST, message)
 }
 
 fn invalid(option: &str, value: &str, reason: &str) -> NetworkRejection {
-    rejection(BAD_REQUEST, format!("invalid {option}: {value:?}: {reason}"))
+    error(BAD_REQUEST, format!("invalid {option}: {value:?}: {reason}"))
 }
 
 fn ipam_configs(request: &NetworkCreate) -> impl Iterator<Item = &IpamConfig> {
@@ -121,7 +122,7 @@ fn parse_subnet(text: &str) -> Result<Cidr, NetworkRejection> {
 fn check_metadata(request: &NetworkCreate) -> Result<(), NetworkRejection> {
     let name = request.name.as_str();
     if to_json(request).len() > MAX_REQUEST_BYTES {
-        return Err(rejection(
+        return Err(error(
             BAD_REQUEST,
             "name, labels and options of a network are over the limit of 16 KiB",
         ));
@@ -130,7 +131,7 @@ fn check_metadata(request: &NetworkCreate) -> Result<(), NetworkRejection> {
         return Err(invalid("network name", name, "it is blank or has a slash in it"));
     }
     if ["bridge", "default", "host", "none"].contains(&name) {
-        return Err(rejection(
+        return Err(error(
             FORBIDDEN,
             format!("operation is not permitted on predefined {name} network"),
         ));
@@ -160,7 +161,7 @@ fn check_metadata(request: &NetworkCreate) -> Result<(), NetworkRejection> {
 fn check_features(request: &NetworkCreate) -> Result<(), NetworkRejection> {
     let ipam = request.ipam.as_ref();
     if let Some(ipam) = ipam.filter(|ipam| !["", "default"].contains(&ipam.driver.as_str())) {
-        return Err(rejection(NOT_FOUND, format!("plugin {:?} not found", ipam.driver)));
+        return Err(error(NOT_FOUND, format!("plugin {:?} not found", ipam.driver)));
     }
     let inherits = request
         .config_from
@@ -192,7 +193,7 @@ fn check_features(request: &NetworkCreate) -> Result<(), NetworkRejection> {
         ),
     ];
     match unsupported.into_iter().find(|(is_requested, _)| *is_requested) {
-        Some((_, feature)) => Err(rejection(BAD_REQUEST, format!("not supported: {feature}"))),
+        Some((_, feature)) => Err(error(BAD_REQUEST, format!("not supported: {feature}"))),
         None => Ok(()),
     }
 }

@@ -6,8 +6,8 @@ use berth_wire::transaction::Transaction;
 
 use super::overlay_request::{address_count, parse_request, requires_encryption};
 use super::setting::{build_guarded, overlapping_route};
-use super::{CONFLICT, FORBIDDEN, NOT_FOUND, offsets_from_hash, rejection};
-use crate::model::services::{self, Service};
+use super::{CONFLICT, FORBIDDEN, NOT_FOUND, offsets_from_hash};
+use crate::model::services::{self, Service, error};
 use crate::model::{Feature, State, TransactionBuilder, keys};
 
 /// Each overlay needs rules on every host. Further ones are refused.
@@ -17,12 +17,12 @@ const DEFAULT_PREFIX_LEN: u8 = 22;
 
 fn require_range(state: &State) -> Result<Cidr, NetworkRejection> {
     let message = "overlay networks need the cluster network, which is off: run berth up --network encrypted";
-    state.network.active_range().ok_or_else(|| rejection(CONFLICT, message))
+    state.network.active_range().ok_or_else(|| error(CONFLICT, message))
 }
 
 pub(super) fn require_overlay<'a>(state: &'a State, id: &str) -> Result<&'a Overlay, NetworkRejection> {
     let overlay = state.network.overlays.get(id).map(|overlay| &**overlay);
-    overlay.ok_or_else(|| rejection(NOT_FOUND, format!("network {id} not found")))
+    overlay.ok_or_else(|| error(NOT_FOUND, format!("network {id} not found")))
 }
 
 /// Checks that the cluster can have overlays.
@@ -37,11 +37,11 @@ pub fn check_overlays_allowed(state: &State) -> Result<(), NetworkRejection> {
             "host {} has a version of berth without overlay networks: upgrade it",
             old.name
         );
-        return Err(rejection(CONFLICT, message));
+        return Err(error(CONFLICT, message));
     }
     let tunnels = &state.network.tunnels;
     if !tunnels.is_empty() && tunnels.values().all(|tunnel| tunnel.problem.is_some()) {
-        return Err(rejection(
+        return Err(error(
             CONFLICT,
             "the cluster network works on no host: run berth network check",
         ));
@@ -65,10 +65,10 @@ pub fn create_overlay(
     let overlay = parse_request(id, created, request, || free_subnet(state, range, id))?;
     let name = &overlay.name;
     if network.overlays.values().any(|other| other.name == *name) {
-        return Err(rejection(CONFLICT, format!("network with name {name} already exists")));
+        return Err(error(CONFLICT, format!("network with name {name} already exists")));
     }
     if network.overlays.len() >= MAX_OVERLAYS {
-        return Err(rejection(
+        return Err(error(
             FORBIDDEN,
             format!("too many overlay networks, the limit is {MAX_OVERLAYS}"),
         ));
@@ -76,10 +76,10 @@ pub fn create_overlay(
     if lacks_encryption(network.mode(), &overlay) {
         let message =
             format!("network {name:?}: -o encrypted needs berth up --network encrypted, but the mode is plain");
-        return Err(rejection(CONFLICT, message));
+        return Err(error(CONFLICT, message));
     }
     if let Some(user) = subnet_user(state, range, overlay.subnet) {
-        return Err(rejection(
+        return Err(error(
             FORBIDDEN,
             format!("Pool overlaps with other one on this address space: {user}"),
         ));
@@ -136,7 +136,7 @@ fn free_subnet(state: &State, range: Cidr, id: &str) -> Result<Cidr, NetworkReje
         .map(|slot| Cidr::new(range.nth(first + slot * size), DEFAULT_PREFIX_LEN))
         .find(|subnet| subnet_user(state, range, *subnet).is_none())
         .ok_or_else(|| {
-            rejection(
+            error(
                 FORBIDDEN,
                 format!("the range {range} has no free subnet: remove a network or use --subnet"),
             )
@@ -189,7 +189,7 @@ pub fn remove_overlay(state: &State, id: &str) -> Result<Transaction, NetworkRej
     let (network, name) = (&state.network, &require_overlay(state, id)?.name);
     if let Some(user) = overlay_user(state, id) {
         let message = format!("error while removing network: network {name} id {id} has active endpoints ({user})");
-        return Err(rejection(FORBIDDEN, message));
+        return Err(error(FORBIDDEN, message));
     }
     let (guard, mut writes) = (network.claim_guards.get(id), TransactionBuilder::default());
     writes

@@ -8,7 +8,8 @@ use berth_wire::network::{Cidr, MAX_HOST_NUMBER, Mode, NetworkRejection, Network
 use berth_wire::transaction::Transaction;
 
 use super::overlay_request::{is_usable, requires_encryption};
-use super::{BAD_REQUEST, CONFLICT, TunnelDocument, rejection};
+use super::{BAD_REQUEST, CONFLICT, TunnelDocument};
+use crate::model::services::error;
 use crate::model::{State, TransactionBuilder, keys};
 
 /// Prefix lengths of a range. A /16 still gives each host a /25; longer ones are refused.
@@ -57,7 +58,7 @@ pub fn change_setting(
         (Some(active), Some(range)) if active != range => {
             let message =
                 format!("the range {active} can change only while the network is off: run berth up --network off");
-            return Err(rejection(CONFLICT, message));
+            return Err(error(CONFLICT, message));
         }
         (Some(active), _) => Some(active),
         (None, Some(range)) => Some(check_range(range, routes)?),
@@ -101,7 +102,7 @@ fn check_mode(state: &State, mode: Mode) -> Result<(), NetworkRejection> {
         }
     };
     obstacle.map_or(Ok(()), |text| {
-        Err(rejection(CONFLICT, format!("cannot switch the network to {text}")))
+        Err(error(CONFLICT, format!("cannot switch the network to {text}")))
     })
 }
 
@@ -120,7 +121,7 @@ fn check_range(range: Cidr, routes: &BTreeSet<Cidr>) -> Result<Cidr, NetworkReje
     } else {
         return Ok(range);
     };
-    Err(rejection(status, format!("invalid range {range}: {reason}")))
+    Err(error(status, format!("invalid range {range}: {reason}")))
 }
 
 /// The previous range or a /13 of 10.0.0.0/8. The low ones come last, as clouds and offices favour them.
@@ -132,7 +133,7 @@ fn choose_range(previous: Option<Cidr>, routes: &BTreeSet<Cidr>) -> Result<Cidr,
     let message = "the hosts have routes into every /13 of 10.0.0.0/8: choose a range with berth up --range CIDR";
     candidates
         .find(|range| overlapping_route(routes, *range).is_none())
-        .ok_or_else(|| rejection(CONFLICT, message))
+        .ok_or_else(|| error(CONFLICT, message))
 }
 
 /// Builds the transaction that stores a host's document; `None` if it is current or the network is off. A host
@@ -173,14 +174,14 @@ pub fn publish_tunnel(
         ))
     });
     if let Some(message) = overlap.or(overlay_overlap) {
-        return Err(rejection(CONFLICT, message));
+        return Err(error(CONFLICT, message));
     }
     let all = 1..=MAX_HOST_NUMBER;
     let mut candidates = previous.filter(|number| all.contains(number)).into_iter().chain(all);
     let number = candidates
         .find(|number| !network.tunnels.contains_key(number))
         .ok_or_else(|| {
-            rejection(
+            error(
                 CONFLICT,
                 format!("all {MAX_HOST_NUMBER} blocks of the range {range} are taken"),
             )

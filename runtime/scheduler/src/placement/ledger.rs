@@ -59,8 +59,7 @@ pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, im
 /// The hosts on which a container reserves resources: its assigned host and, during a move, the old host
 /// where it may still be running.
 pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &str> {
-    let instance = container.report.as_ref().map(|report| report.placement.host.as_str());
-    let placement = container.host();
+    let (placement, instance) = (container.host(), container.instance_host());
     placement
         .into_iter()
         .chain(instance.filter(|instance| Some(*instance) != placement))

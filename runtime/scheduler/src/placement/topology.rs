@@ -61,7 +61,7 @@ impl Member<'_> {
 pub(crate) struct Topology<'a> {
     /// The hosts whose network works.
     pub(crate) tunnels: BTreeMap<&'a str, (u8, &'a TunnelDocument)>,
-    pub(crate) members: BTreeMap<Relation<'a>, BTreeMap<&'a str, Member<'a>>>,
+    members: BTreeMap<Relation<'a>, BTreeMap<&'a str, Member<'a>>>,
     has_broken_path: OnceCell<bool>,
 }
 
@@ -77,16 +77,7 @@ impl<'a> Topology<'a> {
         };
         for claim in state.network.claims.values() {
             if claim.running && claim.generation == 0 && !claim.is_virtual() {
-                let member = Member {
-                    id: &claim.container,
-                    host: &claim.host,
-                    container: None,
-                };
-                topology
-                    .members
-                    .entry(Relation::Overlay(&claim.network))
-                    .or_default()
-                    .insert(member.id, member);
+                topology.insert(Relation::Overlay(&claim.network), &claim.container, &claim.host, None);
             }
         }
         topology
@@ -95,25 +86,22 @@ impl<'a> Topology<'a> {
     /// Records a container's host, replacing an earlier one.
     pub(crate) fn assign(&mut self, host: &'a str, id: &'a str, container: &'a Container) {
         for relation in relations_of(container) {
-            let container = Some(container);
-            self.members
-                .entry(relation)
-                .or_default()
-                .insert(id, Member { id, host, container });
+            self.insert(relation, id, host, Some(container));
         }
     }
 
     /// Records that `host` gets a task in `overlay`. One member stands for all new tasks of a host.
     pub(crate) fn assign_task(&mut self, host: &'a str, overlay: &'a str) {
-        let member = Member {
-            id: host,
-            host,
-            container: None,
-        };
-        self.members
-            .entry(Relation::Overlay(overlay))
-            .or_default()
-            .insert(host, member);
+        self.insert(Relation::Overlay(overlay), host, host, None);
+    }
+
+    fn insert(&mut self, relation: Relation<'a>, id: &'a str, host: &'a str, container: Option<&'a Container>) {
+        let members = self.members.entry(relation).or_default();
+        members.insert(id, Member { id, host, container });
+    }
+
+    pub(crate) fn members(&self, relation: Relation<'a>) -> impl Iterator<Item = &Member<'a>> {
+        self.members.get(&relation).into_iter().flat_map(BTreeMap::values)
     }
 
     pub(crate) fn has_working_tunnel(&self, host: &str) -> bool {
@@ -125,11 +113,7 @@ impl<'a> Topology<'a> {
         if !self.has_broken_path(state) {
             return Vec::new();
         }
-        let members = self
-            .members
-            .get(&Relation::Overlay(overlay))
-            .into_iter()
-            .flat_map(BTreeMap::values);
+        let members = self.members(Relation::Overlay(overlay));
         let mut others: BTreeSet<&str> = members
             .filter(|member| member.is_active())
             .map(|member| member.host)

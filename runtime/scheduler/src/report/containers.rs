@@ -137,9 +137,8 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
         host = other;
     }
     let name = state.host_name(host);
-    let mut images = group.members.iter().map(|member| &member.request.image.id);
     match (
-        images.all(|image| state.has_image(host, image)),
+        group.has_images_on(state, host),
         networks::network_with_static_address(group),
     ) {
         (true, None) => Failover::ToStandby(name).to_string(),

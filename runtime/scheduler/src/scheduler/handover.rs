@@ -50,11 +50,7 @@ impl<'a> SchedulingRound<'a, '_> {
             return self.keep_on_host(group, &choice.rejection_message());
         };
         self.mark_moving(group);
-        if !group
-            .members
-            .iter()
-            .all(|member| state.has_image(host, &member.request.image.id))
-        {
+        if !group.has_images_on(state, host) {
             let waits = Wait::Image(state.host_name(host)).to_string();
             return self.update_plans(group, host, &waits, "");
         }
@@ -206,11 +202,7 @@ impl<'a> SchedulingRound<'a, '_> {
         for member in group.members.iter().filter(|member| member.container.order.is_some()) {
             let key = keys::container(member.id, "order");
             let mut writes = self.new_transaction();
-            self.queue_transaction(
-                writes
-                    .if_key_unchanged(key.clone(), member.container.order.as_ref())
-                    .delete(key),
-            );
+            self.queue_transaction(writes.replace(key, member.container.order.as_ref(), None));
         }
     }
 }

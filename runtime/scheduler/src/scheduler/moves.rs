@@ -190,15 +190,13 @@ impl<'a> SchedulingRound<'a, '_> {
         group: &ColocationGroup<'a>,
         filters: Vec<HostCheck<'a>>,
     ) -> HostSelection<'a> {
-        let plans = || group.members.iter().filter_map(|member| member.container.plan.as_ref());
         let mut query = PlacementQuery::new(self.ledger(), group.containers());
         query.filters = filters;
         query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
-        let failed = plans().flat_map(|plan| plan.value.failed.keys()).map(String::as_str);
         let chosen = group.members.iter().flat_map(|member| &member.observed.chosen_ports);
-        let standby = plans().map(|plan| plan.value.standby.as_str());
+        let standby = group.plans().map(|plan| plan.standby.as_str());
         query.preferences = vec![
-            HostCheck::NoneOf("has not failed with it".to_owned(), failed.collect()),
+            HostCheck::NoneOf("has not failed with it".to_owned(), group.failed_hosts().collect()),
             HostCheck::DiskSpace,
             HostCheck::Ports(chosen.map(String::as_str).collect()),
             HostCheck::Images,
@@ -215,11 +213,8 @@ impl<'a> SchedulingRound<'a, '_> {
             .container
             .current_failure()
             .map_or("", |failure| &failure.message);
-        let plans = group.members.iter().filter_map(|member| member.container.plan.as_ref());
-        let failed = plans
-            .flat_map(|plan| plan.value.failed.keys())
-            .chain([&member.placement.value.host]);
-        let others = HostCheck::NoneOf(message.to_owned(), failed.map(String::as_str).collect());
+        let failed = group.failed_hosts().chain([member.placement.value.host.as_str()]);
+        let others = HostCheck::NoneOf(message.to_owned(), failed.collect());
         let choice = self.select_host_for_group(group, vec![others]);
         // After an aborted move, containers restart on their original host, which still has their files, so
         // do not move them elsewhere.
@@ -236,15 +231,9 @@ impl<'a> SchedulingRound<'a, '_> {
             plan.is_some_and(|plan| plan.failed.contains_key(&member.placement.host))
         };
         // Anonymous volumes pin nothing, but after a volume move they hold the data that it was meant to keep.
-        let has_moved_volumes = |member: &GroupMember<'_>| {
-            member
-                .container
-                .plan
-                .as_ref()
-                .is_some_and(|plan| !plan.volume_move.is_empty())
-        };
+        let has_moved_volumes = group.plans().any(|plan| !plan.volume_move.is_empty());
         let stays = group.pin_reason().is_some()
-            || group.members.iter().any(has_moved_volumes)
+            || has_moved_volumes
             || group.members.iter().any(is_resuming)
             || has_started && group.members.iter().any(has_retried);
         if let Some(host) = choice.host.filter(|_| !stays) {
@@ -502,10 +491,8 @@ fn describe_abandoned_volumes(
 ) -> Option<String> {
     // If the container's previous move did not complete, its volume data is still on the original host, so
     // reuse that move's message.
-    let has_failed = |other: &GroupMember<'_>| other.container.current_failure().is_some();
     let container = member.container;
-    if container.is_accepted_by_host()
-        && (!container.is_created_on_assigned_host() || group.members.iter().any(has_failed))
+    if container.is_accepted_by_host() && (!container.is_created_on_assigned_host() || group.failed_member().is_some())
     {
         let mut reasons = container.clone_plan().reasons.into_iter();
         return reasons.find(|reason| matches!(MoveNote::parse(reason), Some(MoveNote::LeftData(..))));
