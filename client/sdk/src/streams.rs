@@ -19,23 +19,16 @@ const READ_SIZE: usize = 32 * 1024;
 /// Maximum line length in a JSON stream; a longer line is an error.
 const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Reads a response body chunk by chunk.
-#[derive(Debug)]
-struct BodyChunks {
-    body: Incoming,
-}
-
-impl BodyChunks {
-    async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        loop {
-            match self.body.frame().await {
-                None => return Ok(None),
-                Some(Err(error)) => return Err(io::Error::other(error)),
-                // Return only data frames; HTTP trailers are ignored.
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        return Ok(Some(data));
-                    }
+/// The next chunk of a response body; `None` at its end.
+pub(crate) async fn next_chunk(body: &mut Incoming) -> io::Result<Option<Bytes>> {
+    loop {
+        match body.frame().await {
+            None => return Ok(None),
+            Some(Err(error)) => return Err(io::Error::other(error)),
+            // Return only data frames; HTTP trailers are ignored.
+            Some(Ok(frame)) => {
+                if let Ok(data) = frame.into_data() {
+                    return Ok(Some(data));
                 }
             }
         }
@@ -45,15 +38,13 @@ impl BodyChunks {
 /// A tar archive being downloaded.
 #[derive(Debug)]
 pub struct ArchiveStream {
-    chunks: BodyChunks,
+    body: Incoming,
 }
 
 impl ArchiveStream {
     pub(crate) fn new(response: Response<Incoming>) -> Self {
         Self {
-            chunks: BodyChunks {
-                body: response.into_body(),
-            },
+            body: response.into_body(),
         }
     }
 
@@ -62,7 +53,7 @@ impl ArchiveStream {
     /// # Errors
     /// If the connection breaks, which is also how the engine signals an incomplete archive.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        self.chunks.next().await
+        next_chunk(&mut self.body).await
     }
 }
 
@@ -77,7 +68,7 @@ fn raw_stdout_frame(bytes: &[u8]) -> Frame {
 /// Container output, demultiplexed into stdout and stderr frames.
 #[derive(Debug)]
 pub struct FrameStream {
-    chunks: BodyChunks,
+    body: Incoming,
     decoder: FrameDecoder,
     raw: bool,
 }
@@ -85,9 +76,7 @@ pub struct FrameStream {
 impl FrameStream {
     pub(crate) fn new(response: Response<Incoming>) -> Self {
         Self {
-            chunks: BodyChunks {
-                body: response.into_body(),
-            },
+            body: response.into_body(),
             decoder: FrameDecoder::new(),
             raw: false,
         }
@@ -108,7 +97,7 @@ impl FrameStream {
             if let Some(frame) = self.decoder.next_frame().map_err(io::Error::other)? {
                 return Ok(Some(frame));
             }
-            match self.chunks.next().await? {
+            match next_chunk(&mut self.body).await? {
                 Some(bytes) if self.raw => return Ok(Some(raw_stdout_frame(&bytes))),
                 Some(bytes) => self.decoder.push(&bytes),
                 None => return self.decoder.finish().map(|()| None).map_err(io::Error::other),
@@ -120,7 +109,7 @@ impl FrameStream {
 /// A stream of newline-delimited JSON.
 #[derive(Debug)]
 pub struct LineStream {
-    chunks: BodyChunks,
+    body: Incoming,
     buffer: Vec<u8>,
     max_line_bytes: usize,
 }
@@ -128,9 +117,7 @@ pub struct LineStream {
 impl LineStream {
     pub(crate) fn new(response: Response<Incoming>) -> Self {
         Self {
-            chunks: BodyChunks {
-                body: response.into_body(),
-            },
+            body: response.into_body(),
             buffer: Vec::new(),
             max_line_bytes: MAX_LINE_BYTES,
         }
@@ -161,7 +148,7 @@ impl LineStream {
                     self.max_line_bytes
                 )));
             }
-            match self.chunks.next().await? {
+            match next_chunk(&mut self.body).await? {
                 Some(bytes) => self.buffer.extend_from_slice(&bytes),
                 None => {
                     let rest = String::from_utf8_lossy(&std::mem::take(&mut self.buffer))

@@ -2,11 +2,9 @@
 
 use berth_wire::etcd::{Permissions, Role, RoleChange, User, UserChange};
 use http::Method;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{EtcdClient, FORM_ENCODE_SET, Failures, JSON_TYPE, MembersError, OutgoingRequest};
-use crate::transport::Answer;
+use super::{EtcdClient, FORM_ENCODE_SET, MembersError};
 
 /// A user with full role objects, as the store returns it.
 #[derive(Debug, Deserialize)]
@@ -41,12 +39,6 @@ struct AuthEnabledBody {
     enabled: bool,
 }
 
-/// The body of an error response.
-#[derive(Debug, Deserialize)]
-struct AuthErrorBody {
-    message: String,
-}
-
 impl EtcdClient {
     /// Enables or disables authentication.
     ///
@@ -55,7 +47,7 @@ impl EtcdClient {
     /// been applied.
     pub async fn set_auth(&self, enabled: bool) -> Result<(), MembersError> {
         let method = if enabled { Method::PUT } else { Method::DELETE };
-        self.auth_request(&method, "/v2/auth/enable", None).await.map(drop)
+        self.send_json(&method, "/v2/auth/enable", None).await.map(drop)
     }
 
     /// Whether authentication is enabled.
@@ -63,7 +55,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn auth_enabled(&self) -> Result<bool, MembersError> {
-        let reply = self.auth_request(&Method::GET, "/v2/auth/enable", None).await?;
+        let reply = self.send_json(&Method::GET, "/v2/auth/enable", None).await?;
         Ok(self.decode::<AuthEnabledBody>(&reply)?.enabled)
     }
 
@@ -72,7 +64,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn users(&self) -> Result<Vec<User>, MembersError> {
-        let reply = self.auth_request(&Method::GET, "/v2/auth/users", None).await?;
+        let reply = self.send_json(&Method::GET, "/v2/auth/users", None).await?;
         let body: UsersBody = self.decode(&reply)?;
         Ok(body.users.into_iter().flatten().map(User::from).collect())
     }
@@ -83,7 +75,7 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::set_auth`]; also fails if one of the user's roles does not exist.
     pub async fn user(&self, name: &str) -> Result<User, MembersError> {
         let reply = self
-            .auth_request(&Method::GET, &auth_resource_path("users", name), None)
+            .send_json(&Method::GET, &auth_resource_path("users", name), None)
             .await?;
         self.decode::<UserWithRoles>(&reply).map(User::from)
     }
@@ -94,7 +86,7 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn put_user(&self, change: &UserChange) -> Result<(), MembersError> {
         let path = auth_resource_path("users", &change.user);
-        self.auth_request(&Method::PUT, &path, to_json(change)).await.map(drop)
+        self.send_json(&Method::PUT, &path, to_json(change)).await.map(drop)
     }
 
     /// Removes a user.
@@ -102,7 +94,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn remove_user(&self, name: &str) -> Result<(), MembersError> {
-        self.auth_request(&Method::DELETE, &auth_resource_path("users", name), None)
+        self.send_json(&Method::DELETE, &auth_resource_path("users", name), None)
             .await
             .map(drop)
     }
@@ -112,7 +104,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn roles(&self) -> Result<Vec<Role>, MembersError> {
-        let reply = self.auth_request(&Method::GET, "/v2/auth/roles", None).await?;
+        let reply = self.send_json(&Method::GET, "/v2/auth/roles", None).await?;
         let body: RolesBody = self.decode(&reply)?;
         Ok(body.roles.unwrap_or_default())
     }
@@ -123,7 +115,7 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn role(&self, name: &str) -> Result<Role, MembersError> {
         let reply = self
-            .auth_request(&Method::GET, &auth_resource_path("roles", name), None)
+            .send_json(&Method::GET, &auth_resource_path("roles", name), None)
             .await?;
         self.decode(&reply)
     }
@@ -137,7 +129,7 @@ impl EtcdClient {
             role: name.to_owned(),
             permissions,
         };
-        self.auth_request(&Method::PUT, &auth_resource_path("roles", name), to_json(&role))
+        self.send_json(&Method::PUT, &auth_resource_path("roles", name), to_json(&role))
             .await
             .map(drop)
     }
@@ -148,7 +140,7 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn change_role(&self, change: &RoleChange) -> Result<Role, MembersError> {
         let path = auth_resource_path("roles", &change.role);
-        let reply = self.auth_request(&Method::PUT, &path, to_json(change)).await?;
+        let reply = self.send_json(&Method::PUT, &path, to_json(change)).await?;
         self.decode(&reply)
     }
 
@@ -157,45 +149,9 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn remove_role(&self, name: &str) -> Result<(), MembersError> {
-        self.auth_request(&Method::DELETE, &auth_resource_path("roles", name), None)
+        self.send_json(&Method::DELETE, &auth_resource_path("roles", name), None)
             .await
             .map(drop)
-    }
-
-    async fn auth_request(
-        &self,
-        method: &Method,
-        path: &str,
-        document: Option<String>,
-    ) -> Result<Answer, MembersError> {
-        let outgoing = OutgoingRequest {
-            method,
-            path,
-            body: document.as_deref().map(|text| (JSON_TYPE, text)),
-        };
-        let reply = self.send_with_failover(&outgoing).await?;
-        if reply.status.is_success() {
-            return Ok(reply);
-        }
-        if super::is_unavailable_status(reply.status) {
-            return Err(self.unexpected_auth_response(&reply));
-        }
-        let error = serde_json::from_slice(&reply.body).unwrap_or_else(|_| AuthErrorBody {
-            message: reply.text().trim().to_owned(),
-        });
-        Err(MembersError::Refused {
-            status: reply.status.as_u16(),
-            message: error.message,
-        })
-    }
-
-    fn decode<T: DeserializeOwned>(&self, reply: &Answer) -> Result<T, MembersError> {
-        serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_auth_response(reply))
-    }
-
-    fn unexpected_auth_response(&self, reply: &Answer) -> MembersError {
-        let member = self.member_transport(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
-        MembersError::Unanswered(Failures::from(member.unexpected_response_error(reply)))
     }
 }
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::time::timeout;
 
 use super::{EtcdClient, OutgoingRequest};
 use crate::error::SdkError;
+use crate::streams::next_chunk;
 
 /// Timeout for the next backup chunk. The member produces chunks as fast as they are read.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,19 +29,8 @@ impl BackupStream {
     /// # Errors
     /// If the connection breaks or no data arrives for a minute.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        loop {
-            let frame = timeout(CHUNK_TIMEOUT, self.body.frame()).await;
-            match frame.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))? {
-                None => return Ok(None),
-                Some(Err(error)) => return Err(io::Error::other(error)),
-                // Return only data frames; HTTP trailers are ignored.
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        return Ok(Some(data));
-                    }
-                }
-            }
-        }
+        let chunk = timeout(CHUNK_TIMEOUT, next_chunk(&mut self.body)).await;
+        chunk.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
 }
 

@@ -83,7 +83,7 @@ impl EtcdClient {
         let reply = self
             .members_request(&Method::POST, "/v2/members", Some(peer_urls))
             .await?;
-        self.parse_members_json(&reply)
+        self.decode(&reply)
     }
 
     /// Permanently removes a member.
@@ -113,7 +113,7 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::members`].
     pub async fn move_leader(&self, id: Option<&str>) -> Result<(), MembersError> {
         let text = serde_json::json!({ "id": id }).to_string();
-        self.send_json(&Method::PUT, "/v2/members/leader", Some(&text))
+        self.send_json(&Method::PUT, "/v2/members/leader", Some(text))
             .await
             .map(drop)
     }
@@ -161,7 +161,7 @@ impl EtcdClient {
 
     async fn get_members_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, MembersError> {
         let reply = self.members_request(&Method::GET, path, None).await?;
-        self.parse_members_json(&reply)
+        self.decode(&reply)
     }
 
     async fn members_request(
@@ -171,14 +171,19 @@ impl EtcdClient {
         peer_urls: Option<&[String]>,
     ) -> Result<Answer, MembersError> {
         let text = peer_urls.map(|urls| serde_json::json!({ "peerURLs": urls }).to_string());
-        self.send_json(method, path, text.as_deref()).await
+        self.send_json(method, path, text).await
     }
 
-    async fn send_json(&self, method: &Method, path: &str, text: Option<&str>) -> Result<Answer, MembersError> {
+    pub(super) async fn send_json(
+        &self,
+        method: &Method,
+        path: &str,
+        text: Option<String>,
+    ) -> Result<Answer, MembersError> {
         let outgoing = OutgoingRequest {
             method,
             path,
-            body: text.map(|text| (JSON_TYPE, text)),
+            body: text.as_deref().map(|text| (JSON_TYPE, text)),
         };
         let reply = self.send_with_failover(&outgoing).await?;
         if reply.status.is_success() {
@@ -196,7 +201,7 @@ impl EtcdClient {
         })
     }
 
-    fn parse_members_json<T: DeserializeOwned>(&self, reply: &Answer) -> Result<T, MembersError> {
+    pub(super) fn decode<T: DeserializeOwned>(&self, reply: &Answer) -> Result<T, MembersError> {
         serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_members_response(reply))
     }
 
