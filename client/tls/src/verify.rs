@@ -214,27 +214,7 @@ impl ClientCertVerifier for CaClientVerifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_tls12_signature(&self.cas.provider, message, end_entity, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_tls13_signature(&self.cas.provider, message, end_entity, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        supported_signature_schemes(&self.cas.provider)
-    }
+    crate::delegate_signature_checks!(self => SignatureChecks(&self.cas.provider));
 }
 
 /// Requires each server to present a certificate from a trusted CA that matches its hostname.
@@ -292,27 +272,7 @@ impl ServerCertVerifier for CaServerVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_tls12_signature(&self.cas.provider, message, end_entity, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_tls13_signature(&self.cas.provider, message, end_entity, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        supported_signature_schemes(&self.cas.provider)
-    }
+    crate::delegate_signature_checks!(self => SignatureChecks(&self.cas.provider));
 }
 
 /// Accepts any server certificate, checking only that the server has its private key.
@@ -331,31 +291,7 @@ impl ServerCertVerifier for InsecureVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_tls12_signature(&self.0, message, end_entity, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_tls13_signature(&self.0, message, end_entity, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        supported_signature_schemes(&self.0)
-    }
-}
-
-fn supported_signature_schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
-    provider.signature_verification_algorithms.supported_schemes()
+    crate::delegate_signature_checks!(self => SignatureChecks(&self.0));
 }
 
 /// The public key of a certificate of any X.509 version.
@@ -364,36 +300,73 @@ fn public_key_of(end_entity: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfo
     Ok(SubjectPublicKeyInfoDer::from(parsed.public_key().raw.to_vec()))
 }
 
-fn check_tls13_signature(
-    provider: &CryptoProvider,
-    message: &[u8],
-    end_entity: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let supported = &provider.signature_verification_algorithms;
-    verify_tls13_signature_with_raw_key(message, &public_key_of(end_entity)?, signed, supported)
+/// Checks that a peer has the private key of its certificate.
+struct SignatureChecks<'a>(&'a CryptoProvider);
+
+impl SignatureChecks<'_> {
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        end_entity: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let supported = &self.0.signature_verification_algorithms;
+        verify_tls13_signature_with_raw_key(message, &public_key_of(end_entity)?, signed, supported)
+    }
+
+    /// In TLS 1.2 the signature scheme specifies only the hash; the curve comes from the certificate.
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        end_entity: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let supported = self.0.signature_verification_algorithms.mapping;
+        let (_, algorithms) = supported
+            .iter()
+            .find(|(scheme, _)| *scheme == signed.scheme)
+            .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+        let key = public_key_of(end_entity)?;
+        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+        let valid = algorithms
+            .iter()
+            .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
+        if valid {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
+    }
 }
 
-/// In TLS 1.2 the signature scheme specifies only the hash; the curve comes from the certificate.
-fn check_tls12_signature(
-    provider: &CryptoProvider,
-    message: &[u8],
-    end_entity: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let supported = provider.signature_verification_algorithms.mapping;
-    let (_, algorithms) = supported
-        .iter()
-        .find(|(scheme, _)| *scheme == signed.scheme)
-        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    let key = public_key_of(end_entity)?;
-    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-    let valid = algorithms
-        .iter()
-        .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
-    if valid {
-        Ok(HandshakeSignatureValid::assertion())
-    } else {
-        Err(CertificateError::BadSignature.into())
-    }
+/// Implements the signature methods of a rustls client or server verifier by calling those of `$inner`.
+#[macro_export]
+macro_rules! delegate_signature_checks {
+    ($this:ident => $inner:expr) => {
+        fn verify_tls12_signature(
+            &$this,
+            message: &[u8],
+            end_entity: &::rustls::pki_types::CertificateDer<'_>,
+            signed: &::rustls::DigitallySignedStruct,
+        ) -> Result<::rustls::client::danger::HandshakeSignatureValid, ::rustls::Error> {
+            $inner.verify_tls12_signature(message, end_entity, signed)
+        }
+
+        fn verify_tls13_signature(
+            &$this,
+            message: &[u8],
+            end_entity: &::rustls::pki_types::CertificateDer<'_>,
+            signed: &::rustls::DigitallySignedStruct,
+        ) -> Result<::rustls::client::danger::HandshakeSignatureValid, ::rustls::Error> {
+            $inner.verify_tls13_signature(message, end_entity, signed)
+        }
+
+        fn supported_verify_schemes(&$this) -> Vec<::rustls::SignatureScheme> {
+            $inner.supported_verify_schemes()
+        }
+    };
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use berth_tls::{InsecureVerifier, Pem, SUPPORTED_TLS_VERSIONS, TlsIdentity, TlsIdentityError};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier as _};
+use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
+use rustls::{DistinguishedName, Error, ServerConfig};
 use sha2::{Digest as _, Sha256};
 
 /// The SHA-256 of a DER certificate, in lower-case hex.
@@ -55,25 +55,5 @@ impl ClientCertVerifier for KeyPossessionVerifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
+    berth_tls::delegate_signature_checks!(self => self.0);
 }
