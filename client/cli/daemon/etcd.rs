@@ -112,11 +112,7 @@ fn print_info(text: &str) -> u8 {
 /// The version text in etcd's format, which scripts parse.
 fn etcd_version_text() -> String {
     let commit = option_env!("BERTH_GIT_COMMIT").unwrap_or("none");
-    let machine = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let machine = berth_wire::oci::host_architecture();
     let system = std::env::consts::OS;
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {commit}\nGo Version: none, this is berth {VERSION}\n\

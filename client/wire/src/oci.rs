@@ -122,6 +122,19 @@ pub fn is_digest(text: &str) -> bool {
     digits.len() == SHA256_HEX_DIGITS && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
+/// The host's CPU architecture as an OCI name (Go's `GOARCH`).
+#[must_use]
+pub fn host_architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "x86" => "386",
+        "aarch64" => "arm64",
+        "riscv64" => "riscv64",
+        "powerpc64" => "ppc64le",
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_engine::{BuildRequest, IgnoreRules, NamedContext, decode_text, is_host_platform};
 use berth_wire::docker::{HostConfig, Ulimit};
+use berth_wire::oci::host_architecture;
 
 use berth_grpc::{Code, Status};
 
@@ -173,15 +174,6 @@ fn add_ulimits(config: &mut HostConfig, text: &str) -> Result<(), Status> {
     let limits: Option<Vec<_>> = limits.collect();
     config.ulimits = Some(limits.ok_or_else(|| invalid_value_error("ulimit", text))?);
     Ok(())
-}
-
-/// The host's CPU architecture, under its OCI name.
-pub(crate) fn host_architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 /// Rejects any platform other than the host's.

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use berth_wire::oci::host_architecture;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::frontend::{self, DOCKERFILE_FRONTEND, host_architecture};
+use crate::frontend::{self, DOCKERFILE_FRONTEND};
 use crate::job::{Job, SolveOptions};
 use crate::proto::Empty;
 use crate::proto::control::{

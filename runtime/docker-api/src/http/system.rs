@@ -9,6 +9,7 @@ use berth_plan::HostFeatures;
 use berth_wire::docker::{
     Plugins, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo, VersionPlatform,
 };
+use berth_wire::oci::host_architecture;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
 use super::{Api, ApiResult, json};
@@ -42,7 +43,7 @@ pub(crate) fn version(api: &Arc<Api>) -> ApiResult {
         ("MinAPIVersion", MIN_API_VERSION),
         ("GitCommit", identity.git_commit.as_str()),
         ("Os", "linux"),
-        ("Arch", architecture()),
+        ("Arch", host_architecture()),
         ("KernelVersion", kernel.as_str()),
     ];
     let details = details.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
@@ -63,7 +64,7 @@ pub(crate) fn version(api: &Arc<Api>) -> ApiResult {
             min_api_version: MIN_API_VERSION.to_owned(),
             git_commit: identity.git_commit.clone(),
             os: "linux".to_owned(),
-            arch: architecture().to_owned(),
+            arch: host_architecture().to_owned(),
             kernel_version: kernel,
             ..VersionInfo::default()
         },
@@ -179,7 +180,7 @@ fn required_features() -> SystemInfo {
 /// Host attributes from `docker info`, under the names that classic Swarm constraints use.
 pub async fn host_constraint_attributes() -> BTreeMap<String, String> {
     let facts = [
-        ("architecture", architecture().to_owned()),
+        ("architecture", host_architecture().to_owned()),
         ("kernelversion", kernel_release()),
         ("operatingsystem", operating_system().await),
         ("ostype", "linux".to_owned()),
@@ -197,13 +198,4 @@ async fn operating_system() -> String {
     let text = tokio::fs::read_to_string("/etc/os-release").await.unwrap_or_default();
     let name = text.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
-}
-
-/// The host's CPU architecture, under its OCI name.
-pub(crate) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }

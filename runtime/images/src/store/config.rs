@@ -1,7 +1,7 @@
 //! The configuration document of an image, whose digest is the image's id.
 
 use berth_wire::docker::{ImageConfig, nullable};
-use berth_wire::oci::Platform;
+use berth_wire::oci::{Platform, host_architecture};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -207,17 +207,4 @@ impl ConfigDocument {
 fn now_rfc3339() -> String {
     // Formatting fails only for years with more than four digits.
     OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default()
-}
-
-/// The host's CPU architecture as an OCI name (Go's `GOARCH`).
-#[must_use]
-pub fn host_architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "x86" => "386",
-        "aarch64" => "arm64",
-        "riscv64" => "riscv64",
-        "powerpc64" => "ppc64le",
-        other => other,
-    }
 }
