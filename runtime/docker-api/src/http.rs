@@ -30,6 +30,8 @@ pub(crate) use registry::REGISTRY_AUTH_HEADER;
 pub(crate) use transfer::HangupHandle;
 pub(crate) use upgrade::{Duplex, UpgradedStream};
 
+const JSON_TYPE: &str = "application/json";
+
 mod archive;
 mod attach;
 mod body;
@@ -290,18 +292,21 @@ fn split_version(path: &str) -> Result<(u32, &str), Failure> {
 
 /// Builds a JSON response.
 fn json(status: StatusCode, document: &impl Serialize) -> ApiResult {
-    let mut response = Response::new(Body::from(serde_json::to_vec(document)?));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(response)
+    Ok(typed_response(status, JSON_TYPE, serde_json::to_vec(document)?))
 }
 
 /// Builds a response without a body.
 fn empty_response(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
+    response
+}
+
+fn typed_response(status: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    let kind = HeaderValue::from_static(content_type);
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
 }
 

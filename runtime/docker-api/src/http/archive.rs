@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::params::Params;
 use super::transfer::{ChunkWriter, HangupHandle};
-use super::{Api, ApiResult, body, empty_response, json};
+use super::{Api, ApiResult, body, empty_response, json, typed_response};
 use crate::error::Failure;
 
 /// Archive chunks buffered before the writer blocks on the client.
@@ -149,8 +149,5 @@ pub(super) fn archive_response(
         let chunk = chunks.recv().await?;
         Some((chunk, chunks))
     });
-    let mut response = Response::new(Body::from_stream(body));
-    let kind = HeaderValue::from_static("application/x-tar");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
+    typed_response(StatusCode::OK, "application/x-tar", Body::from_stream(body))
 }

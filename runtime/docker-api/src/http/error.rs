@@ -5,9 +5,10 @@ use berth_engine::{Failure as EngineFailure, ImageError, ImageErrorKind, LaunchF
 use berth_exec::ExecError;
 use berth_wire::docker::ErrorBody;
 use berth_wire::failure::explained;
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{Response, StatusCode};
 
 use crate::error::Failure;
+use crate::http::{JSON_TYPE, typed_response};
 
 /// Builds the error response. The content type must be exactly `application/json`, because the Docker CLI
 /// compares it as a string.
@@ -23,22 +24,11 @@ pub(crate) fn error_response(failure: &Failure) -> Response<Body> {
         message: explained(failure.to_string()),
     })
     .unwrap_or_default();
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    typed_response(status, JSON_TYPE, body)
 }
 
 fn plain_text_response(status: StatusCode, text: String) -> Response<Body> {
-    let mut response = Response::new(Body::from(text));
-    *response.status_mut() = status;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
-    response
+    typed_response(status, "text/plain; charset=utf-8", text)
 }
 
 fn error_status(failure: &Failure) -> StatusCode {

@@ -5,16 +5,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use berth_engine::clock;
 use berth_wire::docker::EventMessage;
 use bytes::Bytes;
-use http::{HeaderValue, Response, header};
+use http::StatusCode;
 use tokio::sync::mpsc;
 
 use super::logs::{channel_body, timestamp_param};
 use super::params::Params;
-use super::{Api, ApiResult};
+use super::{Api, ApiResult, JSON_TYPE, typed_response};
 use crate::error::Failure;
 use crate::filters::Filters;
 
@@ -62,11 +61,7 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
             () = sender.closed() => {}
         }
     });
-    let mut response = Response::new(channel_body(lines));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok::<Response<Body>, _>(response)
+    Ok(typed_response(StatusCode::OK, JSON_TYPE, channel_body(lines)))
 }
 
 /// Parses the `since` or `until` parameter. Here 0 means the Unix epoch, whereas for logs it means no limit.

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use berth_dns::write_dropped_query_metrics;
 use berth_engine::{Container, RelaySlots, Status};
 use berth_wire::prometheus::{CONTENT_TYPE, Page};
-use http::{HeaderValue, Response, header};
+use http::StatusCode;
 
-use super::{Api, ApiResult};
+use super::{Api, ApiResult, typed_response};
 
 /// Only this many containers, the newest, are sampled per scrape, because each needs about a dozen kernel files.
 const MAX_SAMPLED_CONTAINERS: usize = 1000;
@@ -67,10 +66,7 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     for (container, usage) in &samples {
         page.sample(name, &container_labels(container), usage.pids);
     }
-    let mut response = Response::new(Body::from(page.into_text()));
-    let kind = HeaderValue::from_static(CONTENT_TYPE);
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    Ok(response)
+    Ok(typed_response(StatusCode::OK, CONTENT_TYPE, page.into_text()))
 }
 
 /// The IDs of the containers that have exited with an error, unless a client stopped them.

@@ -7,11 +7,11 @@ use berth_wire::docker::{ProgressError, ProgressMessage};
 use berth_wire::failure::explained;
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderValue, Response, header};
+use http::StatusCode;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::ApiResult;
+use super::{ApiResult, JSON_TYPE, typed_response};
 use crate::error::Failure;
 
 /// Progress events buffered for a slow client.
@@ -47,7 +47,7 @@ pub(super) async fn stream_progress<E: Send + 'static>(
     let Some(first) = events.recv().await else {
         let done = (&mut running.0).await.map_err(|_| Failure::Stopping)?;
         done?;
-        return Ok(json_response(Body::empty()));
+        return Ok(typed_response(StatusCode::OK, JSON_TYPE, Body::empty()));
     };
     let first = encode_json_lines(&lines(first));
     let rest = stream::unfold(Some((running, events, lines)), |state| async move {
@@ -64,17 +64,11 @@ pub(super) async fn stream_progress<E: Send + 'static>(
         Some((encode_json_lines(&[error_message(failure, code)]), None))
     });
     let body = stream::StreamExt::chain(stream::iter([first]), rest);
-    Ok(json_response(Body::from_stream(stream::StreamExt::map(
-        body,
-        Ok::<_, std::io::Error>,
-    ))))
-}
-
-fn json_response(body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    let kind = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
+    Ok(typed_response(
+        StatusCode::OK,
+        JSON_TYPE,
+        Body::from_stream(stream::StreamExt::map(body, Ok::<_, std::io::Error>)),
+    ))
 }
 
 /// The exit code for the client after a failed build command.

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use berth_engine::Sample;
 use berth_wire::docker::ContainerStats;
 use bytes::Bytes;
-use http::{HeaderValue, Response, header};
+use http::StatusCode;
 use tokio::sync::mpsc;
 
 use super::logs::channel_body;
 use super::params::Params;
-use super::{Api, ApiResult};
+use super::{Api, ApiResult, JSON_TYPE, typed_response};
 use crate::documents::stats as documents;
 use crate::error::Failure;
 
@@ -33,9 +32,8 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
             sample_stats(api, &id, &mut before).await?;
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
-        return Ok(json_body_response(Body::from(to_json_line(
-            &sample_stats(api, &id, &mut before).await?,
-        )?)));
+        let line = to_json_line(&sample_stats(api, &id, &mut before).await?)?;
+        return Ok(typed_response(StatusCode::OK, JSON_TYPE, line));
     }
     let (sender, receiver) = mpsc::channel(SAMPLE_QUEUE_CAPACITY);
     let api = Arc::clone(api);
@@ -56,7 +54,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
             }
         }
     });
-    Ok(json_body_response(channel_body(receiver)))
+    Ok(typed_response(StatusCode::OK, JSON_TYPE, channel_body(receiver)))
 }
 
 /// Takes a sample, builds the stats response, and stores the sample in `before` for the next call.
@@ -78,11 +76,4 @@ fn to_json_line(document: &ContainerStats) -> Result<Vec<u8>, Failure> {
     let mut line = serde_json::to_vec(document)?;
     line.push(b'\n');
     Ok(line)
-}
-
-fn json_body_response(body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    let kind = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
 }

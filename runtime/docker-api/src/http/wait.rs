@@ -7,10 +7,10 @@ use berth_engine::ContainerWaitCondition;
 use berth_wire::docker::{WaitError, WaitResponse};
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderValue, Response, header};
+use http::StatusCode;
 
 use super::params::Params;
-use super::{Api, ApiResult};
+use super::{Api, ApiResult, JSON_TYPE, typed_response};
 
 pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let condition = match params.get_or_empty("condition") {
@@ -38,9 +38,5 @@ pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
         line.push(b'\n');
         Ok::<_, std::io::Error>(Bytes::from(line))
     });
-    let mut response = Response::new(Body::from_stream(body));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(response)
+    Ok(typed_response(StatusCode::OK, JSON_TYPE, Body::from_stream(body)))
 }
