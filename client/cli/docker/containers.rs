@@ -60,14 +60,28 @@ pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
         OutputTemplate::new(format)?.print(&output::CONTAINER_COLUMN_HEADERS, shown.collect())?;
         return Ok(0);
     }
+    let table = || output::container_table(&rows, width, now_unix_seconds());
+    print_list(
+        global,
+        args.quiet,
+        &rows,
+        |row| output::format_id(&row.id, width),
+        table,
+    )
+}
+
+/// Prints a listing as JSON, as one ID per line if `is_quiet`, or as a table.
+pub(super) fn print_list<T: serde::Serialize>(
+    global: &GlobalFlags,
+    is_quiet: bool,
+    rows: &[T],
+    id: impl Fn(&T) -> String,
+    table: impl FnOnce() -> String,
+) -> Outcome {
     match global.output {
-        Output::Json => print_line(&serde_json::to_string(&rows)?)?,
-        Output::Text if args.quiet => {
-            for row in &rows {
-                print_line(&output::format_id(&row.id, width))?;
-            }
-        }
-        Output::Text => print(&output::container_table(&rows, width, now_unix_seconds()))?,
+        Output::Json => print_line(&serde_json::to_string(rows)?)?,
+        Output::Text if is_quiet => rows.iter().try_for_each(|row| print_line(&id(row)))?,
+        Output::Text => print(&table())?,
     }
     Ok(0)
 }

@@ -11,18 +11,11 @@ use crate::args::{
     InspectByNameArgs, ListArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs,
     SystemCommand, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
-use crate::docker::build;
-use crate::docker::cluster_network;
-use crate::docker::containers;
 use crate::docker::containers::{
-    attach, column_width_mode, engine_client, files, for_each_name, operations, parse_filters, run,
+    attach, column_width_mode, engine_client, files, for_each_name, operations, parse_filters, print_list, run,
 };
-use crate::docker::images;
-use crate::docker::output;
 use crate::docker::prune::{PruneKind, prune, prune_all};
-use crate::docker::registry;
-use crate::docker::stats;
-use crate::docker::system;
+use crate::docker::{build, cluster_network, containers, images, output, registry, stats, system};
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
 use crate::terminal::{print, print_diagnostic, print_line};
@@ -237,18 +230,9 @@ async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
         OutputTemplate::new(template)?.print(&[("Name", "VOLUME NAME"), ("Driver", "DRIVER")], fields.collect())?;
         return Ok(0);
     }
-    match global.output {
-        Output::Json => print_line(&serde_json::to_string(&rows)?)?,
-        Output::Text if args.quiet => {
-            let names: String = rows.iter().map(|row| format!("{}\n", row.name)).collect();
-            print(&names)?;
-        }
-        Output::Text => {
-            let lines = rows.into_iter().map(|row| vec![row.driver, row.name]);
-            print(&output::format_table(&["DRIVER", "VOLUME NAME"], lines))?;
-        }
-    }
-    Ok(0)
+    let lines = rows.iter().map(|row| vec![row.driver.clone(), row.name.clone()]);
+    let table = || output::format_table(&["DRIVER", "VOLUME NAME"], lines);
+    print_list(global, args.quiet, &rows, |row| row.name.clone(), table)
 }
 
 async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcome {
@@ -303,23 +287,18 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
         OutputTemplate::new(template)?.print(&NETWORK_COLUMN_HEADERS, fields.collect())?;
         return Ok(0);
     }
-    match global.output {
-        Output::Json => print_line(&serde_json::to_string(&rows)?)?,
-        Output::Text if args.quiet => {
-            let ids: String = rows
-                .iter()
-                .map(|row| format!("{}\n", output::format_id(&row.id, width)))
-                .collect();
-            print(&ids)?;
-        }
-        Output::Text => {
-            let lines = rows
-                .into_iter()
-                .map(|row| vec![output::format_id(&row.id, width), row.name, row.driver, row.scope]);
-            print(&output::format_table(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"], lines))?;
-        }
-    }
-    Ok(0)
+    let lines = rows.iter().map(|row| {
+        let id = output::format_id(&row.id, width);
+        vec![id, row.name.clone(), row.driver.clone(), row.scope.clone()]
+    });
+    let table = || output::format_table(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"], lines);
+    print_list(
+        global,
+        args.quiet,
+        &rows,
+        |row| output::format_id(&row.id, width),
+        table,
+    )
 }
 
 async fn disk_usage(global: &GlobalFlags) -> Outcome {

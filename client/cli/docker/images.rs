@@ -11,11 +11,11 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::args::{GlobalFlags, ImagesArgs, ImportArgs, Output, RmiArgs, TagArgs};
 use crate::docker::containers::files::split_name_and_tag;
-use crate::docker::containers::{column_width_mode, engine_client, now_unix_seconds};
+use crate::docker::containers::{column_width_mode, engine_client, now_unix_seconds, print_list};
 use crate::docker::output;
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
-use crate::terminal::{print, print_diagnostic, print_line};
+use crate::terminal::{print_diagnostic, print_line};
 
 pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
     let mut filters = crate::docker::containers::parse_filters(&args.filter)?;
@@ -29,16 +29,14 @@ pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
         OutputTemplate::new(format)?.print(&output::IMAGE_COLUMN_HEADERS, shown.collect())?;
         return Ok(0);
     }
-    match global.output {
-        Output::Json => print_line(&serde_json::to_string(&rows)?)?,
-        Output::Text if args.quiet => {
-            for row in &rows {
-                print_line(&output::format_id(&row.id, width))?;
-            }
-        }
-        Output::Text => print(&output::image_table(&rows, width, args.digests, now_unix_seconds()))?,
-    }
-    Ok(0)
+    let table = || output::image_table(&rows, width, args.digests, now_unix_seconds());
+    print_list(
+        global,
+        args.quiet,
+        &rows,
+        |row| output::format_id(&row.id, width),
+        table,
+    )
 }
 
 pub(crate) async fn import(global: &GlobalFlags, args: ImportArgs) -> Outcome {
