@@ -114,6 +114,27 @@ fn fraction_nanos(fraction: &str) -> Option<i64> {
     format!("{fraction:0<9}").parse().ok()
 }
 
+/// Converts days since 1970 to year, month and day. Internally years start in March, so that leap days come last.
+/// This is Howard Hinnant's `civil_from_days`. Months and days count from 1.
+#[doc(hidden)]
+#[must_use]
+pub fn date_from_unix_days(days: u64) -> (u64, u64, u64) {
+    const DAYS_PER_400_YEARS: u64 = 146_097;
+    // Shift the epoch to 1 March of year 0.
+    let days = days + 719_468;
+    let (era, day) = (days / DAYS_PER_400_YEARS, days % DAYS_PER_400_YEARS);
+    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let of_month = day - (153 * month + 2) / 5 + 1;
+    let (year, month) = if month < 10 {
+        (year, month + 3)
+    } else {
+        (year + 1, month - 9)
+    };
+    (year + era * 400, month, of_month)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

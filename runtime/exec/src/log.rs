@@ -4,6 +4,8 @@ mod count;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use berth_wire::clock::date_from_unix_days;
+
 pub(crate) use count::LineCount;
 pub use count::{count_lines, count_newlines, lines_in_earlier_files};
 
@@ -148,24 +150,6 @@ pub(crate) fn format_rfc3339(time: SystemTime) -> String {
     }
     text.push('Z');
     text
-}
-
-/// Converts days since 1970 to year, month and day. Internally years start in March, so that leap days come last.
-fn date_from_unix_days(days: u64) -> (u64, u64, u64) {
-    const DAYS_PER_400_YEARS: u64 = 146_097;
-    // Shift the epoch to 1 March of year 0.
-    let days = days + 719_468;
-    let (era, day) = (days / DAYS_PER_400_YEARS, days % DAYS_PER_400_YEARS);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let of_month = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = if month < 10 {
-        (year, month + 3)
-    } else {
-        (year + 1, month - 9)
-    };
-    (year + era * 400, month, of_month)
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Schedules in the five fields of crontab(5), in UTC.
 
+use berth_wire::clock::date_from_unix_days;
+
 const MINUTES_PER_HOUR: u64 = 60;
 const MINUTES_PER_DAY: u64 = 24 * MINUTES_PER_HOUR;
 /// February 29 falls on each day of the week within 40 years. A schedule that does not fire by then never does.
@@ -68,7 +70,7 @@ impl Schedule {
     }
 
     fn fires_on(&self, unix_day: u64) -> bool {
-        let ((month, day), weekday) = (month_and_day(unix_day), (unix_day + EPOCH_WEEKDAY) % 7);
+        let ((_, month, day), weekday) = (date_from_unix_days(unix_day), (unix_day + EPOCH_WEEKDAY) % 7);
         let is_day = self.days.contains(day);
         let is_weekday = self.weekdays.contains(weekday) || weekday == 0 && self.weekdays.contains(7);
         let matches = if self.is_either_day {
@@ -78,15 +80,6 @@ impl Schedule {
         };
         matches && self.months.contains(month)
     }
-}
-
-/// Both from 1. This is Howard Hinnant's `civil_from_days`, whose years begin in March.
-fn month_and_day(unix_day: u64) -> (u64, u64) {
-    let day_of_era = (unix_day + 719_468) % 146_097;
-    let year = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    ((month + 2) % 12 + 1, day_of_year - (153 * month + 2) / 5 + 1)
 }
 
 /// A set of numbers below 64.
