@@ -168,9 +168,9 @@ impl Cluster {
             .state
             .status
             .get(host)
-            .map(|status| HostStatus::clone(status))
+            .map(|status| crate::StoredStatus::clone(status))
             .unwrap_or_default();
-        change(&mut status);
+        change(&mut status.host);
         self.put_json(&keys::document_key("status", host), &status);
     }
 

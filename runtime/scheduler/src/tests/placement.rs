@@ -305,7 +305,6 @@ fn a_full_disk_is_the_last_resort() {
         ["1", "2", "3"].map(|name| cluster.run_container(&named_request(name))),
         ["b"; 3]
     );
-    fill_disk(&mut cluster, "a");
     assert!(crate::propose_rebalance(&cluster.state).is_empty());
     assert_eq!(cluster.explain_placement("1").reasons, ["has free disk space: not a"]);
     cluster.set_availability("b", Availability::Pause);
