@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-/// Label: the project that a resource belongs to.
-pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+use berth_wire::labels::STACK_LABEL;
+pub use berth_wire::labels::{ALIAS_LABEL, COMPOSE_PROJECT_LABEL as PROJECT_LABEL};
+
 /// Label: a container's service.
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// Label: a container's replica number, starting at 1.
@@ -25,10 +26,6 @@ pub const WORKING_DIR_LABEL: &str = "com.docker.compose.project.working_dir";
 pub const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 /// Label: the unique ID of a `compose run` container.
 pub const ONE_OFF_ID_LABEL: &str = "com.docker.compose.slug";
-/// Label: the stack that a service, task, config or secret belongs to.
-const STACK_LABEL: &str = "com.docker.stack.namespace";
-/// Label: the name that a task would have as a plain container. In a spec, `#` stands for the slot.
-pub const ALIAS_LABEL: &str = "berth.alias";
 /// Label: the digest of what a stack's image was built from.
 pub const BUILD_DIGEST_LABEL: &str = "berth.compose.context";
 /// Label: a network's name in the Compose files.

@@ -43,6 +43,8 @@ mod host;
 mod image;
 mod keys;
 mod network;
+#[doc(hidden)]
+pub mod service;
 mod stats;
 mod system;
 mod volume;
@@ -112,6 +114,11 @@ where
     T: Default + Deserialize<'de>,
 {
     Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+/// Serde predicate for omitting zero-valued fields, as Go's `omitempty` does.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Serializes an empty list or map as `null`, as Docker does.

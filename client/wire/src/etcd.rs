@@ -39,10 +39,10 @@ pub struct Node {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<Node>,
     /// The index of the last change.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "crate::docker::is_default")]
     pub modified_index: u64,
     /// The index at which the node was created.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "crate::docker::is_default")]
     pub created_index: u64,
 }
 
@@ -190,11 +190,6 @@ pub struct KeyPermissions {
     pub read: Option<Vec<String>>,
     /// Keys that may be written and deleted.
     pub write: Option<Vec<String>>,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 #[cfg(test)]

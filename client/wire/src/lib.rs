@@ -13,6 +13,8 @@ pub mod failure;
 pub mod host_paths;
 #[doc(hidden)]
 pub mod keys_labels;
+#[doc(hidden)]
+pub mod labels;
 pub mod network;
 pub mod oci;
 pub mod ports;
@@ -25,3 +27,5 @@ pub mod signal;
 pub mod size;
 pub mod transaction;
 pub mod typed;
+#[doc(hidden)]
+pub mod verbatim;

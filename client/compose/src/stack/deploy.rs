@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use berth_wire::docker::ImageConfig;
+use berth_wire::docker::service::{
+    ENDPOINT_MODES, FAILURE_ACTIONS, Placement, Preference, Reservations, RestartConfig, ServiceMode, Spread,
+    UPDATE_ORDERS, UpdateConfig,
+};
+use berth_wire::docker::{Empty, ImageConfig};
 use berth_wire::size;
-use serde_json::{Value, json};
 
 use super::status::StackService;
 use crate::error::Result;
@@ -14,44 +17,18 @@ use crate::project::Project;
 use crate::service::{Condition, Mode, Service};
 use crate::tree::{Map, Node};
 
-/// A Compose service with its settings as a service of the cluster. `Null` stands for the cluster's default.
+/// A Compose service with its settings as a service of the cluster. `None` stands for the cluster's default.
 #[derive(Debug)]
 pub(super) struct Deployment<'a> {
     pub(super) service: &'a Service,
     pub(super) mode: Mode,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) placement: Placement,
-    pub(super) reservations: Value,
-    pub(super) update: Value,
-    pub(super) rollback: Value,
+    pub(super) reservations: Option<Reservations>,
+    pub(super) update: Option<UpdateConfig>,
+    pub(super) rollback: Option<UpdateConfig>,
     pub(super) endpoint_mode: Option<String>,
-    restart: RestartLimits,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Placement {
-    pub(super) constraints: Vec<String>,
-    pub(super) preferences: Vec<Value>,
-    pub(super) max_replicas: Option<u64>,
-}
-
-impl Placement {
-    /// Whether a constraint picks particular hosts. All hosts usually have the same role and platform.
-    pub(super) fn chooses_hosts(&self) -> bool {
-        let is_general = |text: &str| {
-            ["node.role", "node.platform."]
-                .iter()
-                .any(|key| text.trim_start().to_ascii_lowercase().starts_with(key))
-        };
-        !self.constraints.iter().all(|text| is_general(text))
-    }
-}
-
-#[derive(Debug, Default)]
-struct RestartLimits {
-    delay: Option<i64>,
-    window: Option<i64>,
-    max_attempts: Option<i64>,
+    restart: RestartConfig,
 }
 
 impl<'a> Deployment<'a> {
@@ -79,9 +56,19 @@ impl<'a> Deployment<'a> {
             })?,
             update: section(&mut fields, "update_config", parse_update_config)?,
             rollback: section(&mut fields, "rollback_config", parse_update_config)?,
-            endpoint_mode: take_choice(&mut fields, "endpoint_mode", &["vip", "dnsrr"])?,
+            endpoint_mode: take_choice(&mut fields, "endpoint_mode", ENDPOINT_MODES)?,
             restart: section(&mut fields, "restart_policy", parse_restart_limits)?,
         })
+    }
+
+    /// Whether a constraint picks particular hosts. All hosts usually have the same role and platform.
+    pub(super) fn chooses_hosts(&self) -> bool {
+        let is_general = |text: &str| {
+            ["node.role", "node.platform."]
+                .iter()
+                .any(|key| text.trim_start().to_ascii_lowercase().starts_with(key))
+        };
+        !self.placement.constraints.iter().all(|text| is_general(text))
     }
 
     /// Whether its volumes must behave as on a single host.
@@ -90,20 +77,22 @@ impl<'a> Deployment<'a> {
         !self.mode.is_global && stateless.is_none_or(|value| !value.eq_ignore_ascii_case("true"))
     }
 
-    pub(super) fn mode_document(&self) -> Value {
-        let replicas = self.service.scale;
+    pub(super) fn mode_document(&self) -> ServiceMode {
+        let (mut mode, replicas) = (ServiceMode::default(), u64::from(self.service.scale));
         match (self.mode.is_global, self.mode.is_job) {
-            (false, false) => json!({ "Replicated": { "Replicas": replicas } }),
-            (true, false) => json!({ "Global": {} }),
+            (false, false) => mode.replicated.get_or_insert_default().replicas = Some(replicas),
+            (true, false) => mode.global = Some(Empty),
             (false, true) => {
-                json!({ "ReplicatedJob": { "MaxConcurrent": replicas.max(1), "TotalCompletions": replicas } })
+                let job = mode.replicated_job.get_or_insert_default();
+                (job.max_concurrent, job.total_completions) = (Some(replicas.max(1)), Some(replicas));
             }
-            (true, true) => json!({ "GlobalJob": {} }),
+            (true, true) => mode.global_job = Some(Empty),
         }
+        mode
     }
 
     /// Without a restart key, a server is kept running, while what may be a script is allowed to finish.
-    pub(super) fn restart_policy(&self, image: &ImageConfig) -> Value {
+    pub(super) fn restart_policy(&self, image: &ImageConfig) -> RestartConfig {
         let Service {
             config, host, deploy, ..
         } = self.service;
@@ -119,12 +108,12 @@ impl<'a> Deployment<'a> {
             "" | "on-failure" => "on-failure",
             _ => "any",
         };
-        json!({
-            "Condition": condition,
-            "Delay": self.restart.delay,
-            "Window": self.restart.window,
-            "MaxAttempts": self.restart.max_attempts.unwrap_or(host.restart_policy.maximum_retry_count),
-        })
+        let retries = host.restart_policy.maximum_retry_count.into();
+        RestartConfig {
+            condition: condition.to_owned(),
+            max_attempts: self.restart.max_attempts.or(Some(retries)),
+            ..self.restart
+        }
     }
 }
 
@@ -162,47 +151,52 @@ fn parse_placement(mut fields: Fields<'_>) -> Result<Placement> {
     let mut preferences = Vec::new();
     for item in fields.take_list("preferences")? {
         let mut preference = fields.nested(item, &path)?;
-        let Some(label) = preference.take_string("spread")? else {
+        let Some(descriptor) = preference.take_string("spread")? else {
             return Err(preference.location.error(format!("{path}: expected spread: LABEL")));
         };
-        preferences.push(json!({ "Spread": { "SpreadDescriptor": label } }));
+        let spread = Spread { descriptor };
+        preferences.push(Preference { spread });
         preference.warn_unknown_keys();
     }
     let placement = Placement {
         constraints: fields.take_strings("constraints")?,
         preferences,
         max_replicas: fields.take_number("max_replicas_per_node")?,
+        platforms: Vec::new(),
     };
     fields.warn_unknown_keys();
     Ok(placement)
 }
 
-fn parse_reservations(mut fields: Fields<'_>) -> Result<Value> {
-    let cpus = fields.take_parsed("cpus", size::nano_cpus)?;
-    Ok(json!({ "NanoCPUs": cpus, "MemoryBytes": fields.take_byte_size("memory")? }))
+fn parse_reservations(mut fields: Fields<'_>) -> Result<Option<Reservations>> {
+    Ok(Some(Reservations {
+        nano_cpus: fields.take_parsed("cpus", size::nano_cpus)?,
+        memory_bytes: fields.take_byte_size("memory")?,
+    }))
 }
 
-fn parse_update_config(mut fields: Fields<'_>) -> Result<Value> {
+fn parse_update_config(mut fields: Fields<'_>) -> Result<Option<UpdateConfig>> {
     let ratio = fields.take_parsed("max_failure_ratio", |text| {
         let ratio = text.parse::<f64>().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
         ratio.ok_or("it must be a number from 0 to 1")
     })?;
-    let config = json!({
-        "Parallelism": fields.take_number::<u64>("parallelism")?,
-        "Delay": fields.take_duration_nanos("delay")?,
-        "Monitor": fields.take_duration_nanos("monitor")?,
-        "MaxFailureRatio": ratio,
-        "FailureAction": take_choice(&mut fields, "failure_action", &["pause", "continue", "rollback"])?,
-        "Order": take_choice(&mut fields, "order", &["stop-first", "start-first"])?,
-    });
+    let config = UpdateConfig {
+        parallelism: fields.take_number("parallelism")?,
+        delay: fields.take_duration_nanos("delay")?,
+        monitor: fields.take_duration_nanos("monitor")?,
+        max_failure_ratio: ratio,
+        failure_action: take_choice(&mut fields, "failure_action", FAILURE_ACTIONS)?,
+        order: take_choice(&mut fields, "order", UPDATE_ORDERS)?,
+    };
     fields.warn_unknown_keys();
-    Ok(config)
+    Ok(Some(config))
 }
 
-fn parse_restart_limits(mut fields: Fields<'_>) -> Result<RestartLimits> {
-    Ok(RestartLimits {
+fn parse_restart_limits(mut fields: Fields<'_>) -> Result<RestartConfig> {
+    Ok(RestartConfig {
         delay: fields.take_duration_nanos("delay")?,
         window: fields.take_duration_nanos("window")?,
-        max_attempts: fields.take_number("max_attempts")?,
+        max_attempts: fields.take_number::<i64>("max_attempts")?.map(i128::from),
+        ..RestartConfig::default()
     })
 }

@@ -1,6 +1,8 @@
 //! Decides whether `up` runs a project as plain containers or as a stack.
 
 use berth_wire::docker::EndpointSettings;
+use berth_wire::docker::service::{MAX_NAME_BYTES, is_service_name};
+use berth_wire::labels::CRON_LABEL;
 
 use super::status::StackStatus;
 use crate::definitions::Network;
@@ -27,9 +29,6 @@ const CLASSIC_RULES: [(&str, &str); 3] = [
     ("affinity:", "com.docker.swarm.affinities"),
     ("reschedule:", "com.docker.swarm.reschedule-policies"),
 ];
-
-/// A service's name is a DNS label. With a longer one, the project cannot be a stack.
-const MAX_NAME_BYTES: usize = 63;
 
 const HAS_CONTAINERS: &str = "it already has containers; down and then up makes it a stack, which keeps its named \
                               volumes and leaves anonymous volumes behind";
@@ -70,7 +69,7 @@ impl Project {
             .filter_map(|service| service.deploy.node.as_ref());
         sections
             .flat_map(|deploy| {
-                let schedule = deploy.get("labels").and_then(|labels| labels.get("berth.cron"));
+                let schedule = deploy.get("labels").and_then(|labels| labels.get(CRON_LABEL));
                 STACK_KEYS.map(|key| deploy.get(key)).into_iter().chain([schedule])
             })
             .flatten()
@@ -139,12 +138,6 @@ impl Project {
             ))
         })
     }
-}
-
-fn is_service_name(name: &str) -> bool {
-    let separators = ['-', '_'];
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || separators.contains(&letter);
-    name.len() <= MAX_NAME_BYTES && name.chars().all(is_allowed) && name.trim_matches(separators) == name
 }
 
 fn plain_only_key(service: &Service) -> Option<String> {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use berth_wire::docker::service::{Attachment, PortConfig};
 use berth_wire::docker::{CreateRequest, PortBinding};
-use serde_json::{Value, json};
 
 use super::deploy::Deployment;
 use crate::interpolate::Warnings;
@@ -12,14 +12,13 @@ use crate::project::Project;
 use crate::service::{ContainerRef, Service};
 
 /// The spec's `Networks`. Tasks have no links, so a link's alias becomes an alias of its target.
-pub(super) fn attachments(project: &Project, service: &Service, request: &CreateRequest) -> Vec<Value> {
+pub(super) fn attachments(project: &Project, service: &Service, request: &CreateRequest) -> Vec<Attachment> {
     if service.networks.is_empty() {
-        let target = if service.host.network_mode == "host" {
-            "host"
-        } else {
-            "bridge"
-        };
-        return vec![json!({ "Target": target })];
+        let is_host = service.host.network_mode == "host";
+        return vec![Attachment {
+            target: if is_host { "host" } else { "bridge" }.to_owned(),
+            aliases: Vec::new(),
+        }];
     }
     let this = ContainerRef::Service(service.name.clone());
     let first_container = project.container_name(service, 1);
@@ -37,7 +36,10 @@ pub(super) fn attachments(project: &Project, service: &Service, request: &Create
         let mut aliases = BTreeSet::from([&first_container]);
         aliases.extend(links.filter(|(target, _)| *target == this).map(|(_, alias)| alias));
         aliases.extend(settings.iter().flat_map(|settings| &settings.aliases).flatten());
-        attachments.push(json!({ "Target": network, "Aliases": aliases }));
+        attachments.push(Attachment {
+            target: network.clone(),
+            aliases: aliases.into_iter().cloned().collect(),
+        });
     }
     attachments
 }
@@ -52,7 +54,11 @@ pub(super) fn has_host_address(binding: &PortBinding) -> bool {
 
 /// Moves the ports that an `EndpointSpec` can express out of `request`. Those with a host address or a range of host
 /// ports stay.
-pub(super) fn take_ports(deployment: &Deployment<'_>, request: &mut CreateRequest, warnings: &Warnings) -> Vec<Value> {
+pub(super) fn take_ports(
+    deployment: &Deployment<'_>,
+    request: &mut CreateRequest,
+    warnings: &Warnings,
+) -> Vec<PortConfig> {
     let service = deployment.service;
     let all = std::mem::take(&mut request.host_config.port_bindings);
     let mut ports = Vec::new();
@@ -72,13 +78,13 @@ pub(super) fn take_ports(deployment: &Deployment<'_>, request: &mut CreateReques
             }
             // A job has no balancer.
             let is_host_mode = deployment.mode.is_job || host_mode.is_some_and(|known| known.contains(&binding));
-            let mode = if is_host_mode { "host" } else { "ingress" };
-            let port = json!({
-                "Protocol": protocol,
-                "TargetPort": target.parse::<u16>().ok(),
-                "PublishedPort": binding.host_port.parse::<u16>().ok(),
-                "PublishMode": mode,
-            });
+            let port = PortConfig {
+                name: None,
+                protocol: protocol.to_owned(),
+                target_port: target.parse().ok(),
+                published_port: binding.host_port.parse().ok(),
+                publish_mode: if is_host_mode { "host" } else { "ingress" }.to_owned(),
+            };
             if !ports.contains(&port) {
                 ports.push(port);
             }

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::docker::service::{EndpointSpec, PortConfig, ServiceSpec};
 use berth_wire::docker::{CreateRequest, ImageConfig, ImageInspect};
+use berth_wire::labels::VOLUMES_LABEL;
 use serde_json::{Value, json};
 
 use super::container::task_template;
@@ -22,8 +24,6 @@ use crate::service::{Mode, Service};
 
 /// Service label: the ID of the host that has the project's paths, devices and addresses.
 const PROJECT_HOST_LABEL: &str = "berth.compose.host";
-/// Service label: the volumes of which all tasks use one copy.
-const SHARED_VOLUMES_LABEL: &str = "berth.volumes";
 
 /// What the selected services of a stack need.
 #[derive(Debug, Clone)]
@@ -127,7 +127,7 @@ impl Project {
             deployments: &deployments,
             warnings: &warnings,
         };
-        let (mut files, mut services) = (BTreeMap::new(), Vec::new());
+        let (mut files, mut services, mut ports) = (BTreeMap::new(), Vec::new(), Vec::new());
         for deployment in deployments.iter().filter(|one| selected.contains(&one.service.name)) {
             let service = deployment.service;
             check_volume_options(project, deployment, &existing.volumes)?;
@@ -135,6 +135,7 @@ impl Project {
             let used = service.mounts.files.iter().map(|file| &file.definition);
             let own = used.filter(|file| file.source != ConfigOrSecretSource::External);
             files.extend(own.map(|file| ((file.section, &file.name), file)));
+            let spec = translator.spec(deployment, &image.unwrap_or_default())?;
             services.push(ServicePlan {
                 target: Target {
                     name: service.name.clone(),
@@ -143,11 +144,12 @@ impl Project {
                     is_forced: options.forces_recreate(&service.name),
                     ..Target::default()
                 },
-                spec: translator.spec(deployment, &image.unwrap_or_default())?,
+                spec: json!(spec),
                 volumes: named_volumes(project, service).into_iter().cloned().collect(),
             });
+            ports.extend(spec.endpoint_spec.ports.into_iter().map(|port| (&service.name, port)));
         }
-        check_ports(&services)?;
+        check_ports(&ports)?;
         let files = files.into_values().cloned().collect();
         let mut networks = project.plan_overlays(existing, &selected)?;
         networks.warnings.extend(warnings.into_inner());
@@ -177,22 +179,18 @@ fn check_file_names(project: &Project) -> Result<()> {
 }
 
 /// The cluster checks each spec only against the services that it already has.
-fn check_ports(services: &[ServicePlan]) -> Result<()> {
+fn check_ports(ports: &[(&String, PortConfig)]) -> Result<()> {
     let mut owners = BTreeMap::new();
-    for service in services {
-        for port in service.spec["EndpointSpec"]["Ports"].as_array().into_iter().flatten() {
-            let (name, is_ingress) = (&service.target.name, port["PublishMode"] == "ingress");
-            let number = port["PublishedPort"].as_u64().unwrap_or_default();
-            let owner = owners.insert((number, port["Protocol"].as_str()), (name, is_ingress));
-            if let Some((other, was_ingress)) = owner
-                && number != 0
-                && other != name
-                && (is_ingress || was_ingress)
-            {
-                return Err(ComposeError::Usage(format!(
-                    "services {other} and {name} both publish port {number}"
-                )));
-            }
+    for (name, port) in ports {
+        let (number, is_ingress) = (port.published_port.unwrap_or(0), port.publish_mode == "ingress");
+        if let Some((other, was_ingress)) = owners.insert((number, &port.protocol), (name, is_ingress))
+            && number != 0
+            && other != name
+            && (is_ingress || was_ingress)
+        {
+            return Err(ComposeError::Usage(format!(
+                "services {other} and {name} both publish port {number}"
+            )));
         }
     }
     Ok(())
@@ -211,7 +209,7 @@ fn literal_pattern(value: &str) -> String {
 }
 
 impl Translator<'_> {
-    fn spec(&self, deployment: &Deployment<'_>, image: &ImageConfig) -> Result<Value> {
+    fn spec(&self, deployment: &Deployment<'_>, image: &ImageConfig) -> Result<ServiceSpec> {
         self.check_mode(deployment)?;
         let (service, placement) = (deployment.service, &deployment.placement);
         let group = VolumeGroup::of(self.project, deployment, self.deployments);
@@ -220,29 +218,29 @@ impl Translator<'_> {
         labels.extend(host.map(|host| (PROJECT_HOST_LABEL.to_owned(), host.to_owned())));
         let mut request = self.request(deployment, image);
         let ports = take_ports(deployment, &mut request, self.warnings);
-        let mut template = task_template(service, &request, image)?;
-        template["Networks"] = attachments(self.project, service, &request).into();
-        template["Resources"]["Reservations"] = deployment.reservations.clone();
-        template["RestartPolicy"] = deployment.restart_policy(image);
-        template["Placement"] = json!({
-            "Constraints": constraints,
-            "Preferences": placement.preferences,
-            "MaxReplicas": placement.max_replicas,
-        });
-        Ok(json!({
-            "Name": self.project.stack_service_name(&service.name),
-            "Labels": labels,
-            "Mode": deployment.mode_document(),
-            "TaskTemplate": template,
-            "UpdateConfig": deployment.update,
-            "RollbackConfig": deployment.rollback,
-            "EndpointSpec": { "Mode": deployment.endpoint_mode, "Ports": ports },
-        }))
+        let networks = attachments(self.project, service, &request);
+        let mut template = task_template(service, request, image)?;
+        template.networks = networks;
+        template.resources.reservations = deployment.reservations.clone();
+        template.restart_policy = deployment.restart_policy(image);
+        template.placement = placement.clone();
+        template.placement.constraints = constraints;
+        let mode = deployment.endpoint_mode.clone();
+        Ok(ServiceSpec {
+            name: self.project.stack_service_name(&service.name),
+            labels,
+            mode: deployment.mode_document(),
+            task_template: template,
+            update_config: deployment.update.clone(),
+            rollback_config: deployment.rollback.clone(),
+            legacy_networks: Vec::new(),
+            endpoint_spec: EndpointSpec { mode, ports },
+        })
     }
 
     /// A service's own constraints or those that its data implies, and the project's host if that is one of them.
     fn constraints(&self, deployment: &Deployment<'_>, group: &VolumeGroup<'_>) -> (Vec<String>, Option<&str>) {
-        if deployment.placement.chooses_hosts() {
+        if deployment.chooses_hosts() {
             return (deployment.placement.constraints.clone(), None);
         }
         // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
@@ -298,7 +296,7 @@ impl Translator<'_> {
         labels.insert(names::DEPENDS_ON_LABEL.to_owned(), service.depends_on_label());
         if !group.volumes.is_empty() {
             let volumes = Vec::from_iter(group.volumes.iter().copied()).join(",");
-            labels.entry(SHARED_VOLUMES_LABEL.to_owned()).or_insert(volumes);
+            labels.entry(VOLUMES_LABEL.to_owned()).or_insert(volumes);
         }
         if !deployment.mode.is_job {
             // The first value stays, or each checkout of the project would update every service.

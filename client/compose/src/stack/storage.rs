@@ -94,7 +94,7 @@ pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>)
         || named_volumes(project, service)
             .iter()
             .any(|volume| is_host_path(&volume.create));
-    uses_host && !deployment.mode.is_global && !deployment.placement.chooses_hosts()
+    uses_host && !deployment.mode.is_global && !deployment.chooses_hosts()
 }
 
 /// Whether `reader` binds a host path that `writer` may fill, or one above or below it.

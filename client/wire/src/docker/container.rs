@@ -6,11 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{EndpointSettings, HostConfig, NetworkSettings, NetworkingConfig, PathSet, Words};
 
-/// Serde predicate for omitting zero-valued fields, as the Docker client does.
-fn is_zero(number: &i64) -> bool {
-    *number == 0
-}
-
 document! {
     /// A container's host-independent configuration: the top level of a create request, and `Config` in an
     /// inspect response.
@@ -56,15 +51,15 @@ document! {
     pub struct HealthConfig {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub test: Vec<String>,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub interval: i64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub timeout: i64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub start_period: i64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub start_interval: i64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub retries: i64,
     }
 

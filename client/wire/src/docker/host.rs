@@ -73,9 +73,9 @@ document! {
         pub devices: Option<Vec<DeviceMapping>>,
         pub device_cgroup_rules: Option<Vec<String>>,
         pub device_requests: Option<Vec<DeviceRequest>>,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub kernel_memory: i64,
-        #[serde(rename = "KernelMemoryTCP", skip_serializing_if = "is_zero")]
+        #[serde(rename = "KernelMemoryTCP", skip_serializing_if = "super::is_default")]
         pub kernel_memory_tcp: i64,
         pub memory_reservation: i64,
         pub memory_swap: i64,
@@ -196,9 +196,4 @@ document! {
         pub size_bytes: i64,
         pub mode: u32,
     }
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
-fn is_zero(number: &i64) -> bool {
-    *number == 0
 }

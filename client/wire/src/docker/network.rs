@@ -35,7 +35,7 @@ document! {
         pub driver_opts: Option<BTreeMap<String, String>>,
         #[serde(rename = "DNSNames", skip_serializing_if = "Option::is_none")]
         pub dns_names: Option<Vec<String>>,
-        #[serde(skip_serializing_if = "gw_priority_is_default")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub gw_priority: i64,
     }
 
@@ -172,9 +172,4 @@ document! {
     pub struct PruneNetworksResponse {
         pub networks_deleted: Option<Vec<String>>,
     }
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
-fn gw_priority_is_default(priority: &i64) -> bool {
-    *priority == 0
 }

@@ -42,9 +42,9 @@ stats_structs! {
 
     /// Process and thread count.
     pub struct PidsStats {
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub current: u64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub limit: u64,
     }
 
@@ -70,16 +70,16 @@ stats_structs! {
 
     /// The `storage_stats` object of a stats response; always empty on Linux.
     pub struct StorageStats {
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub read_count_normalized: u64,
     }
 
     /// CPU time in nanoseconds; `system_cpu_usage` is that of the whole host, idle time included.
     pub struct CpuStats {
         pub cpu_usage: CpuUsage,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub system_cpu_usage: u64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub online_cpus: u64,
         pub throttling_data: ThrottlingData,
     }
@@ -102,15 +102,15 @@ stats_structs! {
 
     /// Memory usage in bytes. If the container has no memory limit, `limit` is the host's total memory.
     pub struct MemoryStats {
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub usage: u64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub max_usage: u64,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         pub stats: BTreeMap<String, u64>,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub failcnt: u64,
-        #[serde(skip_serializing_if = "is_zero")]
+        #[serde(skip_serializing_if = "super::is_default")]
         pub limit: u64,
     }
 
@@ -125,9 +125,4 @@ stats_structs! {
         pub tx_errors: u64,
         pub tx_dropped: u64,
     }
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde wants a reference")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }

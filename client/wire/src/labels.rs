@@ -1,0 +1,25 @@
+//! The labels on whose meaning Compose, the scheduler and the engine must agree.
+
+use std::collections::BTreeMap;
+
+/// The label that Compose puts on the containers, networks and volumes of a project.
+pub const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
+/// The label of services and containers that names their stack.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// The service label with a job's schedule.
+pub const CRON_LABEL: &str = "berth.cron";
+/// The service label with the volumes of which all replicas use one copy.
+pub const VOLUMES_LABEL: &str = "berth.volumes";
+/// The container label with the engine's settings for which Swarm has no field.
+pub const OPTIONS_LABEL: &str = "berth.options";
+/// The container label with a second name for the tasks, in which `#` stands for the slot.
+pub const ALIAS_LABEL: &str = "berth.alias";
+
+/// Whether the labels have the `NAME` or `NAME=VALUE` of a list's filter.
+#[must_use]
+pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
+    match wanted.split_once('=') {
+        Some((name, value)) => labels.get(name).is_some_and(|known| known == value),
+        None => labels.contains_key(wanted),
+    }
+}
