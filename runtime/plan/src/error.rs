@@ -69,6 +69,9 @@ pub enum PlanError {
     /// An unknown restart policy.
     #[error("invalid restart policy '{0}'")]
     RestartPolicy(String),
+    /// This time of a health check is too short.
+    #[error("{0} in Healthcheck cannot be less than 1ms")]
+    HealthTime(&'static str),
     /// An unknown log driver.
     #[error("error looking up logging plugin {0}: plugin \"{0}\" not found")]
     LogDriver(String),

@@ -35,8 +35,8 @@ pub use no_proxy::exempt_keys_from_proxy;
 pub use plan::{plan, plan_exec, resolve_uid_gid};
 pub use remap::{IdMap, IdRange, MIN_MAPPED_IDS, OVERFLOW_ID, SubidRangeError, find_subid_range};
 pub use resolve::{
-    MASKED_PATHS, READ_ONLY_PATHS, ResolveContext, referenced_containers, resolve, resolve_exec, resolve_update,
-    resolve_with_context, validate_volume_name,
+    MASKED_PATHS, READ_ONLY_PATHS, ResolveContext, checks, normalize_path, referenced_containers, resolve,
+    resolve_exec, resolve_update, resolve_with_context, validate_volume_name,
 };
 pub use seccomp::{api_listener_filter, unknown_syscalls};
 pub use spec::{

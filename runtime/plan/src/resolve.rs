@@ -25,10 +25,20 @@ use crate::spec::{CgroupNamespace, Network, Spec};
 use crate::step::{StdinMode, TerminalSize};
 
 pub use exec::resolve_exec;
-pub use mounts::validate_volume_name;
+pub use mounts::{normalize_path, validate_volume_name};
 pub use security::{MASKED_PATHS, READ_ONLY_PATHS};
 pub use sharing::{ResolveContext, referenced_containers};
 pub use update::resolve_update;
+
+/// The checks that depend on no host. The scheduler runs them too, so that a deploy fails instead of its tasks.
+pub mod checks {
+    pub use super::dns::{is_printable_token, parse_extra_hosts};
+    pub use super::limits::{MIN_MEMORY, MIN_NANO_CPUS};
+    pub use super::log::{LogOptionError, check_log_option};
+    pub use super::mounts::{MAX_MOUNTS, validate_target_for};
+    pub use super::process::validate_uts_name;
+    pub use super::validation::{HEALTH_TEST_KINDS, too_short_health_time};
+}
 
 /// Default size of `/dev/shm` in bytes, as in Docker.
 const DEFAULT_SHM_BYTES: u64 = 64 * 1024 * 1024;

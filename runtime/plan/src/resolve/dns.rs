@@ -12,7 +12,7 @@ const MAX_ENTRIES: usize = 1024;
 const HOST_GATEWAY: &str = "host-gateway";
 
 /// Parses `name:address` entries. The address may contain colons.
-pub(super) fn parse_extra_hosts(requested: &[String]) -> Result<Vec<ExtraHost>, PlanError> {
+pub fn parse_extra_hosts(requested: &[String]) -> Result<Vec<ExtraHost>, PlanError> {
     check_entry_limit(requested)?;
     let parse_entry = |text: &String| {
         let invalid = |reason| PlanError::Invalid {
@@ -75,7 +75,8 @@ fn validate_tokens(option: &'static str, requested: Option<&[String]>) -> Result
     }
 }
 
-fn is_printable_token(text: &str) -> bool {
+/// Whether a text is one field of a line in `/etc/hosts` or `/etc/resolv.conf`.
+pub fn is_printable_token(text: &str) -> bool {
     !text.is_empty() && !text.contains(|ch: char| ch.is_whitespace() || ch.is_control())
 }
 

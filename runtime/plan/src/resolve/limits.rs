@@ -8,7 +8,7 @@ use crate::spec::{CpuQuota, Limits};
 use crate::step::Rlimit;
 
 /// Docker's minimum memory limit; a container cannot start with less.
-const MIN_MEMORY: u64 = 6 * 1024 * 1024;
+pub const MIN_MEMORY: u64 = 6 * 1024 * 1024;
 
 /// The kernel's default CFS period, in microseconds.
 const DEFAULT_CPU_PERIOD: u64 = 100_000;
@@ -20,6 +20,8 @@ const VALID_CPU_PERIODS: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
 const MIN_CPU_QUOTA_MICROS: u64 = 1_000;
 
 const NANOS_PER_CPU: i64 = 1_000_000_000;
+/// The smallest CPU limit, which gives the smallest quota.
+pub const MIN_NANO_CPUS: i64 = NANOS_PER_CPU / 100;
 const NANOS_PER_MICRO: u64 = 1_000;
 
 const MAX_CPU_SHARES: u64 = 262_144;
@@ -193,10 +195,9 @@ fn quota_from_nano_cpus(host: &HostConfig, features: &HostFeatures) -> Result<Cp
             "Conflicting options: Nano CPUs and CPU Quota cannot both be set",
         ));
     }
-    let smallest = NANOS_PER_CPU / 100;
     let largest = NANOS_PER_CPU.saturating_mul(i64::from(features.cpus));
     let nanos = u64::try_from(host.nano_cpus).ok();
-    let nanos = nanos.filter(|_| (smallest..=largest).contains(&host.nano_cpus));
+    let nanos = nanos.filter(|_| (MIN_NANO_CPUS..=largest).contains(&host.nano_cpus));
     let nanos = nanos.ok_or(PlanError::Cpus {
         available: features.cpus,
     })?;

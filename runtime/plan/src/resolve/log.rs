@@ -1,7 +1,5 @@
 //! Validates the log driver and its rotation options.
 
-use std::collections::BTreeMap;
-
 use berth_wire::docker::HostConfig;
 
 use crate::error::PlanError;
@@ -23,84 +21,95 @@ const METADATA_OPTIONS: [&str; 5] = ["env", "env-regex", "labels", "labels-regex
 /// Options specific to the syslog driver.
 const SYSLOG_OPTIONS: [&str; 3] = ["syslog-address", "syslog-facility", "syslog-format"];
 
-pub(super) fn resolve_log_config(host: &HostConfig) -> Result<LogSettings, PlanError> {
-    let options = &host.log_config.config;
-    let stored = |limit| Ok(LogSettings { kept: true, limit });
-    match host.log_config.driver.as_str() {
-        "" | "json-file" => stored(rotation_limit("json-file", options, None)?),
-        "local" => stored(rotation_limit("local", options, Some(LOCAL_DRIVER_LIMITS))?),
-        // journald and syslog output is also stored locally, so that `docker logs` works.
-        "journald" => stored(rotation_limit("journald", options, Some(LOCAL_DRIVER_LIMITS))?),
-        "syslog" => {
-            let address = options.get("syslog-address").map_or("", String::as_str);
-            let known = ["udp://", "tcp://", "unix://", "unixgram://"];
-            if !address.is_empty() && !known.iter().any(|scheme| address.starts_with(scheme)) {
-                return Err(PlanError::Invalid {
-                    option: "syslog-address",
-                    value: address.to_owned(),
-                    reason: "it must start with udp://, tcp://, unix:// or unixgram://",
-                });
-            }
-            stored(rotation_limit("syslog", options, Some(LOCAL_DRIVER_LIMITS))?)
-        }
-        "none" => Ok(LogSettings {
-            kept: false,
-            limit: None,
-        }),
-        name => Err(PlanError::LogDriver(name.to_owned())),
-    }
+const SYSLOG_SCHEMES: [&str; 4] = ["udp://", "tcp://", "unix://", "unixgram://"];
+
+/// Why a log option is refused.
+#[derive(Debug)]
+pub enum LogOptionError {
+    /// The driver has no such option.
+    Unknown,
+    /// What a valid value looks like, and the engine's error.
+    Invalid(&'static str, PlanError),
 }
 
-fn rotation_limit(
-    driver: &'static str,
-    options: &BTreeMap<String, String>,
-    default: Option<LogLimit>,
-) -> Result<Option<LogLimit>, PlanError> {
-    let mut max_size = default.map(|limit| limit.max_size);
-    let mut max_files = default.map_or(1, |limit| limit.max_files);
-    for (name, value) in options {
-        let invalid = |reason| PlanError::Invalid {
-            option: "LogConfig.Config",
-            value: format!("{name}={value}"),
-            reason,
-        };
-        match name.as_str() {
-            "max-size" if value == "-1" => max_size = None,
-            "max-size" => {
-                let size = parse_size(value).filter(|size| *size > 0);
-                max_size = Some(size.ok_or_else(|| invalid("not a size such as 10m"))?);
-            }
-            "max-file" => {
-                let count = value.parse::<u32>().map_err(|_| invalid("not a number"))?;
-                if count < 1 {
-                    return Err(PlanError::Limit("max-file cannot be less than 1"));
-                }
-                if count > MAX_FILES {
-                    return Err(invalid("more than 1000 files"));
-                }
-                max_files = count;
-            }
-            // `compress` is accepted but ignored: rotated log files stay uncompressed, which makes no
-            // difference to readers.
-            "compress" if ["true", "false", "1", "0"].contains(&value.as_str()) => {}
-            "compress" => return Err(invalid("neither true nor false")),
-            // `mode` and `max-buffer-size` are accepted but ignored: logs go to a file, which does not block
-            // the container, and no line is ever dropped.
-            "mode" if ["blocking", "non-blocking"].contains(&value.as_str()) => {}
-            "mode" => return Err(invalid("neither blocking nor non-blocking")),
-            "max-buffer-size" if parse_size(value).is_some() => {}
-            "max-buffer-size" => return Err(invalid("not a size such as 1m")),
-            name if METADATA_OPTIONS.contains(&name) && driver != "local" => {}
-            name if SYSLOG_OPTIONS.contains(&name) && driver == "syslog" => {}
-            _ => {
-                return Err(PlanError::LogOption {
-                    option: name.clone(),
-                    driver,
-                });
-            }
+pub(super) fn resolve_log_config(host: &HostConfig) -> Result<LogSettings, PlanError> {
+    let options = &host.log_config.config;
+    let (driver, default) = match host.log_config.driver.as_str() {
+        "" | "json-file" => ("json-file", None),
+        "local" => ("local", Some(LOCAL_DRIVER_LIMITS)),
+        // journald and syslog output is also stored locally, so that `docker logs` works.
+        "journald" => ("journald", Some(LOCAL_DRIVER_LIMITS)),
+        "syslog" => ("syslog", Some(LOCAL_DRIVER_LIMITS)),
+        "none" => {
+            return Ok(LogSettings {
+                kept: false,
+                limit: None,
+            });
         }
+        name => return Err(PlanError::LogDriver(name.to_owned())),
+    };
+    // An invalid address is reported first.
+    let address = options.get_key_value("syslog-address").filter(|_| driver == "syslog");
+    for (name, value) in address.into_iter().chain(options) {
+        let option = name.clone();
+        check_log_option(driver, name, value).map_err(|error| match error {
+            LogOptionError::Unknown => PlanError::LogOption { option, driver },
+            LogOptionError::Invalid(_, error) => error,
+        })?;
     }
-    Ok(max_size.map(|max_size| LogLimit { max_size, max_files }))
+    let max_files = options.get("max-file").and_then(|count| count.parse().ok());
+    let max_files = max_files.unwrap_or(default.map_or(1, |limit| limit.max_files));
+    // -1 is no size, and thus no limit.
+    let max_size = options.get("max-size").map(|size| parse_size(size));
+    let max_size = max_size.unwrap_or(default.map(|limit| limit.max_size));
+    let limit = max_size.map(|max_size| LogLimit { max_size, max_files });
+    Ok(LogSettings { kept: true, limit })
+}
+
+/// Checks one option of a log driver, for containers and services alike.
+///
+/// # Errors
+/// If the driver lacks the option, or the value is invalid.
+pub fn check_log_option(driver: &str, name: &str, value: &str) -> Result<(), LogOptionError> {
+    let error = |option, value, reason| PlanError::Invalid { option, value, reason };
+    let invalid = |reason| error("LogConfig.Config", format!("{name}={value}"), reason);
+    let (expected, error) = match name {
+        _ if driver == "none" => return Ok(()),
+        "max-size" if value == "-1" || parse_size(value) > Some(0) => return Ok(()),
+        "max-size" => ("a size such as 10m", invalid("not a size such as 10m")),
+        "max-file" => {
+            let error = match value.parse::<u32>() {
+                Ok(1..=MAX_FILES) => return Ok(()),
+                Ok(0) => PlanError::Limit("max-file cannot be less than 1"),
+                Ok(_) => invalid("more than 1000 files"),
+                Err(_) => invalid("not a number"),
+            };
+            ("a number from 1 to 1000", error)
+        }
+        // `compress` is accepted but ignored: rotated log files stay uncompressed, which makes no
+        // difference to readers.
+        "compress" if ["true", "false", "1", "0"].contains(&value) => return Ok(()),
+        "compress" => ("true or false", invalid("neither true nor false")),
+        // `mode` and `max-buffer-size` are accepted but ignored: logs go to a file, which does not block
+        // the container, and no line is ever dropped.
+        "mode" if ["blocking", "non-blocking"].contains(&value) => return Ok(()),
+        "mode" => ("blocking or non-blocking", invalid("neither blocking nor non-blocking")),
+        "max-buffer-size" if parse_size(value).is_some() => return Ok(()),
+        "max-buffer-size" => ("a size such as 1m", invalid("not a size such as 1m")),
+        "syslog-address" if driver == "syslog" && !is_syslog_address(value) => {
+            let reason = "it must start with udp://, tcp://, unix:// or unixgram://";
+            let error = error("syslog-address", value.to_owned(), reason);
+            ("a udp, tcp, unix or unixgram URL", error)
+        }
+        _ if METADATA_OPTIONS.contains(&name) && driver != "local" => return Ok(()),
+        _ if SYSLOG_OPTIONS.contains(&name) && driver == "syslog" => return Ok(()),
+        _ => return Err(LogOptionError::Unknown),
+    };
+    Err(LogOptionError::Invalid(expected, error))
+}
+
+fn is_syslog_address(address: &str) -> bool {
+    address.is_empty() || SYSLOG_SCHEMES.iter().any(|scheme| address.starts_with(scheme))
 }
 
 /// Parses a log size as Docker does, with decimal units (1k = 1000).

@@ -12,7 +12,7 @@ use crate::spec::{MountSource, UserMount, VolumeMount};
 use crate::step::{MountFlags, MountOption, Propagation};
 
 /// Maximum mounts per container, since the container setup process runs at most about 1,000 steps in total.
-const MAX_MOUNTS: usize = 256;
+pub const MAX_MOUNTS: usize = 256;
 
 /// The `/proc` files that may be mounted over: those that lxcfs provides.
 const MOUNTABLE_PROC_FILES: [&str; 8] = [
@@ -97,10 +97,12 @@ fn anonymous_volume(target: PathBuf) -> UserMount {
 
 /// Normalizes an absolute path, removing `.`, `..` and repeated slashes.
 pub(super) fn normalize_absolute_path(text: &str) -> Option<PathBuf> {
-    let path = Path::new(text);
-    if !path.is_absolute() || text.contains('\0') {
-        return None;
-    }
+    (text.starts_with('/') && !text.contains('\0')).then(|| normalize_path(Path::new(text)))
+}
+
+/// An absolute path without `.` and `..`. A relative one starts at the root.
+#[must_use]
+pub fn normalize_path(path: &Path) -> PathBuf {
     let mut clean = PathBuf::from("/");
     for component in path.components() {
         match component {
@@ -109,7 +111,7 @@ pub(super) fn normalize_absolute_path(text: &str) -> Option<PathBuf> {
             Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
     }
-    Some(clean)
+    clean
 }
 
 /// Validates and normalizes a mount target.
@@ -119,7 +121,7 @@ fn validate_target(text: &str) -> Result<PathBuf, PlanError> {
 
 /// Validates a mount target, given the host source if it is a bind mount. Bind mounts may replace `/dev`,
 /// `/sys` and `/proc`.
-fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, PlanError> {
+pub fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, PlanError> {
     let invalid = |reason| PlanError::MountTarget {
         target: text.to_owned(),
         reason,

@@ -123,7 +123,8 @@ pub(super) fn resolve_domainname(requested: &str) -> Result<String, PlanError> {
     validate_uts_name("Domainname", requested)
 }
 
-fn validate_uts_name(option: &'static str, requested: &str) -> Result<String, PlanError> {
+/// Validates the host or domain name that `option` gives.
+pub fn validate_uts_name(option: &'static str, requested: &str) -> Result<String, PlanError> {
     let invalid = |reason| PlanError::Invalid {
         option,
         value: requested.to_owned(),

@@ -1,6 +1,6 @@
 //! Rejects unsupported and conflicting API options. Default values that clients send automatically are accepted.
 
-use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig};
+use berth_wire::docker::{ContainerConfig, CreateRequest, HealthConfig, HostConfig};
 
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
@@ -42,32 +42,33 @@ const RUNTIMES: [&str; 4] = ["", "berth", "runc", "io.containerd.runc.v2"];
 /// Docker's minimum health check interval or timeout, in nanoseconds.
 const MIN_HEALTH_DURATION_NANOS: i64 = 1_000_000;
 
+/// What the first element of a health check's test may be.
+pub const HEALTH_TEST_KINDS: [&str; 3] = ["NONE", "CMD", "CMD-SHELL"];
+
+/// The name of the first time of a health check that is set and below the minimum.
+pub fn too_short_health_time(health: &HealthConfig) -> Option<&'static str> {
+    let times = [
+        ("Interval", health.interval),
+        ("Timeout", health.timeout),
+        ("StartPeriod", health.start_period),
+        ("StartInterval", health.start_interval),
+    ];
+    let is_short = |(_, time): &(_, i64)| *time != 0 && *time < MIN_HEALTH_DURATION_NANOS;
+    times.into_iter().find(is_short).map(|(name, _)| name)
+}
+
 fn validate_health_check(config: &ContainerConfig) -> Result<(), PlanError> {
     let Some(health) = &config.healthcheck else {
         return Ok(());
     };
-    for (time, message) in [
-        (health.interval, "Interval in Healthcheck cannot be less than 1ms"),
-        (health.timeout, "Timeout in Healthcheck cannot be less than 1ms"),
-        (
-            health.start_period,
-            "StartPeriod in Healthcheck cannot be less than 1ms",
-        ),
-        (
-            health.start_interval,
-            "StartInterval in Healthcheck cannot be less than 1ms",
-        ),
-    ] {
-        if time != 0 && time < MIN_HEALTH_DURATION_NANOS {
-            return Err(PlanError::Limit(message));
-        }
+    if let Some(name) = too_short_health_time(health) {
+        return Err(PlanError::HealthTime(name));
     }
     if health.retries < 0 {
         return Err(PlanError::Limit("Retries in Healthcheck cannot be negative"));
     }
-    let kinds = ["NONE", "CMD", "CMD-SHELL"];
     match health.test.first() {
-        Some(kind) if !kinds.contains(&kind.as_str()) => Err(PlanError::Invalid {
+        Some(kind) if !HEALTH_TEST_KINDS.contains(&kind.as_str()) => Err(PlanError::Invalid {
             option: "Healthcheck.Test",
             value: kind.clone(),
             reason: "the first element must be NONE, CMD or CMD-SHELL",
