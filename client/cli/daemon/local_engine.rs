@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use berth_cluster::{EngineFuture, LocalEngine, Mark, VolumeSettings, VolumeUsers};
 use berth_engine::{EngineHandle, IdMap, MoveMark};
+use berth_wire::docker::VolumeKind;
 
 #[derive(Debug)]
 pub(super) struct InProcessEngine(pub(super) EngineHandle);
@@ -40,7 +41,7 @@ impl LocalEngine for InProcessEngine {
             name: volume.name,
             labels: volume.labels,
             is_anonymous: volume.anonymous,
-            has_options: !volume.options.is_empty(),
+            has_options: VolumeKind::of(&volume.options) != VolumeKind::Managed,
         })
     }
 

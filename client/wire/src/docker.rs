@@ -83,7 +83,9 @@ pub use system::{
     ErrorBody, EventActor, EventMessage, IdResponse, LoginResponse, Plugins, ProgressDetail, ProgressError,
     ProgressMessage, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo, VersionPlatform,
 };
-pub use volume::{FileChange, PathStat, PruneVolumesResponse, VolumeCreate, VolumeList, VolumeResource, VolumeUsage};
+pub use volume::{
+    FileChange, PathStat, PruneVolumesResponse, VolumeCreate, VolumeKind, VolumeList, VolumeResource, VolumeUsage,
+};
 
 /// The value type of a `PathSet`. Serializes as `{}` and ignores its input when deserializing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

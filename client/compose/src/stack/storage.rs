@@ -1,10 +1,10 @@
 //! Gives a stack's data the meaning that it has on one host: one copy of a named volume, anonymous volumes that
 //! survive an update, and host paths on one host.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
-use berth_wire::docker::{ImageConfig, Mount, VolumeCreate, VolumeDriver, VolumeResource};
+use berth_wire::docker::{ImageConfig, Mount, VolumeCreate, VolumeDriver, VolumeKind, VolumeResource};
 use berth_wire::host_paths::holds_files;
 use sha2::{Digest as _, Sha256};
 
@@ -48,15 +48,9 @@ fn shared_volumes<'a>(project: &'a Project, deployment: &Deployment<'_>) -> BTre
     named_volumes(project, deployment.service)
         .into_iter()
         .map(|volume| &volume.create)
-        .filter(|volume| deployment.keeps_data() && (volume.driver_opts.is_empty() || is_host_path(volume)))
+        .filter(|volume| deployment.keeps_data() && VolumeKind::of(&volume.driver_opts).is_on_host())
         .map(|volume| volume.name.as_str())
         .collect()
-}
-
-/// Whether a volume's driver options name a directory or disk of its host.
-fn is_host_path(volume: &VolumeCreate) -> bool {
-    let option = |name: &str| volume.driver_opts.get(name).map_or("", String::as_str);
-    option("o").split(',').any(|flag| matches!(flag, "bind" | "rbind")) || option("device").starts_with("/dev/")
 }
 
 /// Engines ignore new options for an existing volume, but those would let the service's tasks leave its data behind.
@@ -68,8 +62,8 @@ pub(super) fn check_volume_options(
     let pinning = shared_volumes(project, deployment);
     for volume in named_volumes(project, deployment.service) {
         let name = volume.create.name.as_str();
-        let is_local =
-            |known: &VolumeResource| known.name == name && known.options.as_ref().is_none_or(BTreeMap::is_empty);
+        let kind = |known: &VolumeResource| known.options.as_ref().map_or(VolumeKind::Managed, VolumeKind::of);
+        let is_local = |known: &VolumeResource| known.name == name && kind(known) == VolumeKind::Managed;
         if deployment.keeps_data() && !pinning.contains(name) && existing.iter().any(is_local) {
             return Err(ComposeError::Usage(format!(
                 "the volume {name} exists without driver_opts: give the new volume another name, or remove the old one"
@@ -93,7 +87,7 @@ pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>)
             .any(has_host_address)
         || named_volumes(project, service)
             .iter()
-            .any(|volume| is_host_path(&volume.create));
+            .any(|volume| VolumeKind::of(&volume.create.driver_opts) == VolumeKind::HostPath);
     uses_host && !deployment.mode.is_global && !deployment.chooses_hosts()
 }
 

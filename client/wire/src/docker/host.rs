@@ -197,3 +197,12 @@ document! {
         pub mode: u32,
     }
 }
+
+impl Mount {
+    /// The driver options with which the mount's volume is created, if any.
+    #[must_use]
+    pub fn driver_options(&self) -> &BTreeMap<String, String> {
+        let driver = self.volume_options.as_ref().and_then(|all| all.driver_config.as_ref());
+        driver.map_or(const { &BTreeMap::new() }, |driver| &driver.options)
+    }
+}

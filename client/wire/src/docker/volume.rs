@@ -51,6 +51,41 @@ document! {
     }
 }
 
+/// Where a volume's data is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VolumeKind {
+    /// In the engine's own directory. Only such a volume can move to another host.
+    Managed,
+    /// In another directory or on a disk of its host.
+    HostPath,
+    /// In memory, until it is unmounted.
+    Memory,
+    /// In any other file system, which is taken to be on a server.
+    Remote,
+}
+
+impl VolumeKind {
+    /// Classifies a volume by its driver options. The result is part of a service's revision, so another one for the
+    /// same options replaces tasks at the next deploy.
+    #[must_use]
+    pub fn of(options: &BTreeMap<String, String>) -> Self {
+        let option = |name: &str| options.get(name).map_or("", String::as_str);
+        let is_bind = option("o").split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+        match option("type") {
+            _ if options.is_empty() => Self::Managed,
+            _ if is_bind || option("device").starts_with("/dev/") => Self::HostPath,
+            "tmpfs" | "ramfs" => Self::Memory,
+            _ => Self::Remote,
+        }
+    }
+
+    /// Whether a container that goes to another host leaves the data behind.
+    #[must_use]
+    pub fn is_on_host(self) -> bool {
+        matches!(self, Self::Managed | Self::HostPath)
+    }
+}
+
 /// File metadata, sent base64-encoded in the `X-Docker-Container-Path-Stat` header.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -65,4 +100,26 @@ pub struct PathStat {
     pub mtime: String,
     /// The absolute target of a symlink; empty for other file types.
     pub link_target: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn driver_options_say_where_the_data_is() {
+        for (text, kind) in [
+            ("", VolumeKind::Managed),
+            ("type=none device=/srv o=ro,rbind", VolumeKind::HostPath),
+            ("type=tmpfs device=//srv o=bind", VolumeKind::HostPath),
+            ("type=ext4 device=/dev/sdb", VolumeKind::HostPath),
+            ("type=tmpfs device=tmpfs", VolumeKind::Memory),
+            ("type=nfs device=:/export o=addr=bind", VolumeKind::Remote),
+            ("type=cifs device=//nas/share", VolumeKind::Remote),
+        ] {
+            let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+            let options = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+            assert_eq!(VolumeKind::of(&options), kind, "{text}");
+        }
+    }
 }

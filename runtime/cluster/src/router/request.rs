@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use berth_scheduler::{Request, ReschedulePolicy, Rule, SINGLE_INSTANCE_LABEL};
 use berth_wire::cluster::Reserved;
-use berth_wire::docker::{CreateRequest, HostConfig};
+use berth_wire::docker::{CreateRequest, HostConfig, VolumeKind};
 use berth_wire::keys_labels::KeysLabels;
 use serde_json::{Value, json};
 
@@ -154,20 +154,17 @@ pub(super) fn named_volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
 
 /// The sources of a request's bind mounts, and the directories and disks behind the volumes that it defines.
 pub(super) fn host_paths(host: &HostConfig, skips_system_files: bool) -> impl Iterator<Item = &str> {
-    let drivers = host
-        .mounts
-        .iter()
-        .flatten()
-        .filter_map(|mount| mount.volume_options.as_ref()?.driver_config.as_ref());
-    // Two slashes begin the name of an SMB share.
-    let devices = drivers
-        .filter_map(|driver| driver.options.get("device"))
-        .filter(|device| !device.starts_with("//"));
+    let devices = host.mounts.iter().flatten().filter_map(|mount| {
+        let device = mount.driver_options().get("device")?.as_str();
+        // A path of any other kind may still be a link to a disk. Two slashes begin the name of an SMB share.
+        let is_path = device.starts_with('/') && !device.starts_with("//");
+        (VolumeKind::of(mount.driver_options()) == VolumeKind::HostPath || is_path).then_some(device)
+    });
     mount_sources(host)
-        .chain(devices.map(|device| (device.as_str(), false)))
         .filter(move |(source, is_read_only)| !(skips_system_files && *is_read_only && is_system_file(source)))
         .map(|(source, _)| source)
         .filter(|source| source.starts_with('/'))
+        .chain(devices)
 }
 
 /// Describes the first host path or device that a request uses.
@@ -206,8 +203,14 @@ mod tests {
 
     #[test]
     fn volume_on_a_directory_of_the_host_pins() {
-        for (device, pins) in [("/srv/db", true), (":/export", false), ("//nas/share", false)] {
-            let options = serde_json::json!({ "DriverConfig": { "Options": { "device": device } } });
+        for (device, flags, pins) in [
+            ("/srv/db", "", true),
+            ("//srv/db", "bind", true),
+            ("db", "bind", true),
+            (":/export", "", false),
+            ("//nas/share", "", false),
+        ] {
+            let options = serde_json::json!({ "DriverConfig": { "Options": { "device": device, "o": flags } } });
             let host = serde_json::from_value(serde_json::json!({ "Mounts": [{ "VolumeOptions": options }] })).unwrap();
             assert_eq!(describe_first_host_path(&host, true).is_some(), pins, "{device}");
         }
