@@ -108,7 +108,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-wire",
         ],
     ),
-    ("berth-scheduler", &["berth-wire"]),
+    ("berth-scheduler", &["berth-plan", "berth-wire"]),
     ("berth-cluster-sim", &["berth-scheduler", "berth-store", "berth-wire"]),
     (
         "berth-cluster",

@@ -72,6 +72,9 @@ pub enum PlanError {
     /// This time of a health check is too short.
     #[error("{0} in Healthcheck cannot be less than 1ms")]
     HealthTime(&'static str),
+    /// This field belongs to another type of mount.
+    #[error("field {0} must not be specified")]
+    MountField(&'static str),
     /// An unknown log driver.
     #[error("error looking up logging plugin {0}: plugin \"{0}\" not found")]
     LogDriver(String),

@@ -32,10 +32,10 @@ pub use update::resolve_update;
 
 /// The checks that depend on no host. The scheduler runs them too, so that a deploy fails instead of its tasks.
 pub mod checks {
-    pub use super::dns::{is_printable_token, parse_extra_hosts};
+    pub use super::dns::{is_network_alias, is_printable_token, parse_extra_hosts};
     pub use super::limits::{MIN_MEMORY, MIN_NANO_CPUS};
     pub use super::log::{LogOptionError, check_log_option};
-    pub use super::mounts::{MAX_MOUNTS, validate_target_for};
+    pub use super::mounts::{MAX_MOUNTS, has_read_only_conflict, misplaced_options, validate_target_for};
     pub use super::process::validate_uts_name;
     pub use super::validation::{HEALTH_TEST_KINDS, too_short_health_time};
 }

@@ -242,6 +242,10 @@ impl World {
         if self.bug != Some(ServiceBug::Template) {
             return Rc::clone(view);
         }
-        distort_revisions(view, |spec| spec.template["Runtime"] = json!("container"))
+        distort_revisions(view, |spec| {
+            let mut template = spec.template.json().clone();
+            template["Runtime"] = json!("container");
+            spec.template = template.try_into().expect("a template");
+        })
     }
 }

@@ -117,7 +117,7 @@ async fn task_logs(
 
 fn has_tty(state: &State, revision: &str) -> bool {
     let revision = state.services.revision(revision);
-    revision.is_some_and(|revision| revision.spec.template["ContainerSpec"]["TTY"] == true)
+    revision.is_some_and(|revision| revision.spec.template.container_spec.tty)
 }
 
 fn respond(joined: &JoinedHost, subject: Subject, query: &LogQuery, is_raw: bool) -> Result<Response, ClusterError> {

@@ -59,8 +59,9 @@ mod tests {
 
     fn cluster_with_shop() -> State {
         let (mut state, mut service) = (State::default(), Service::default());
-        service.current.spec["TaskTemplate"]["ContainerSpec"]["Labels"] =
-            json!({ COMPOSE_PROJECT_LABEL: "shop", "berth.alias": "shop-web-#" });
+        let labels = json!({ COMPOSE_PROJECT_LABEL: "shop", "berth.alias": "shop-web-#" });
+        let spec = json!({ "TaskTemplate": { "ContainerSpec": { "Labels": labels } } });
+        service.current.spec = spec.try_into().unwrap();
         state.apply(&keys::service("s"), Some(&json!(service).to_string()), 1);
         state
     }

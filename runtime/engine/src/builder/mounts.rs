@@ -6,10 +6,11 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use berth_images::{ExtractOptions, Instruction, expand_variables};
+use berth_plan::normalize_path;
 use berth_wire::docker::Mount;
 
 use super::caches::CacheGuard;
-use super::sources::{ResolvedSource, normalize_path};
+use super::sources::ResolvedSource;
 use super::stage::StageBuild;
 use crate::model::error::Failure;
 

@@ -2,11 +2,12 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_exec::{FileType, RootfsMount};
 use berth_images::{CopyFilter, CopySource, IgnoreRules, is_pattern, matching_names};
+use berth_plan::normalize_path;
 
 use crate::model::error::Failure;
 
@@ -167,17 +168,4 @@ fn unescape(name: &[u8]) -> Vec<u8> {
         });
     }
     plain
-}
-
-/// An absolute path without `.` and `..`.
-pub(super) fn normalize_path(path: &Path) -> PathBuf {
-    let mut done = PathBuf::from("/");
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => done.push(name),
-            Component::ParentDir => drop(done.pop()),
-            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
-        }
-    }
-    done
 }

@@ -5,7 +5,7 @@
 
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_exec::{FileType, PathMetadata, RootfsMount};
@@ -178,14 +178,7 @@ impl Actions {
 /// Parses a `docker cp` path into the normalized path, whether to follow a final symlink, and the name of its
 /// top-level tar entry.
 fn parse_path(requested: &str) -> (PathBuf, bool, String) {
-    let mut path = PathBuf::from("/");
-    for component in Path::new(requested).components() {
-        match component {
-            Component::Normal(name) => path.push(name),
-            Component::ParentDir => drop(path.pop()),
-            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
-        }
-    }
+    let path = berth_plan::normalize_path(Path::new(requested));
     let inside = requested.ends_with("/.") || requested == ".";
     let follow = inside || requested.ends_with('/');
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned());

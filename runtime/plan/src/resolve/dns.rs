@@ -8,6 +8,9 @@ use crate::spec::{DnsOverrides, ExtraHost};
 /// Maximum entries in each DNS or extra hosts list.
 const MAX_ENTRIES: usize = 1024;
 
+/// The length of a DNS name. A longer alias is refused.
+const MAX_ALIAS_BYTES: usize = 253;
+
 /// Special `ExtraHosts` value that resolves to the host's address.
 const HOST_GATEWAY: &str = "host-gateway";
 
@@ -78,6 +81,11 @@ fn validate_tokens(option: &'static str, requested: Option<&[String]>) -> Result
 /// Whether a text is one field of a line in `/etc/hosts` or `/etc/resolv.conf`.
 pub fn is_printable_token(text: &str) -> bool {
     !text.is_empty() && !text.contains(|ch: char| ch.is_whitespace() || ch.is_control())
+}
+
+/// Whether a name is valid in a hosts file and in DNS.
+pub fn is_network_alias(name: &str) -> bool {
+    name.len() <= MAX_ALIAS_BYTES && is_printable_token(name) && !name.contains(['#', '/', ':'])
 }
 
 fn check_entry_limit(list: &[String]) -> Result<(), PlanError> {

@@ -321,22 +321,8 @@ fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, Pl
             value: mount.consistency.clone(),
         });
     }
-    let mismatched = [
-        (
-            mount.kind != "bind" && mount.bind_options.is_some(),
-            "field BindOptions must not be specified",
-        ),
-        (
-            mount.kind != "volume" && mount.volume_options.is_some(),
-            "field VolumeOptions must not be specified",
-        ),
-        (
-            mount.kind != "tmpfs" && mount.tmpfs_options.is_some(),
-            "field TmpfsOptions must not be specified",
-        ),
-    ];
-    if let Some((_, reason)) = mismatched.into_iter().find(|(is_set, _)| *is_set) {
-        return Err(invalid(reason));
+    if let Some((_, options)) = misplaced_options(mount) {
+        return Err(mount_error(&mount.kind, PlanError::MountField(options)));
     }
     let mut flags = mount_flags(mount.read_only);
     let source = match mount.kind.as_str() {
@@ -364,6 +350,22 @@ fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, Pl
     })
 }
 
+/// The first options that belong to another type of mount: that type, and the name of their field.
+pub fn misplaced_options(mount: &Mount) -> Option<(&'static str, &'static str)> {
+    let given = [
+        mount.bind_options.as_ref().and(Some(("bind", "BindOptions"))),
+        mount.volume_options.as_ref().and(Some(("volume", "VolumeOptions"))),
+        mount.tmpfs_options.as_ref().and(Some(("tmpfs", "TmpfsOptions"))),
+    ];
+    given.into_iter().flatten().find(|(kind, _)| mount.kind != *kind)
+}
+
+/// Whether a mount has `ReadOnlyForceRecursive` without being recursive and read-only.
+pub fn has_read_only_conflict(mount: &Mount) -> bool {
+    let options = mount.bind_options.as_ref();
+    options.is_some_and(|bind| bind.read_only_force_recursive && (!mount.read_only || bind.non_recursive))
+}
+
 fn resolve_bind_source(mount: &Mount, features: &HostFeatures) -> Result<MountSource, PlanError> {
     let options = mount.bind_options.clone().unwrap_or_default();
     let path = normalize_absolute_path(&mount.source)
@@ -374,7 +376,7 @@ fn resolve_bind_source(mount: &Mount, features: &HostFeatures) -> Result<MountSo
             parse_propagation(name).ok_or_else(|| mount_error(&mount.kind, PlanError::Propagation(name.to_owned())))?
         }
     };
-    if options.read_only_force_recursive && (!mount.read_only || options.non_recursive) {
+    if has_read_only_conflict(mount) {
         return Err(PlanError::MountConfig {
             kind: mount.kind.clone(),
             reason: "ReadOnlyForceRecursive needs a recursive read-only mount",

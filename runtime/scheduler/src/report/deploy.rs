@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::model::State;
 use crate::scheduler::Scheduler;
-use crate::services::commands::{image_ids, is_equivalent, labels, live_service, revision_of};
+use crate::services::commands::{image_ids, is_equivalent, live_service, revision_of};
 use crate::services::{Deployment, Revision, ServiceError};
 
 const IMAGE: &str = "image";
@@ -55,7 +55,7 @@ pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bo
 
 /// Names the changes that replace no task. The settings that are not compared here come from labels.
 fn changed_settings(old: &Deployment, new: &Deployment) -> BTreeSet<&'static str> {
-    let has_other_labels = labels(&old.spec) != labels(&new.spec);
+    let has_other_labels = old.spec.labels != new.spec.labels;
     let (old, new) = (&old.settings, &new.settings);
     names_of_changed(&[
         ("Labels", has_other_labels),
@@ -75,11 +75,11 @@ fn changed_settings(old: &Deployment, new: &Deployment) -> BTreeSet<&'static str
 fn changed_task_fields<'a>(old: &'a Revision, new: &'a Revision) -> BTreeSet<&'a str> {
     let has_other_images = image_ids(old) != image_ids(new);
     let (old, new) = (&old.spec, &new.spec);
-    let mut fields = changed_keys(&old.template, &new.template);
+    let mut fields = changed_keys(old.template.json(), new.template.json());
     if fields.remove("ContainerSpec") {
         fields.extend(changed_keys(
-            &old.template["ContainerSpec"],
-            &new.template["ContainerSpec"],
+            &old.template.json()["ContainerSpec"],
+            &new.template.json()["ContainerSpec"],
         ));
     }
     let has_other_name = fields.remove("Image");

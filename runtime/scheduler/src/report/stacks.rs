@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use berth_wire::cluster::ServiceState;
+use berth_wire::labels::STACK_LABEL;
 use serde_json::{Value, json};
 
 use super::docker::{
@@ -13,8 +14,6 @@ use crate::services::constraints::restart::{has_given_up, has_succeeded};
 use crate::services::constraints::{SlotId, count_slots, is_up_to_date, sort_by_slot, wanted_slots};
 use crate::services::jobs::{cron_of, job_progress};
 use crate::services::names::{alias_pattern, expand_alias, slot_name};
-use crate::services::parse::json::text;
-use crate::services::parse::labels::STACK_LABEL;
 use crate::services::parse::mode_name;
 use crate::services::waiting::wait_reason;
 use crate::services::{Desired, Phase, Service, TaskRef, TaskState};
@@ -49,7 +48,7 @@ pub fn summaries(state: &State, stack: Option<&str>) -> Vec<Value> {
 }
 
 fn stack_of(service: &Service) -> &str {
-    text(&service.current.spec["Labels"][STACK_LABEL])
+    service.current.spec.labels.get(STACK_LABEL).map_or("", String::as_str)
 }
 
 fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Value {
@@ -73,9 +72,9 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
         "id": service.id,
         "name": service.name,
         "stack": stack_of(service),
-        "labels": spec["Labels"].as_object().cloned().unwrap_or_default(),
+        "labels": spec.labels,
         "version": service.generation,
-        "image": text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]),
+        "image": service.container().image,
         "mode": mode_name(settings),
         "cron": cron_of(service).unwrap_or_default(),
         "ports": service_endpoint(state, service)["Ports"],

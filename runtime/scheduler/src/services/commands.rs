@@ -5,15 +5,14 @@ mod revisions;
 
 use berth_wire::reasons::ApiError;
 use berth_wire::transaction::Transaction;
-use serde_json::{Map, Value};
 
 pub(crate) use self::ports::service_on_port;
 pub(crate) use self::revisions::image_ids;
 pub use self::revisions::images_of;
 use self::revisions::{build_revision, find_equal_revision};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
-use super::parse::labels::ALIAS_LABEL;
-use super::parse::{ParsedSpec, mode_name};
+use super::names::alias_pattern;
+use super::parse::{ParsedSpec, mode_name, read};
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
@@ -199,13 +198,9 @@ pub fn only_scales(state: &State, service: &Service, parsed: &ParsedSpec) -> boo
         ..parsed.settings.clone()
     };
     parsed.settings.replicas != current.settings.replicas
-        && labels(&parsed.spec) == labels(&current.spec)
+        && parsed.spec.labels == current.spec.labels
         && ports::assign(state, service, parsed).is_ok_and(|ingress| unscaled(ingress) == current.settings)
         && revision_of(state, service).is_ok_and(|old| without_versions(&old.spec) == without_versions(&parsed.task))
-}
-
-pub(crate) fn labels(spec: &Value) -> Option<&Map<String, Value>> {
-    spec["Labels"].as_object().filter(|labels| !labels.is_empty())
 }
 
 fn without_versions(spec: &TaskSpec) -> TaskSpec {
@@ -248,10 +243,10 @@ fn next_generation(old: &Service, change: Change, now: i64) -> Service {
 
 /// Completes a spec with the service's name and port numbers. The revision is still the current one.
 fn build_deployment(state: &State, service: &Service, parsed: &ParsedSpec) -> Result<Deployment, ServiceError> {
-    let mut spec = parsed.spec.clone();
+    let mut spec = parsed.spec.json().clone();
     spec["Name"] = service.name.as_str().into();
     Ok(Deployment {
-        spec,
+        spec: read(spec)?,
         settings: Settings {
             ingress: ports::assign(state, service, parsed)?,
             ..parsed.settings.clone()
@@ -262,7 +257,7 @@ fn build_deployment(state: &State, service: &Service, parsed: &ParsedSpec) -> Re
 
 /// Whether two specs mean the same, however they are written.
 pub(crate) fn is_equivalent(old: &Deployment, new: &Deployment) -> bool {
-    new.revision == old.revision && new.settings == old.settings && labels(&new.spec) == labels(&old.spec)
+    new.revision == old.revision && new.settings == old.settings && new.spec.labels == old.spec.labels
 }
 
 /// The generation that an update makes: its kind, and what a rollback of it returns to.
@@ -343,21 +338,12 @@ fn check_slots(state: &State, service: &Service) -> Result<(), ServiceError> {
 
 /// A name that means two containers would send commands to the wrong one.
 fn check_alias(state: &State, service: &Service) -> Result<(), ServiceError> {
-    let alias_of = |service: &Service| {
-        service.current.spec["TaskTemplate"]["ContainerSpec"]["Labels"][ALIAS_LABEL]
-            .as_str()
-            .map(str::to_owned)
-    };
-    let known = state.services.all.get(&service.id).and_then(|stored| alias_of(stored));
-    let Some(alias) = alias_of(service).filter(|alias| known.as_ref() != Some(alias)) else {
+    let known = state.services.all.get(&service.id).and_then(|old| alias_pattern(old));
+    let Some(alias) = alias_pattern(service).filter(|alias| known != Some(alias)) else {
         return Ok(());
     };
-    let message = match state
-        .services
-        .live()
-        .find(|other| alias_of(other).as_ref() == Some(&alias))
-    {
-        Some(other) => ApiError::AliasOfService(&alias, &other.name).to_string(),
+    let message = match state.services.live().find(|other| alias_pattern(other) == Some(alias)) {
+        Some(other) => ApiError::AliasOfService(alias, &other.name).to_string(),
         None if state.containers.values().any(|other| other.name() == alias) => {
             format!("the container name {alias} is already in use by a container")
         }
@@ -370,9 +356,10 @@ fn check_alias(state: &State, service: &Service) -> Result<(), ServiceError> {
 pub(crate) mod tests {
     use std::collections::BTreeMap;
 
+    use berth_wire::labels::ALIAS_LABEL;
     use berth_wire::network::Transport;
     use berth_wire::transaction::Write;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::model::keys::document_key;
@@ -398,7 +385,7 @@ pub(crate) mod tests {
             parsed: ParsedSpec {
                 name: String::new(),
                 image: "app".to_owned(),
-                spec: json!({}),
+                spec: json!({}).try_into().unwrap(),
                 settings,
                 task: TaskSpec::default(),
             },

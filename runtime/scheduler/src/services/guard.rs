@@ -1,9 +1,9 @@
 //! The guard key. Every change of a service, secret or config compares and rewrites it, which makes checks of names,
 //! ports and limits atomic. Once it exists, hosts that do not support services can neither join nor start.
 
+use berth_wire::labels::{ALIAS_LABEL, OPTIONS_LABEL, VOLUMES_LABEL};
 use berth_wire::transaction::Transaction;
 
-use super::parse::labels::{ALIAS_LABEL, OPTIONS_LABEL, VOLUMES_LABEL};
 use super::template::has_escape;
 use super::{Revision, ServiceError, Settings, keys};
 use crate::model::{Feature, State, TransactionBuilder};
@@ -18,11 +18,11 @@ pub fn check_supported(state: &State) -> Result<(), ServiceError> {
 
 /// Names the first feature of a spec that a host without [`Feature::ServicesV2`] would silently get wrong.
 pub(super) fn v2_feature(settings: &Settings, revision: &Revision) -> Option<&'static str> {
-    let container = &revision.spec.template["ContainerSpec"];
+    let container = &revision.spec.template.container_spec;
     let features = [
-        (container["Labels"][ALIAS_LABEL].is_string(), "a Compose stack"),
+        (container.labels.contains_key(ALIAS_LABEL), "a Compose stack"),
         (settings.job.is_some(), "a job"),
-        (container["Labels"][OPTIONS_LABEL].is_string(), OPTIONS_LABEL),
+        (container.labels.contains_key(OPTIONS_LABEL), OPTIONS_LABEL),
         (!settings.shared_volumes.is_empty(), VOLUMES_LABEL),
         (!settings.spread_labels.is_empty(), "a placement preference"),
         (!revision.other_images.is_empty(), "an image for several architectures"),

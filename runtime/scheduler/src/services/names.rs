@@ -1,20 +1,19 @@
 //! The names that outlast a task: `web.2`, `web.HOST` in global mode, and Compose's `shop-web-2`.
 
-use serde_json::Value;
+use berth_wire::labels::{ALIAS_LABEL, COMPOSE_PROJECT_LABEL};
 
 use crate::model::State;
-use crate::services::parse::labels::ALIAS_LABEL;
 use crate::services::{Desired, Service, Task, TaskState};
 
-const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Stands for the slot in an alias.
 const SLOT_PLACEHOLDER: char = '#';
 
 /// Whether `berth compose` runs this project as services.
 #[must_use]
 pub fn is_compose_stack(state: &State, project: &str) -> bool {
-    let mut services = state.services.live();
-    services.any(|service| alias_pattern(service).is_some() && container_labels(service)[PROJECT_LABEL] == project)
+    let stacked = state.services.live().filter(|service| alias_pattern(service).is_some());
+    let mut projects = stacked.filter_map(|service| service.container().labels.get(COMPOSE_PROJECT_LABEL));
+    projects.any(|own| own == project)
 }
 
 /// The task that a slot's name or alias means now: the one that serves, or else the newest that has a container.
@@ -46,7 +45,7 @@ pub(crate) fn slot_name(state: &State, service: &Service, task: &Task) -> String
 }
 
 pub(crate) fn alias_pattern(service: &Service) -> Option<&str> {
-    container_labels(service)[ALIAS_LABEL].as_str()
+    service.container().labels.get(ALIAS_LABEL).map(String::as_str)
 }
 
 pub(crate) fn expand_alias(state: &State, pattern: &str, task: &Task) -> String {
@@ -58,8 +57,4 @@ fn number_or_host(state: &State, task: &Task) -> String {
         0 => state.host_name(&task.home).to_owned(),
         number => number.to_string(),
     }
-}
-
-fn container_labels(service: &Service) -> &Value {
-    &service.current.spec["TaskTemplate"]["ContainerSpec"]["Labels"]
 }

@@ -5,13 +5,11 @@
 mod container;
 mod field;
 pub(crate) mod json;
-pub(crate) mod labels;
-mod log;
+mod labels;
 mod mode;
 mod mounts;
 mod networks;
 mod options;
-mod schema;
 mod settings;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -19,11 +17,14 @@ pub(crate) mod tests;
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::Reserved;
+use berth_wire::docker::service::{MAX_NAME_BYTES, ServiceSpec, TaskTemplate, is_service_name};
 use berth_wire::keys_labels::KeysLabels;
-use serde_json::Value;
+use berth_wire::verbatim::Verbatim;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use self::field::{check_limit, invalid_value};
-use self::json::{entries, number, remove, text};
+use self::json::{remove, text};
 pub(crate) use self::mode::mode_name;
 pub(crate) use self::networks::port_key;
 pub(crate) use self::options::Options;
@@ -34,11 +35,9 @@ use crate::model::State;
 
 /// One transaction holds the current spec, the previous one and a revision. A larger spec is refused.
 const MAX_SPEC_BYTES: usize = 128 * 1024;
-/// A service's name is a DNS label. A longer one is refused.
-const MAX_NAME_BYTES: usize = 63;
 
 /// Swarm's time between the stop signal and SIGKILL.
-pub(crate) const DEFAULT_GRACE_NANOS: u64 = 10_000_000_000;
+pub(crate) const DEFAULT_GRACE_NANOS: i64 = 10_000_000_000;
 /// The fields of Docker's `TaskTemplate` that [`TaskSpec::template`] leaves to the service.
 pub(crate) const SERVICE_FIELDS: [&str; 3] = ["Placement", "RestartPolicy", "Networks"];
 
@@ -50,7 +49,7 @@ pub struct ParsedSpec {
     /// The image's name.
     pub image: String,
     /// The spec to show to clients. Parsing it again gives the same result.
-    pub spec: Value,
+    pub spec: Verbatim<ServiceSpec>,
     /// Its settings. An ingress port's `published` is still 0 if any number will do.
     pub settings: Settings,
     /// What its tasks run, with the newest versions of their secrets and configs.
@@ -66,31 +65,35 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
     if !spec.is_object() {
         return Err(error(400, "a service spec must be a JSON object"));
     }
-    let mut spec = schema::SERVICE.normalize("", spec)?;
-    let name = text(&spec["Name"]).to_owned();
-    check_name(&name)?;
-    let image = container::parse_image(&spec["TaskTemplate"]["ContainerSpec"])?;
-    mode::fill_in_mode(&mut spec)?;
-    let endpoint = networks::parse_endpoint(&spec["EndpointSpec"])?;
-    let settings = settings::parse_settings(&spec, endpoint.ingress.clone())?;
-    let networks = networks::resolve_networks(state, &mut spec, builtin)?;
-    let files = mounts::resolve_files(state, &mut spec["TaskTemplate"]["ContainerSpec"])?;
-    check_limit("bytes in a service spec", spec.to_string().len(), MAX_SPEC_BYTES)?;
+    let mut json = field::normalize(ServiceSpec::FIELD, "", spec)?;
+    networks::move_legacy_networks(&mut json);
+    let mut sent = ServiceSpec::clone(&*read(json.clone())?);
+    let container = &sent.task_template.container_spec;
+    check_name(&sent.name)?;
+    container::check_image(&container.image)?;
+    mode::fill_in_mode(&mut sent.mode)?;
+    json["Mode"] = json!(sent.mode);
+    let endpoint = networks::parse_endpoint(&sent.endpoint_spec)?;
+    let settings = settings::parse_settings(&sent, endpoint.ingress.clone())?;
+    let stored = &mut json["TaskTemplate"];
+    let networks = networks::resolve_networks(state, &sent.task_template.networks, stored, builtin)?;
+    let files = mounts::resolve_files(state, container, &mut stored["ContainerSpec"])?;
+    let template = read::<TaskTemplate>(canonical_template(stored, container.stop_grace_period))?;
+    check_limit("bytes in a service spec", json.to_string().len(), MAX_SPEC_BYTES)?;
 
-    let template = canonical_template(&spec["TaskTemplate"]);
-    let mut sample = template["ContainerSpec"].clone();
-    if let Some(invalid) = Context::sample(&name, &spec["Labels"]).expand_container(&mut sample) {
+    let mut sample = template.container_spec.clone();
+    if let Some(invalid) = Context::sample(&sent.name, &sent.labels).expand_container(&mut sample) {
         return Err(invalid);
     }
     container::check_container(&sample)?;
-    container::check_resource_limits(&template["Resources"]["Limits"])?;
-    mounts::check_mounts(&sample["Mounts"], &files)?;
-    log::check_log_options(&template["LogDriver"])?;
+    container::check_resource_limits(&template.resources.limits)?;
+    mounts::check_mounts(&sample.mounts, &files)?;
+    container::check_log_options(&template.log_driver)?;
     networks.check_ingress(state, &endpoint)?;
-    let options = Options::parse(&template["ContainerSpec"])?;
+    let options = Options::parse(container)?;
 
     let network_mode = networks.mode(state, &endpoint);
-    KeysLabels::parse(entries(&sample["Labels"]), &network_mode).map_err(|invalid| error(400, invalid.to_string()))?;
+    KeysLabels::parse(&sample.labels, &network_mode).map_err(|invalid| error(400, invalid.to_string()))?;
     let task = TaskSpec {
         network_mode,
         overlays: networks.overlays,
@@ -100,47 +103,43 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
             .iter()
             .map(|port| (port.target, port.protocol))
             .collect(),
-        reserved: reserved(&template["Resources"]["Reservations"], &endpoint.host_ports, &options),
+        reserved: reserved(&template, &endpoint.host_ports, &options),
         host_ports: endpoint.host_ports,
-        volumes: mounts::local_volumes(&template["ContainerSpec"]["Mounts"]),
+        volumes: mounts::local_volumes(&container.mounts),
         files,
         template,
     };
     Ok(ParsedSpec {
-        name,
-        image,
-        spec,
+        name: sent.name,
+        image: sample.image,
+        spec: read(json)?,
         settings,
         task,
     })
 }
 
+/// Gives normalized JSON its type.
+pub(super) fn read<T: DeserializeOwned + Default>(json: Value) -> Result<Verbatim<T>, ServiceError> {
+    Verbatim::try_from(json).map_err(|reason| field::invalid("service spec", &reason.to_string()))
+}
+
 fn check_name(name: &str) -> Result<(), ServiceError> {
     check_limit("characters in a service name", name.len(), MAX_NAME_BYTES)?;
-    let separators = ['-', '_'];
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || separators.contains(&letter);
-    if name.chars().all(is_allowed) && name.trim_matches(separators) == name {
-        return Ok(());
-    }
-    Err(invalid_value(
-        "Name",
-        name,
-        "name must be valid as a DNS name component",
-    ))
+    let refuse = || invalid_value("Name", name, "name must be valid as a DNS name component");
+    is_service_name(name).then_some(()).ok_or_else(refuse)
 }
 
 /// The one form of all task templates that mean the same. A client that sends a spec back adds and omits empty
 /// fields, inserts defaults and sorts lists, none of which may replace the tasks.
-fn canonical_template(sent: &Value) -> Value {
+fn canonical_template(sent: &Value, grace: Option<i64>) -> Value {
     let mut template = sent.clone();
     for name in SERVICE_FIELDS.into_iter().chain(["Runtime"]) {
         remove(&mut template, name);
     }
-    schema::TASK_TEMPLATE.prune(&mut template);
+    field::prune(TaskTemplate::FIELD, &mut template);
     let container = &mut template["ContainerSpec"];
     remove(container, "Isolation");
     remove(container, "StopGracePeriod");
-    let grace = sent["ContainerSpec"]["StopGracePeriod"].as_u64();
     if let Some(grace) = grace.filter(|grace| *grace != DEFAULT_GRACE_NANOS) {
         container["StopGracePeriod"] = grace.into();
     }
@@ -160,11 +159,12 @@ fn canonical_template(sent: &Value) -> Value {
     template
 }
 
-fn reserved(reservations: &Value, host_ports: &[Port], options: &Options) -> Reserved {
+fn reserved(template: &TaskTemplate, host_ports: &[Port], options: &Options) -> Reserved {
+    let reservations = template.resources.reservations.clone().unwrap_or_default();
     let fixed = host_ports.iter().filter(|port| port.published != 0);
     Reserved {
-        memory: number(&reservations["MemoryBytes"]),
-        nano_cpus: number(&reservations["NanoCPUs"]),
+        memory: reservations.memory_bytes.map_or(0, i64::unsigned_abs),
+        nano_cpus: reservations.nano_cpus.map_or(0, i64::unsigned_abs),
         ports: fixed
             .map(|port| port_key(port.published, port.protocol))
             .chain(options.fixed_ports())

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::docker::service::{Privileges, TaskTemplate};
+use berth_wire::docker::{CreateRequest, Empty, EndpointSettings, Mount, PortBinding};
+use berth_wire::labels::{ALIAS_LABEL, STACK_LABEL};
 use serde_json::{Value, json};
 
 use super::names::expand_alias;
-use super::parse::json::{entries, flag, items, texts, without_nulls};
-use super::parse::labels::{ALIAS_LABEL, STACK_LABEL};
 use super::parse::{DEFAULT_GRACE_NANOS, DRAIN_LABEL, Options, port_key};
 use super::template::Context;
 use super::{Revision, Service, Task, TaskSpec, swarm_id};
@@ -15,130 +16,88 @@ use crate::model::State;
 /// Whether a task stays in the host's user namespace even if the engine remaps users.
 #[must_use]
 pub fn has_host_users(spec: &TaskSpec) -> bool {
-    Options::parse(&spec.template["ContainerSpec"]).is_ok_and(|options| options.has_host_users())
+    Options::parse(&spec.template.container_spec).is_ok_and(|options| options.has_host_users())
 }
 
 /// The create request for a placed task. File number N of `revision.spec.files` is bound from `{files_dir}/{N}`.
 #[must_use]
 pub fn create_body(state: &State, service: &Service, revision: &Revision, task: &Task, files_dir: &str) -> Value {
     let spec = &revision.spec;
-    let mut container = spec.template["ContainerSpec"].clone();
+    let (mut template, mut request) = (TaskTemplate::clone(&spec.template), CreateRequest::default());
     // The deploy has already refused invalid templates and options.
-    Context::new(state, service, task, &task.host).expand_container(&mut container);
-    let options = Options::parse(&container).unwrap_or_default();
-    let grace = container["StopGracePeriod"].as_u64().unwrap_or(DEFAULT_GRACE_NANOS);
-    let mut body = without_nulls(json!({
-        "Image": container["Image"],
-        "Entrypoint": container["Command"],
-        "Cmd": container["Args"],
-        "Hostname": container["Hostname"],
-        "Env": container["Env"],
-        "WorkingDir": container["Dir"],
-        "User": container["User"],
-        "Tty": container["TTY"],
-        "OpenStdin": container["OpenStdin"],
-        "Healthcheck": container["Healthcheck"],
-        "StopSignal": container["StopSignal"],
-        "StopTimeout": grace.div_ceil(1_000_000_000),
-        "Labels": labels(state, &container["Labels"], service, task),
-        "ExposedPorts": exposed_ports(spec),
-        "HostConfig": host_config(spec, &container, files_dir),
-        "NetworkingConfig": { "EndpointsConfig": endpoints(spec) },
-    }));
+    Context::new(state, service, task, &task.host).expand_container(&mut template.container_spec);
+    let options = Options::parse(&template.container_spec).unwrap_or_default();
+    // There is no restart policy, because the scheduler replaces a task that ends.
+    template.swap_settings(&mut request);
+    let (container, config, host) = (template.container_spec, &mut request.config, &mut request.host_config);
+    let grace = container.stop_grace_period.unwrap_or(DEFAULT_GRACE_NANOS);
+    config.stop_timeout = grace.unsigned_abs().div_ceil(1_000_000_000).try_into().ok();
+    config.labels = labels(state, &config.labels, service, task);
+    host.mounts = Some(mounts(spec, container.mounts, files_dir));
+    host.extra_hosts = Some(extra_hosts(&container.hosts));
+    host.security_opt = Some(security_options(&container.privileges));
+    add_networks_and_ports(spec, &mut request);
+    let mut body = json!(request);
     options.apply(&mut body);
     body
 }
 
-/// There is no restart policy, because the scheduler replaces a task that ends.
-fn host_config(spec: &TaskSpec, container: &Value, files_dir: &str) -> Value {
-    let (limits, dns) = (&spec.template["Resources"]["Limits"], &container["DNSConfig"]);
-    let log_driver = spec.template.get("LogDriver");
-    let log_config = log_driver.map(|driver| json!({ "Type": driver["Name"], "Config": driver["Options"] }));
-    without_nulls(json!({
-        "NetworkMode": spec.network_mode,
-        "PortBindings": port_bindings(spec),
-        "Mounts": mounts(spec, &container["Mounts"], files_dir),
-        "ExtraHosts": extra_hosts(&container["Hosts"]),
-        "SecurityOpt": security_options(&container["Privileges"]),
-        "LogConfig": log_config,
-        "GroupAdd": container["Groups"],
-        "Init": container["Init"],
-        "ReadonlyRootfs": container["ReadOnly"],
-        "Sysctls": container["Sysctls"],
-        "CapAdd": container["CapabilityAdd"],
-        "CapDrop": container["CapabilityDrop"],
-        "Ulimits": container["Ulimits"],
-        "OomScoreAdj": container["OomScoreAdj"],
-        "Dns": dns["Nameservers"],
-        "DnsSearch": dns["Search"],
-        "DnsOptions": dns["Options"],
-        "Memory": limits["MemoryBytes"],
-        "NanoCpus": limits["NanoCPUs"],
-        "PidsLimit": limits["Pids"],
-    }))
-}
-
-fn labels(state: &State, given: &Value, service: &Service, task: &Task) -> Value {
-    let stack = given[STACK_LABEL].as_str();
+fn labels(state: &State, given: &BTreeMap<String, String>, service: &Service, task: &Task) -> BTreeMap<String, String> {
+    let stack = given.get(STACK_LABEL);
     let short_name = stack.and_then(|stack| service.name.strip_prefix(stack)?.strip_prefix('_'));
-    let task_name = task.name(&service.name);
-    let mut labels = BTreeMap::from([("berth.service", short_name.unwrap_or(&service.name))]);
-    labels.extend(entries(given));
-    labels.extend([
-        ("com.docker.swarm.node.id", task.host.as_str()),
-        ("com.docker.swarm.service.id", service.id.as_str()),
-        ("com.docker.swarm.service.name", service.name.as_str()),
-        ("com.docker.swarm.task", ""),
-        ("com.docker.swarm.task.id", swarm_id(&task.id)),
-        ("com.docker.swarm.task.name", task_name.as_str()),
-        // The agent drains the task, so the engine must not wait again.
-        (DRAIN_LABEL, "0s"),
-    ]);
-    let mut labels = json!(labels);
-    if let Some(pattern) = given[ALIAS_LABEL].as_str() {
-        labels[ALIAS_LABEL] = expand_alias(state, pattern, task).into();
-        labels["com.docker.compose.container-number"] = task.slot.max(1).to_string().into();
+    let name = short_name.unwrap_or(&service.name);
+    let mut labels = BTreeMap::from([("berth.service".to_owned(), name.to_owned())]);
+    labels.extend(given.clone());
+    let mut set = |name: &str, value: &str| labels.insert(name.to_owned(), value.to_owned());
+    set("com.docker.swarm.node.id", &task.host);
+    set("com.docker.swarm.service.id", &service.id);
+    set("com.docker.swarm.service.name", &service.name);
+    set("com.docker.swarm.task", "");
+    set("com.docker.swarm.task.id", swarm_id(&task.id));
+    set("com.docker.swarm.task.name", &task.name(&service.name));
+    // The agent drains the task, so the engine must not wait again.
+    set(DRAIN_LABEL, "0s");
+    if let Some(pattern) = given.get(ALIAS_LABEL) {
+        set(ALIAS_LABEL, &expand_alias(state, pattern, task));
+        set("com.docker.compose.container-number", &task.slot.max(1).to_string());
     }
     labels
 }
 
-fn exposed_ports(spec: &TaskSpec) -> Value {
-    let host_targets = spec.host_ports.iter().map(|port| (port.target, port.protocol));
-    let targets = spec.ingress_targets.iter().copied().chain(host_targets);
-    targets
-        .map(|(port, protocol)| (port_key(port, protocol), json!({})))
-        .collect()
-}
-
-fn port_bindings(spec: &TaskSpec) -> BTreeMap<String, Vec<Value>> {
-    let mut bindings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for port in &spec.host_ports {
-        let published = match port.published {
-            0 => String::new(),
-            fixed => fixed.to_string(),
-        };
-        let of_target = bindings.entry(port_key(port.target, port.protocol)).or_default();
-        of_target.push(json!({ "HostPort": published }));
+fn add_networks_and_ports(spec: &TaskSpec, request: &mut CreateRequest) {
+    request.host_config.network_mode.clone_from(&spec.network_mode);
+    // The service's names belong to its balancer, which leaves out tasks that start or drain.
+    let endpoint = |id: &String| (id.clone(), Some(EndpointSettings::default()));
+    request.networking_config.endpoints_config = spec.overlays.keys().map(endpoint).collect();
+    for &(port, protocol) in &spec.ingress_targets {
+        request.config.exposed_ports.insert(port_key(port, protocol), Empty);
     }
-    bindings
+    for port in &spec.host_ports {
+        let (target, mut binding) = (port_key(port.target, port.protocol), PortBinding::default());
+        if port.published != 0 {
+            binding.host_port = port.published.to_string();
+        }
+        request.config.exposed_ports.insert(target.clone(), Empty);
+        let of_target = request.host_config.port_bindings.entry(target).or_default();
+        of_target.get_or_insert_default().push(binding);
+    }
 }
 
-/// The service's names belong to its balancer, which leaves out tasks that start or drain.
-fn endpoints(spec: &TaskSpec) -> Value {
-    spec.overlays.keys().map(|id| (id.as_str(), json!({}))).collect()
-}
-
-fn mounts(spec: &TaskSpec, given: &Value, files_dir: &str) -> Vec<Value> {
-    let files = spec.files.iter().enumerate().map(|(number, file)| {
-        json!({ "Type": "bind", "Source": format!("{files_dir}/{number}"), "Target": file.path, "ReadOnly": true })
+fn mounts(spec: &TaskSpec, given: Vec<Mount>, files_dir: &str) -> Vec<Mount> {
+    let files = spec.files.iter().enumerate().map(|(number, file)| Mount {
+        kind: "bind".to_owned(),
+        source: format!("{files_dir}/{number}"),
+        target: file.path.clone(),
+        read_only: true,
+        ..Mount::default()
     });
-    items(given).iter().cloned().chain(files).collect()
+    given.into_iter().chain(files).collect()
 }
 
 /// Converts lines of a hosts file to the engine's `NAME:ADDRESS`.
-fn extra_hosts(lines: &Value) -> Vec<String> {
+fn extra_hosts(lines: &[String]) -> Vec<String> {
     let mut hosts = Vec::new();
-    for line in texts(lines) {
+    for line in lines {
         let mut tokens = line.split_whitespace();
         let address = tokens.next().unwrap_or_default();
         hosts.extend(tokens.map(|name| format!("{name}:{address}")));
@@ -146,26 +105,25 @@ fn extra_hosts(lines: &Value) -> Vec<String> {
     hosts
 }
 
-fn security_options(privileges: &Value) -> Vec<String> {
-    let selinux = &privileges["SELinuxContext"];
+fn security_options(privileges: &Privileges) -> Vec<String> {
+    let selinux = &privileges.selinux;
     let switches = [
-        (flag(&privileges["NoNewPrivileges"]), "no-new-privileges"),
-        (privileges["Seccomp"]["Mode"] == "unconfined", "seccomp=unconfined"),
-        (privileges["AppArmor"]["Mode"] == "disabled", "apparmor=unconfined"),
-        (flag(&selinux["Disable"]), "label=disable"),
+        (privileges.no_new_privileges, "no-new-privileges"),
+        (privileges.seccomp.mode == "unconfined", "seccomp=unconfined"),
+        (privileges.apparmor.mode == "disabled", "apparmor=unconfined"),
+        (selinux.disable, "label=disable"),
     ];
     let enabled = switches.into_iter().filter(|(is_set, _)| *is_set);
     let mut options: Vec<String> = enabled.map(|(_, option)| option.to_owned()).collect();
-    if !flag(&selinux["Disable"]) {
-        options.extend(entries(selinux).map(|(part, value)| format!("label={}:{value}", part.to_lowercase())));
-    }
+    let values = [&selinux.level, &selinux.role, &selinux.kind, &selinux.user];
+    let parts = ["level", "role", "type", "user"].into_iter().zip(values);
+    let given = parts.filter(|(_, value)| !selinux.disable && !value.is_empty());
+    options.extend(given.map(|(part, value)| format!("label={part}:{value}")));
     options
 }
 
 #[cfg(test)]
 mod tests {
-    use berth_wire::docker::CreateRequest;
-
     use super::*;
     use crate::services::parse::tests::{cluster, deploy, set, spec_with, spec_with_options, task};
 

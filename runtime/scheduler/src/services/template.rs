@@ -1,7 +1,9 @@
 //! Swarm's placeholders, such as `{{.Task.Slot}}`. Of Go's templates, only fields, label lookups and the escape
 //! `{{"{{"}}` are supported.
 
-use serde_json::Value;
+use std::collections::BTreeMap;
+
+use berth_wire::docker::service::ContainerSpec;
 
 use super::{ID_LEN, Service, ServiceError, Task, error, swarm_id};
 use crate::model::State;
@@ -16,7 +18,7 @@ const ESCAPE: &str = r#""{{""#;
 pub(super) struct Context<'a> {
     service_id: &'a str,
     service_name: &'a str,
-    labels: &'a Value,
+    labels: &'a BTreeMap<String, String>,
     host_id: &'a str,
     host_name: &'a str,
     architecture: &'a str,
@@ -32,10 +34,11 @@ pub(crate) fn expand(text: &str, state: &State, service: &Service, task: &Task, 
 }
 
 /// Whether a template of a valid `ContainerSpec` has an escape.
-pub(super) fn has_escape(container: &Value) -> bool {
-    let mut is_found = false;
-    for_each_template(&mut container.clone(), &mut |_, value| {
-        is_found |= value.as_str().is_some_and(|text| text.contains(ESCAPE));
+pub(super) fn has_escape(container: &ContainerSpec) -> bool {
+    let mut is_found = container.env.iter().any(|variable| variable.contains(ESCAPE));
+    container.clone().map_templates(|_, text| {
+        is_found |= text.contains(ESCAPE);
+        String::new()
     });
     is_found
 }
@@ -46,7 +49,7 @@ impl<'a> Context<'a> {
         Self {
             service_id: &service.id,
             service_name: &service.name,
-            labels: &service.current.spec["Labels"],
+            labels: &service.current.spec.labels,
             host_id: host,
             host_name: state.host_name(host),
             // Hosts report `GOARCH` names, while Swarm shows `uname` names.
@@ -62,7 +65,7 @@ impl<'a> Context<'a> {
     }
 
     /// A typical task of a service that may not exist yet, to validate its spec.
-    pub(super) fn sample(name: &'a str, labels: &'a Value) -> Self {
+    pub(super) fn sample(name: &'a str, labels: &'a BTreeMap<String, String>) -> Self {
         let id = &"0123456789abcdef0123456789abcdef"[..ID_LEN];
         let service_name = if name.is_empty() { "service" } else { name };
         Self {
@@ -79,23 +82,14 @@ impl<'a> Context<'a> {
     }
 
     /// Expands all templates of a `ContainerSpec`. Leaves invalid ones as they are, and returns the first error.
-    pub(super) fn expand_container(&self, container: &mut Value) -> Option<ServiceError> {
+    pub(super) fn expand_container(&self, container: &mut ContainerSpec) -> Option<ServiceError> {
         let mut first_error = None;
-        for_each_template(container, &mut |field, value| {
-            let Value::String(text) = value else { return };
-            // A variable's name is not a template.
-            let start = if field == "Env" {
-                text.find('=').unwrap_or(text.len())
-            } else {
-                0
-            };
-            match self.expand(&text[start..]) {
-                Ok(expanded) => text.replace_range(start.., &expanded),
-                Err(reason) => {
-                    let message = format!("invalid template in TaskTemplate.ContainerSpec.{field}: {reason}");
-                    first_error.get_or_insert(error(400, message));
-                }
-            }
+        container.map_templates(|field, text| {
+            self.expand(text).unwrap_or_else(|reason| {
+                let message = format!("invalid template in TaskTemplate.ContainerSpec.{field}: {reason}");
+                first_error.get_or_insert(error(400, message));
+                text.to_owned()
+            })
         });
         first_error
     }
@@ -129,7 +123,7 @@ impl<'a> Context<'a> {
     }
 
     fn label(&self, name: &str) -> Result<&str, String> {
-        let value = self.labels[name].as_str().unwrap_or_default();
+        let value = self.labels.get(name).map_or("", String::as_str);
         if value.len() > MAX_LABEL_BYTES {
             return Err(format!("label {name:?} is longer than {MAX_LABEL_BYTES} bytes"));
         }
@@ -149,30 +143,6 @@ fn label_name(action: &str) -> Option<&str> {
         let name = quoted.strip_prefix(quote)?.strip_suffix(quote)?;
         (!name.contains([quote, '\\'])).then_some(name)
     })
-}
-
-/// Visits each value of a `ContainerSpec` that Swarm expands, with the name of its top-level field.
-fn for_each_template(container: &mut Value, visit: &mut dyn FnMut(&str, &mut Value)) {
-    let mut visit_at = |field: &str, parent: &mut Value, pointer: &str| match parent.pointer_mut(pointer) {
-        Some(Value::Array(list)) => list.iter_mut().for_each(|value| visit(field, value)),
-        Some(Value::Object(map)) => map.values_mut().for_each(|value| visit(field, value)),
-        Some(value) => visit(field, value),
-        None => {}
-    };
-    visit_at("Hostname", container, "/Hostname");
-    visit_at("Env", container, "/Env");
-    if let Some(Value::Array(mounts)) = container.get_mut("Mounts") {
-        for mount in mounts {
-            for pointer in [
-                "/Source",
-                "/Target",
-                "/VolumeOptions/Labels",
-                "/VolumeOptions/DriverConfig/Options",
-            ] {
-                visit_at("Mounts", mount, pointer);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -210,7 +180,7 @@ mod tests {
 
     #[test]
     fn refuses_other_actions() {
-        let labels = json!({ "long": "x".repeat(MAX_LABEL_BYTES + 1) });
+        let labels = BTreeMap::from([("long".to_owned(), "x".repeat(MAX_LABEL_BYTES + 1))]);
         for text in [
             "{{}}",
             "{{.Task.Slot",

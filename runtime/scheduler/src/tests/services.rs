@@ -54,7 +54,7 @@ impl Web {
         let mut spec = ParsedSpec {
             name: "web".to_owned(),
             image: "v1".to_owned(),
-            spec: json!({}),
+            spec: json!({}).try_into().unwrap(),
             settings: Settings {
                 replicas: Some(3),
                 update: policy,

@@ -70,7 +70,7 @@ pub(super) async fn resolve(
         },
         Err(error) => error.to_string(),
     };
-    if service.is_some_and(|service| service.current.spec["TaskTemplate"]["ContainerSpec"]["Image"] == name) {
+    if service.is_some_and(|service| service.container().image == name) {
         return Ok(Images::default());
     }
     Err(ClusterError::NotFound(format!("No such image: {name}: {cause}")))

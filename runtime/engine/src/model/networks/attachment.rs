@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use berth_plan::checks::is_network_alias;
 use berth_wire::docker::{CreateRequest, EndpointSettings};
 
 use super::{Network, Networks, find_pseudo_network, ipv6_network_address};
@@ -10,9 +11,6 @@ use crate::model::network_failure::NetworkFailure;
 
 /// Limit on a container's aliases per network.
 const MAX_ALIASES: usize = 64;
-
-/// Length limit of a DNS name.
-const MAX_NAME_BYTES: usize = 253;
 
 /// Prefix of Docker's endpoint driver options. Berth does not implement them and rejects them, because
 /// ignoring them would silently differ from Docker.
@@ -134,7 +132,7 @@ impl ContainerLink {
         let name = name.strip_prefix('/').unwrap_or(name);
         // Also accept the form shown by `docker inspect`, `/db:/web/db`, where the alias is the last path component.
         let alias = alias.rsplit('/').next().unwrap_or(alias);
-        if name.is_empty() || !is_valid_name(alias) {
+        if name.is_empty() || !is_network_alias(alias) {
             return Err(NetworkFailure::Invalid {
                 option: "link",
                 value: link.to_owned(),
@@ -157,7 +155,7 @@ fn validate_aliases(requested: &[String]) -> Result<Vec<String>, NetworkFailure>
     if requested.len() > MAX_ALIASES {
         return Err(NetworkFailure::Refused("too many aliases: the limit is 64"));
     }
-    match requested.iter().find(|alias| !is_valid_name(alias)) {
+    match requested.iter().find(|alias| !is_network_alias(alias)) {
         Some(alias) => Err(NetworkFailure::Invalid {
             option: "alias",
             value: alias.clone(),
@@ -165,12 +163,6 @@ fn validate_aliases(requested: &[String]) -> Result<Vec<String>, NetworkFailure>
         }),
         None => Ok(requested.to_vec()),
     }
-}
-
-/// Whether a name is valid in a hosts file and in DNS.
-fn is_valid_name(text: &str) -> bool {
-    let letter = |letter: char| !letter.is_whitespace() && !letter.is_control() && !"#/:".contains(letter);
-    (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(letter)
 }
 
 fn parse_address<T: std::str::FromStr>(option: &'static str, text: &str) -> Result<Option<T>, NetworkFailure> {

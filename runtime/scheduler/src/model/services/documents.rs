@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use berth_wire::docker::service::{ContainerSpec, ServiceSpec};
+use berth_wire::verbatim::Verbatim;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::spec::{Port, Settings, TaskSpec, UpdatePolicy};
 use super::swarm_id;
@@ -36,6 +37,12 @@ pub struct Service {
 }
 
 impl Service {
+    /// The container of the current spec.
+    #[must_use]
+    pub fn container(&self) -> &ContainerSpec {
+        &self.current.spec.task_template.container_spec
+    }
+
     /// Whether the service only waits for its tasks to be removed.
     #[must_use]
     pub fn is_removed(&self) -> bool {
@@ -77,7 +84,7 @@ pub enum Change {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployment {
     /// Docker's `ServiceSpec` as sent, with `Mode` filled in and overlays as IDs.
-    pub spec: Value,
+    pub spec: Verbatim<ServiceSpec>,
     /// Its settings.
     pub settings: Settings,
     /// The ID of its [`Revision`].

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::Reserved;
+use berth_wire::docker::service::TaskTemplate;
 use berth_wire::network::Transport;
+use berth_wire::verbatim::Verbatim;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// The part of a spec that can change without replacing tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,7 +127,7 @@ pub type Port = berth_wire::network::IngressPort;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     /// Docker's `TaskTemplate`, normalized, without `Placement`, `RestartPolicy` and `Networks`.
-    pub template: Value,
+    pub template: Verbatim<TaskTemplate>,
     /// The service's aliases in each of its overlays, by overlay ID.
     pub overlays: BTreeMap<String, Vec<String>>,
     /// The container's first network, which has its default route: an overlay's ID, `bridge` or `host`.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::labels::has_label;
+
 use crate::services::{Service, ServiceError, error};
 
 /// The values of each filter. An object must match one value of every filter, and all values of `label`.
@@ -26,11 +28,6 @@ pub(super) fn passes(filters: &Filters, name: &str, is_match: impl Fn(&str) -> b
 
 /// Whether the service has each `NAME` or `NAME=VALUE` of the filter `label`.
 pub(super) fn has_labels(filters: &Filters, service: &Service) -> bool {
-    let labels = &service.current.spec["Labels"];
-    values(filters, "label")
-        .iter()
-        .all(|label| match label.split_once('=') {
-            Some((name, value)) => labels[name] == value,
-            None => labels.get(label).is_some(),
-        })
+    let labels = &service.current.spec.labels;
+    values(filters, "label").iter().all(|label| has_label(labels, label))
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::model::State;
 use crate::services::constraints::count_slots;
-use crate::services::parse::json::{texts, without_nulls};
+use crate::services::parse::json::without_nulls;
 use crate::services::{Change, Phase, Service, ServiceStatus, TaskRef};
 
 /// A service's `UpdateStatus`. It never shows an earlier generation, since `completed` ends the client's wait.
@@ -84,7 +84,10 @@ pub(crate) fn failure_message(service: &Service, status: Option<&ServiceStatus>)
 
 /// Why a global service has no slot.
 pub(crate) fn no_host_message(service: &Service) -> String {
-    let constraints = texts(&service.current.spec["TaskTemplate"]["Placement"]["Constraints"]);
-    let requirements: Vec<&str> = constraints.chain(["the image's architecture"]).collect();
+    let constraints = service.current.spec.task_template.placement.constraints.iter();
+    let requirements: Vec<&str> = constraints
+        .map(String::as_str)
+        .chain(["the image's architecture"])
+        .collect();
     format!("no suitable node (no active host has {})", requirements.join(" and "))
 }

@@ -153,13 +153,13 @@ fn task_spec(state: &State, service: &str, revision: &str) -> Value {
     let template = state
         .services
         .revision(revision)
-        .and_then(|revision| revision.spec.template.as_object());
+        .and_then(|revision| revision.spec.template.json().as_object());
     let mut spec = template.cloned().unwrap_or_default();
     // Docker's client dereferences the container spec without a check.
     spec.entry("ContainerSpec").or_insert_with(|| json!({}));
     spec.entry("ForceUpdate").or_insert_with(|| json!(0));
     if let Some(service) = state.services.all.get(service) {
-        let current = &service.current.spec["TaskTemplate"];
+        let current = &service.current.spec.json()["TaskTemplate"];
         spec.extend(SERVICE_FIELDS.map(|name| (name.to_owned(), current[name].clone())));
     }
     without_nulls(Value::Object(spec))

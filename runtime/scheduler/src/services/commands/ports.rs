@@ -94,7 +94,7 @@ pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result
         }
     }
     // The engine takes any port of a range that is free, as the peer port is on a gateway.
-    let options = Options::parse(&task.template["ContainerSpec"])?;
+    let options = Options::parse(&task.template.container_spec)?;
     owners.retain(|_, owner| matches!(owner, Owner::Store | Owner::Grants | Owner::Host(_)));
     for (range, protocol) in options.port_ranges() {
         for (&(number, transport), owner) in &owners {

@@ -1,93 +1,88 @@
-//! Refuses the process settings that every engine would refuse, so that the deploy fails instead of its tasks.
+//! Refuses the settings that every engine would refuse, so that the deploy fails instead of its tasks.
 
 use std::net::IpAddr;
 
+use berth_plan::checks::{self, LogOptionError, is_printable_token};
+use berth_wire::docker::HealthConfig;
+use berth_wire::docker::service::{ContainerSpec, Limits, LogDriver};
 use berth_wire::signal;
-use serde_json::Value;
 
-use super::field::{invalid, invalid_value};
-use super::json::{number, text, texts};
+use super::field::{invalid, invalid_value, unsupported};
 use crate::services::ServiceError;
-
-/// The kernel's limit. A longer hostname is refused.
-const MAX_HOSTNAME_BYTES: usize = 64;
-/// The engine's minimum for each time of a health check.
-const MIN_HEALTH_NANOS: u64 = 1_000_000;
-/// The engine's minimum for each resource limit, and its description.
-const MIN_LIMITS: [(&str, u64, &str); 2] = [("MemoryBytes", 6 << 20, "6 MiB"), ("NanoCPUs", 10_000_000, "0.01 CPUs")];
 
 /// The full path of a field of the `ContainerSpec`.
 pub(super) fn container_path(field: &str) -> String {
     format!("TaskTemplate.ContainerSpec.{field}")
 }
 
-pub(super) fn parse_image(container: &Value) -> Result<String, ServiceError> {
-    let image = text(&container["Image"]);
+pub(super) fn check_image(image: &str) -> Result<(), ServiceError> {
     if image.is_empty() {
         return Err(invalid(&container_path("Image"), "image reference must be provided"));
     }
-    check_each(
-        "Image",
-        [image],
-        is_image_reference,
-        "a repository with a tag or digest",
-    )?;
-    Ok(image.to_owned())
+    let expected = "a repository with a tag or digest";
+    check_each("Image", [image], is_image_reference, expected)
 }
 
-/// Checks a `ContainerSpec` without empty fields, whose templates are expanded.
-pub(super) fn check_container(container: &Value) -> Result<(), ServiceError> {
-    let field = |name: &str| container[name].as_str();
+/// Checks a `ContainerSpec` whose templates are expanded.
+pub(super) fn check_container(spec: &ContainerSpec) -> Result<(), ServiceError> {
+    let is_hostname = |name: &str| checks::validate_uts_name("Hostname", name).is_ok();
+    let is_directory = |path: &str| path.is_empty() || path.starts_with('/');
+    let is_signal = |name: &str| name.is_empty() || signal::number(name).is_some();
     let is_variable = |variable: &str| !variable.is_empty() && !variable.starts_with('=');
-    let is_signal = |name: &str| signal::number(name).is_some();
-    check_each("Hostname", field("Hostname"), is_hostname, "a name of at most 64 bytes")?;
-    check_each("Dir", field("Dir"), |path| path.starts_with('/'), "an absolute path")?;
-    check_each("StopSignal", field("StopSignal"), is_signal, "a signal")?;
-    check_each("Env", texts(&container["Env"]), is_variable, "NAME=VALUE")?;
-    check_each("Hosts", texts(&container["Hosts"]), is_hosts_line, "ADDRESS NAME...")?;
-    let dns = |name: &str| texts(&container["DNSConfig"][name]);
-    check_each("DNSConfig.Nameservers", dns("Nameservers"), is_address, "an IP address")?;
-    check_each("DNSConfig.Search", dns("Search"), is_token, "one domain")?;
-    check_each("DNSConfig.Options", dns("Options"), is_token, "one option")?;
-    check_health_check(&container["Healthcheck"])
+    let is_address = |address: &str| address.parse::<IpAddr>().is_ok();
+    check_each("Hostname", [&spec.hostname], is_hostname, "a name of at most 64 bytes")?;
+    check_each("Dir", [&spec.dir], is_directory, "an absolute path")?;
+    check_each("StopSignal", [&spec.stop_signal], is_signal, "a signal")?;
+    check_each("Env", &spec.env, is_variable, "NAME=VALUE")?;
+    check_each("Hosts", &spec.hosts, is_hosts_line, "ADDRESS NAME...")?;
+    let dns = &spec.dns_config;
+    let [servers, search, options] = [&dns.nameservers, &dns.search, &dns.options].map(|list| list.iter().flatten());
+    check_each("DNSConfig.Nameservers", servers, is_address, "an IP address")?;
+    check_each("DNSConfig.Search", search, is_printable_token, "one domain")?;
+    check_each("DNSConfig.Options", options, is_printable_token, "one option")?;
+    spec.healthcheck.iter().try_for_each(check_health_check)
 }
 
-fn check_health_check(health: &Value) -> Result<(), ServiceError> {
-    for name in ["Interval", "Timeout", "StartPeriod", "StartInterval"] {
-        if (1..MIN_HEALTH_NANOS).contains(&number(&health[name])) {
-            let path = container_path(&format!("Healthcheck.{name}"));
-            return Err(invalid(&path, "cannot be less than 1ms"));
-        }
+fn check_health_check(health: &HealthConfig) -> Result<(), ServiceError> {
+    if let Some(name) = checks::too_short_health_time(health) {
+        let path = container_path(&format!("Healthcheck.{name}"));
+        return Err(invalid(&path, "cannot be less than 1ms"));
     }
-    let kind = texts(&health["Test"]).next();
-    let is_known = |kind: &str| ["NONE", "CMD", "CMD-SHELL"].contains(&kind);
+    let kind = health.test.first();
+    let is_known = |kind: &str| checks::HEALTH_TEST_KINDS.contains(&kind);
     check_each("Healthcheck.Test", kind, is_known, "NONE, CMD or CMD-SHELL first")
 }
 
-pub(super) fn check_resource_limits(limits: &Value) -> Result<(), ServiceError> {
-    for (name, min, description) in MIN_LIMITS {
-        if (1..min).contains(&number(&limits[name])) {
-            let path = format!("TaskTemplate.Resources.Limits.{name}");
-            return Err(invalid(&path, &format!("must be at least {description}")));
-        }
+pub(super) fn check_resource_limits(limits: &Limits) -> Result<(), ServiceError> {
+    let refuse = |name: &str, reason| Err(invalid(&format!("TaskTemplate.Resources.Limits.{name}"), reason));
+    if (1..checks::MIN_MEMORY).contains(&limits.memory_bytes.unsigned_abs()) {
+        return refuse("MemoryBytes", "must be at least 6 MiB");
+    }
+    if (1..checks::MIN_NANO_CPUS).contains(&limits.nano_cpus) {
+        return refuse("NanoCPUs", "must be at least 0.01 CPUs");
     }
     Ok(())
 }
 
-fn check_each<'a>(
+pub(super) fn check_log_options(driver: &LogDriver) -> Result<(), ServiceError> {
+    driver.options.iter().try_for_each(|(name, value)| {
+        let path = format!("TaskTemplate.LogDriver.Options.{name}");
+        checks::check_log_option(&driver.name, name, value).map_err(|error| match error {
+            LogOptionError::Unknown => unsupported(&path),
+            LogOptionError::Invalid(expected, _) => invalid_value(&path, value, &format!("expected {expected}")),
+        })
+    })
+}
+
+fn check_each(
     field: &str,
-    values: impl IntoIterator<Item = &'a str>,
+    values: impl IntoIterator<Item = impl AsRef<str>>,
     is_valid: fn(&str) -> bool,
     expected: &str,
 ) -> Result<(), ServiceError> {
-    match values.into_iter().find(|value| !is_valid(value)) {
-        Some(value) => Err(invalid_value(
-            &container_path(field),
-            value,
-            &format!("expected {expected}"),
-        )),
-        None => Ok(()),
-    }
+    let refuse = |value: &str| invalid_value(&container_path(field), value, &format!("expected {expected}"));
+    let invalid = values.into_iter().find(|value| !is_valid(value.as_ref()));
+    invalid.map_or(Ok(()), |value| Err(refuse(value.as_ref())))
 }
 
 /// Whether `name` has only ASCII letters, digits and characters of `punctuation`.
@@ -100,23 +95,10 @@ fn is_image_reference(image: &str) -> bool {
     is_alphanumeric_or(image, "-._/:@+[]") && image.split('/').all(|part| !part.is_empty() && !part.starts_with('.'))
 }
 
-fn is_hostname(name: &str) -> bool {
-    name.len() <= MAX_HOSTNAME_BYTES && is_alphanumeric_or(name, "-._")
-}
-
-fn is_address(address: &str) -> bool {
-    address.parse::<IpAddr>().is_ok()
-}
-
-fn is_token(token: &str) -> bool {
-    !token.is_empty() && !token.contains(|letter: char| letter.is_whitespace() || letter.is_control())
-}
-
 fn is_hosts_line(line: &str) -> bool {
     let Some((address, names)) = line.trim().split_once(char::is_whitespace) else {
         return false;
     };
-    let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let is_name = |name: &str| is_token(name) && !name.contains(['#', ':', '=']);
-    (address == "host-gateway" || is_address(bare.unwrap_or(address))) && names.split_whitespace().all(is_name)
+    let is_valid = |name: &str| checks::parse_extra_hosts(&[format!("{name}:{address}")]).is_ok();
+    !names.contains([':', '=']) && names.split_whitespace().all(is_valid)
 }

@@ -1,104 +1,75 @@
 //! Checks JSON against the type of a field, and reports errors by the field's path.
 
+use berth_wire::docker::service::Field;
 use serde_json::{Map, Value};
 
 use crate::services::{ServiceError, error};
 
-/// The type of a field. It admits only what Docker's clients can decode, since one spec that they cannot decode
-/// would break every list of services.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Field {
-    Flag,
-    Text,
-    /// An integer from 0 to this maximum.
-    Unsigned(u64),
-    /// An integer in this inclusive range.
-    Signed(i64, i64),
-    /// An unsigned integer whose default is filled in, because Go would send an absent one back as 0.
-    Defaulted {
-        default: u64,
-        max: u64,
-    },
-    /// A number from 0 to 1.
-    Ratio,
-    /// The supported values, and those that only Swarm has. The first is the default, which is filled in unless empty.
-    Choice(&'static [&'static str], &'static [&'static str]),
-    /// The name of a plugin, of which only these are supported.
-    Plugin(&'static [&'static str]),
-    /// Strings under keys of the user's choice.
-    TextMap,
-    List(&'static Field),
-    /// Other fields than these are unsupported, unless they are empty.
-    Object(&'static [(&'static str, Field)]),
+/// Checks a value, and returns it in the table's spelling, without null and unknown fields.
+pub(super) fn normalize(field: Field, path: &str, value: &Value) -> Result<Value, ServiceError> {
+    let expected = |what: &str| invalid(path, &format!("expected {what}"));
+    let require = |is_valid: bool, what: &str| {
+        if is_valid {
+            Ok(value.clone())
+        } else {
+            Err(expected(what))
+        }
+    };
+    let string = || value.as_str().ok_or_else(|| expected("a string"));
+    let object = || value.as_object().ok_or_else(|| expected("an object"));
+    match field {
+        Field::Flag => require(value.is_boolean(), "true or false"),
+        Field::Text => require(!string()?.contains('\0'), "a string without NUL bytes"),
+        Field::Unsigned(max) | Field::Defaulted { max, .. } => {
+            let is_valid = value.as_u64().is_some_and(|number| number <= max);
+            require(is_valid, &format!("an integer from 0 to {max}"))
+        }
+        Field::Signed(min, max) => {
+            let is_valid = value.as_i64().is_some_and(|number| (min..=max).contains(&number));
+            require(is_valid, &format!("an integer from {min} to {max}"))
+        }
+        Field::Ratio => {
+            let is_valid = value.as_f64().is_some_and(|ratio| (0.0..=1.0).contains(&ratio));
+            require(is_valid, "a number from 0 to 1")
+        }
+        Field::Choice(supported, others) => normalize_choice(path, string()?, supported, others),
+        Field::Plugin(supported) => match string()? {
+            name if name.is_empty() || supported.contains(&name) => Ok(value.clone()),
+            name => Err(unsupported_value(path, name, supported)),
+        },
+        Field::TextMap => normalize_text_map(path, object()?),
+        Field::List(item) => {
+            let list = value.as_array().ok_or_else(|| expected("an array"))?;
+            list.iter().map(|value| normalize(*item, path, value)).collect()
+        }
+        Field::Object(fields) => normalize_object(path, object()?, fields),
+    }
 }
 
-impl Field {
-    /// Checks a value, and returns it in the table's spelling, without null and unknown fields.
-    pub(super) fn normalize(self, path: &str, value: &Value) -> Result<Value, ServiceError> {
-        let expected = |what: &str| invalid(path, &format!("expected {what}"));
-        let require = |is_valid: bool, what: &str| {
-            if is_valid {
-                Ok(value.clone())
-            } else {
-                Err(expected(what))
-            }
-        };
-        let string = || value.as_str().ok_or_else(|| expected("a string"));
-        let object = || value.as_object().ok_or_else(|| expected("an object"));
-        match self {
-            Self::Flag => require(value.is_boolean(), "true or false"),
-            Self::Text => require(!string()?.contains('\0'), "a string without NUL bytes"),
-            Self::Unsigned(max) | Self::Defaulted { max, .. } => {
-                let is_valid = value.as_u64().is_some_and(|number| number <= max);
-                require(is_valid, &format!("an integer from 0 to {max}"))
-            }
-            Self::Signed(min, max) => {
-                let is_valid = value.as_i64().is_some_and(|number| (min..=max).contains(&number));
-                require(is_valid, &format!("an integer from {min} to {max}"))
-            }
-            Self::Ratio => {
-                let is_valid = value.as_f64().is_some_and(|ratio| (0.0..=1.0).contains(&ratio));
-                require(is_valid, "a number from 0 to 1")
-            }
-            Self::Choice(supported, others) => normalize_choice(path, string()?, supported, others),
-            Self::Plugin(supported) => match string()? {
-                name if name.is_empty() || supported.contains(&name) => Ok(value.clone()),
-                name => Err(unsupported_value(path, name, supported)),
-            },
-            Self::TextMap => normalize_text_map(path, object()?),
-            Self::List(item) => {
-                let list = value.as_array().ok_or_else(|| expected("an array"))?;
-                list.iter().map(|value| item.normalize(path, value)).collect()
-            }
-            Self::Object(fields) => normalize_object(path, object()?, fields),
-        }
-    }
-
-    /// Removes the fields of a normalized value that mean the same when they are absent.
-    pub(super) fn prune(self, value: &mut Value) {
-        match (self, value) {
-            (Self::List(item), Value::Array(list)) => list.iter_mut().for_each(|value| item.prune(value)),
-            (Self::Object(fields), Value::Object(object)) => {
-                for (name, field) in fields {
-                    let Some(value) = object.get_mut(*name) else { continue };
-                    field.prune(value);
-                    if is_zero(value) && field.default_value().is_none() {
-                        object.remove(*name);
-                    }
+/// Removes the fields of a normalized value that mean the same when they are absent.
+pub(super) fn prune(field: Field, value: &mut Value) {
+    match (field, value) {
+        (Field::List(item), Value::Array(list)) => list.iter_mut().for_each(|value| prune(*item, value)),
+        (Field::Object(fields), Value::Object(object)) => {
+            for &(name, field) in fields {
+                let Some(value) = object.get_mut(name) else { continue };
+                prune(field, value);
+                if is_zero(value) && default_value(field).is_none() {
+                    object.remove(name);
                 }
             }
-            (_, _) => {}
         }
+        (_, _) => {}
     }
+}
 
-    fn default_value(self) -> Option<Value> {
-        if let Self::Defaulted { default, .. } = self {
-            Some(default.into())
-        } else if let Self::Choice(&[first, ..], _) = self {
-            (!first.is_empty()).then(|| first.into())
-        } else {
-            None
-        }
+fn default_value(field: Field) -> Option<Value> {
+    if let Field::Defaulted { default, .. } = field {
+        Some(default.into())
+    } else if let Field::Choice(&[first, ..], _) = field {
+        (!first.is_empty()).then(|| first.into())
+    } else {
+        None
     }
 }
 
@@ -110,7 +81,10 @@ fn normalize_object(path: &str, sent: &Map<String, Value>, fields: &[(&str, Fiel
         match fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)) {
             Some(&(name, field)) => {
                 let path = format!("{path}{separator}{name}");
-                if object.insert(name.to_owned(), field.normalize(&path, value)?).is_some() {
+                if object
+                    .insert(name.to_owned(), normalize(field, &path, value)?)
+                    .is_some()
+                {
                     return Err(invalid(&path, "it is given twice"));
                 }
             }
@@ -119,7 +93,7 @@ fn normalize_object(path: &str, sent: &Map<String, Value>, fields: &[(&str, Fiel
         }
     }
     for &(name, field) in fields {
-        if let Some(default) = field.default_value() {
+        if let Some(default) = default_value(field) {
             object.entry(name).or_insert(default);
         }
     }

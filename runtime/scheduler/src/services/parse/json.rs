@@ -1,17 +1,9 @@
-//! Reads a spec whose types have been checked. As in Go, an absent field has its type's zero value.
+//! Reads and edits JSON that must keep its form. As in Go, an absent field has its type's zero value.
 
 use serde_json::Value;
 
 pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-pub(crate) fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_default()
-}
-
-pub(crate) fn flag(value: &Value) -> bool {
-    value.as_bool().unwrap_or_default()
 }
 
 pub(crate) fn items(list: &Value) -> &[Value] {
@@ -20,12 +12,6 @@ pub(crate) fn items(list: &Value) -> &[Value] {
 
 pub(crate) fn texts(list: &Value) -> impl Iterator<Item = &str> {
     items(list).iter().map(text)
-}
-
-/// The entries of a map of strings, such as labels.
-pub(crate) fn entries(map: &Value) -> impl Iterator<Item = (&str, &str)> {
-    let all = map.as_object().into_iter().flatten();
-    all.map(|(name, value)| (name.as_str(), text(value)))
 }
 
 /// The items of the list `name`. Unlike indexing, this does not add the field.

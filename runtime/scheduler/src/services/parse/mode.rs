@@ -1,10 +1,9 @@
 //! Reads a spec's mode and, for a job, its schedule.
 
-use serde_json::Value;
+use berth_wire::docker::service::{ServiceMode, ServiceSpec};
+use berth_wire::labels::CRON_LABEL;
 
 use super::field::{check_limit, invalid, invalid_value};
-use super::json::number;
-use super::labels::CRON_LABEL;
 use crate::services::cron::Schedule;
 use crate::services::{Job, ServiceError, Settings};
 
@@ -14,47 +13,42 @@ const MAX_REPLICAS: usize = 500;
 const MAX_COMPLETIONS: usize = 500;
 
 /// Gives the spec a mode and, unless that is global, its numbers. Docker's client requires them.
-pub(super) fn fill_in_mode(spec: &mut Value) -> Result<(), ServiceError> {
-    let mode = &mut spec["Mode"];
-    if mode.as_object().is_some_and(|modes| modes.len() > 1) {
+pub(super) fn fill_in_mode(mode: &mut ServiceMode) -> Result<(), ServiceError> {
+    let global_modes = mode.global.iter().chain(&mode.global_job).count();
+    if global_modes + mode.replicated.iter().len() + mode.replicated_job.iter().len() > 1 {
         return Err(invalid("Mode", "must specify only one service mode"));
     }
     let check = |what: &str, count: u64, max: usize| check_limit(what, count.try_into().unwrap_or(usize::MAX), max);
-    if let Some(job) = mode.get_mut("ReplicatedJob") {
-        let concurrent = fill_in(&mut job["MaxConcurrent"], 1);
-        let total = fill_in(&mut job["TotalCompletions"], concurrent);
+    if let Some(job) = &mut mode.replicated_job {
+        let concurrent = *job.max_concurrent.get_or_insert(1);
+        let total = *job.total_completions.get_or_insert(concurrent);
         check("completions of a job", total, MAX_COMPLETIONS)?;
-    } else if mode["Global"].is_null() && mode["GlobalJob"].is_null() {
-        let replicas = fill_in(&mut mode["Replicated"]["Replicas"], 1);
+    } else if global_modes == 0 {
+        let replicas = *mode.replicated.get_or_insert_default().replicas.get_or_insert(1);
         check("replicas", replicas, MAX_REPLICAS)?;
     }
     Ok(())
 }
 
-fn fill_in(field: &mut Value, default: u64) -> u64 {
-    let value = field.as_u64().unwrap_or(default);
-    *field = value.into();
-    value
-}
-
 /// The number of slots of a mode that is filled in; `None` if it is global.
-pub(super) fn slot_count(mode: &Value) -> Option<u64> {
-    let replicas = mode["Replicated"]["Replicas"].as_u64();
-    replicas.or(mode["ReplicatedJob"]["TotalCompletions"].as_u64())
+pub(super) fn slot_count(mode: &ServiceMode) -> Option<u64> {
+    let replicas = mode.replicated.as_ref().and_then(|mode| mode.replicas);
+    replicas.or_else(|| mode.replicated_job.as_ref()?.total_completions)
 }
 
-pub(super) fn parse_job(spec: &Value) -> Result<Option<Job>, ServiceError> {
-    let mode = spec["Mode"].get("ReplicatedJob").or(spec["Mode"].get("GlobalJob"));
-    let cron = spec["Labels"][CRON_LABEL].as_str();
+pub(super) fn parse_job(spec: &ServiceSpec) -> Result<Option<Job>, ServiceError> {
+    let replicated = spec.mode.replicated_job.as_ref();
+    let is_job = replicated.is_some() || spec.mode.global_job.is_some();
+    let cron = spec.labels.get(CRON_LABEL);
     if let Some(cron) = cron {
         Schedule::parse(cron).map_err(|reason| invalid_value(CRON_LABEL, cron, &reason))?;
-        if mode.is_none() {
+        if !is_job {
             return Err(invalid_value(CRON_LABEL, cron, "it needs a job mode"));
         }
     }
-    Ok(mode.map(|mode| Job {
-        max_concurrent: number(&mode["MaxConcurrent"]),
-        cron: cron.map(str::to_owned),
+    Ok(is_job.then(|| Job {
+        max_concurrent: replicated.and_then(|job| job.max_concurrent).unwrap_or(0),
+        cron: cron.cloned(),
     }))
 }
 

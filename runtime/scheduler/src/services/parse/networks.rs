@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_plan::checks::is_network_alias;
+use berth_wire::docker::service::{Attachment, EndpointSpec, PortConfig};
 use berth_wire::network::Transport;
 use serde_json::Value;
 
 use super::field::{check_limit, invalid, invalid_value};
-use super::json::{items, items_mut, number, remove, text, texts};
+use super::json::{items, items_mut, remove};
 use crate::model::State;
 use crate::services::{Port, ServiceError, error};
 
@@ -16,8 +18,6 @@ const MAX_NETWORKS: usize = 16;
 const MAX_PORTS: usize = 256;
 /// The engine's limit per network, less one for the service's name. More are refused.
 const MAX_ALIASES: usize = 63;
-/// The length of a DNS name. A longer alias is refused.
-const MAX_ALIAS_BYTES: usize = 253;
 
 const HOST: &str = "host";
 const BRIDGE: &str = "bridge";
@@ -46,14 +46,14 @@ pub(crate) fn port_key(port: u16, protocol: Transport) -> String {
     }
 }
 
-pub(super) fn parse_endpoint(spec: &Value) -> Result<Endpoint, ServiceError> {
-    check_limit("ports", items(&spec["Ports"]).len(), MAX_PORTS)?;
+pub(super) fn parse_endpoint(spec: &EndpointSpec) -> Result<Endpoint, ServiceError> {
+    check_limit("ports", spec.ports.len(), MAX_PORTS)?;
     let (mut ingress, mut host_ports, mut published) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for entry in items(&spec["Ports"]) {
+    for entry in &spec.ports {
         let port = parse_port(entry)?;
         let is_fixed = port.published != 0;
         let key = port_key(if is_fixed { port.published } else { port.target }, port.protocol);
-        let ports = if entry["PublishMode"] == "host" {
+        let ports = if entry.publish_mode == "host" {
             &mut host_ports
         } else {
             &mut ingress
@@ -67,22 +67,21 @@ pub(super) fn parse_endpoint(spec: &Value) -> Result<Endpoint, ServiceError> {
         }
     }
     Ok(Endpoint {
-        is_dnsrr: spec["Mode"] == "dnsrr",
+        is_dnsrr: spec.mode.as_deref() == Some("dnsrr"),
         ingress: ingress.into_iter().collect(),
         host_ports: host_ports.into_iter().collect(),
     })
 }
 
-fn parse_port(entry: &Value) -> Result<Port, ServiceError> {
-    let [published, target] =
-        ["PublishedPort", "TargetPort"].map(|name| u16::try_from(number(&entry[name])).unwrap_or(0));
+fn parse_port(entry: &PortConfig) -> Result<Port, ServiceError> {
+    let [published, target] = [entry.published_port, entry.target_port].map(Option::unwrap_or_default);
     if target == 0 {
         return Err(invalid(
             "EndpointSpec.Ports.TargetPort",
             "expected a port from 1 to 65535",
         ));
     }
-    let protocol = if entry["Protocol"] == "udp" {
+    let protocol = if entry.protocol == "udp" {
         Transport::Udp
     } else {
         Transport::Tcp
@@ -94,25 +93,27 @@ fn parse_port(entry: &Value) -> Result<Port, ServiceError> {
     })
 }
 
-/// Rewrites each network in the spec to what identifies it on every host: an overlay's ID, `host` or `bridge`.
-pub(super) fn resolve_networks(
-    state: &State,
-    spec: &mut Value,
-    builtin: &BTreeMap<String, String>,
-) -> Result<Networks, ServiceError> {
-    // Before API 1.25, the networks were at the top level.
+/// Before API 1.25, the networks were at the top level.
+pub(super) fn move_legacy_networks(spec: &mut Value) {
     if let Some(legacy) = remove(spec, "Networks")
         && items(&spec["TaskTemplate"]["Networks"]).is_empty()
     {
         spec["TaskTemplate"]["Networks"] = legacy;
     }
-    let attachments = items_mut(&mut spec["TaskTemplate"], "Networks");
+}
+
+/// Rewrites each network in `template` to what identifies it on every host: an overlay's ID, `host` or `bridge`.
+pub(super) fn resolve_networks(
+    state: &State,
+    attachments: &[Attachment],
+    template: &mut Value,
+    builtin: &BTreeMap<String, String>,
+) -> Result<Networks, ServiceError> {
     let count = attachments.len();
     check_limit("networks", count, MAX_NETWORKS)?;
     let mut networks = Networks::default();
-    for attachment in attachments {
-        let reference = text(&attachment["Target"]);
-        let reference = builtin.get(reference).map_or(reference, String::as_str);
+    for (attachment, stored) in attachments.iter().zip(items_mut(template, "Networks")) {
+        let reference = builtin.get(&attachment.target).unwrap_or(&attachment.target).as_str();
         let refuse = |reason: &str| invalid_value("TaskTemplate.Networks.Target", reference, reason);
         let (target, is_duplicate) = match reference {
             "" => return Err(refuse("expected a network's name or ID")),
@@ -120,14 +121,14 @@ pub(super) fn resolve_networks(
             HOST => (HOST, networks.builtin.replace(HOST).is_some()),
             BRIDGE => (BRIDGE, networks.builtin.replace(BRIDGE).is_some()),
             _ => {
-                let (id, aliases) = (overlay_id(state, reference)?, parse_aliases(&attachment["Aliases"])?);
+                let (id, aliases) = (overlay_id(state, reference)?, parse_aliases(&attachment.aliases)?);
                 (id, networks.overlays.insert(id.to_owned(), aliases).is_some())
             }
         };
         if is_duplicate {
             return Err(refuse("duplicate network"));
         }
-        attachment["Target"] = target.into();
+        stored["Target"] = target.into();
     }
     Ok(networks)
 }
@@ -140,18 +141,15 @@ fn overlay_id<'a>(state: &'a State, reference: &str) -> Result<&'a str, ServiceE
     Ok(&overlay.id)
 }
 
-fn parse_aliases(list: &Value) -> Result<Vec<String>, ServiceError> {
-    let aliases: BTreeSet<&str> = texts(list).collect();
+fn parse_aliases(list: &[String]) -> Result<Vec<String>, ServiceError> {
+    let aliases: BTreeSet<&str> = list.iter().map(String::as_str).collect();
     check_limit("aliases in a network", aliases.len(), MAX_ALIASES)?;
-    let is_forbidden = |letter: char| letter.is_whitespace() || letter.is_control() || "#/:".contains(letter);
-    for alias in &aliases {
-        if !(1..=MAX_ALIAS_BYTES).contains(&alias.len()) || alias.contains(is_forbidden) {
-            return Err(invalid_value(
-                "TaskTemplate.Networks.Aliases",
-                alias,
-                "expected a DNS name",
-            ));
-        }
+    if let Some(alias) = aliases.iter().find(|alias| !is_network_alias(alias)) {
+        return Err(invalid_value(
+            "TaskTemplate.Networks.Aliases",
+            alias,
+            "expected a DNS name",
+        ));
     }
     Ok(aliases.into_iter().map(str::to_owned).collect())
 }

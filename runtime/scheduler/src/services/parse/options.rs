@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use berth_wire::docker::HostConfig;
+use berth_wire::docker::service::ContainerSpec;
+use berth_wire::labels::OPTIONS_LABEL;
 use serde_json::{Map, Value, json};
 
 use super::field::invalid;
 use super::json::{items, text, texts};
-use super::labels::OPTIONS_LABEL;
 use crate::services::ServiceError;
 
 /// The options that are not part of `HostConfig`.
@@ -21,8 +22,8 @@ pub(crate) struct Options(Map<String, Value>);
 
 impl Options {
     /// Reads the options of a `ContainerSpec`.
-    pub(crate) fn parse(container: &Value) -> Result<Self, ServiceError> {
-        let Some(label) = container["Labels"][OPTIONS_LABEL].as_str() else {
+    pub(crate) fn parse(container: &ContainerSpec) -> Result<Self, ServiceError> {
+        let Some(label) = container.labels.get(OPTIONS_LABEL) else {
             return Ok(Self::default());
         };
         let mut fields: Map<String, Value> = serde_json::from_str(label)

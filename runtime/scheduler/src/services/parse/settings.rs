@@ -1,11 +1,10 @@
 //! Reads a spec's placement, policies and `berth.` labels, with Swarm's defaults.
 
+use berth_wire::docker::service::{Preference, RestartConfig, ServiceSpec, UpdateConfig};
 use berth_wire::duration::nanoseconds;
-use serde_json::Value;
 
 use super::field::{check_limit, invalid, invalid_value};
-use super::json::{entries, items, number, text, texts};
-use super::labels::{check_labels, parse_shared_volumes};
+use super::labels::{Labels, check_labels, parse_shared_volumes};
 use super::mode::{parse_job, slot_count};
 use crate::services::constraints::parse_constraint;
 use crate::services::{FailureAction, Port, RestartCondition, RestartPolicy, ServiceError, Settings, UpdatePolicy};
@@ -15,8 +14,8 @@ const MAX_PREFERENCES: usize = 8;
 /// Each constraint is checked for each task. More are refused.
 const MAX_CONSTRAINTS: usize = 100;
 
-pub(crate) const DEFAULT_RESTART_DELAY_NANOS: u64 = 5_000_000_000;
-pub(crate) const DEFAULT_MONITOR_NANOS: u64 = 5_000_000_000;
+pub(crate) const DEFAULT_RESTART_DELAY_NANOS: i64 = 5_000_000_000;
+pub(crate) const DEFAULT_MONITOR_NANOS: i64 = 5_000_000_000;
 /// Long enough to copy a large image. After it, the deploy has failed.
 const DEFAULT_DEADLINE_MS: u64 = 600_000;
 
@@ -33,27 +32,30 @@ pub(crate) const DRAIN_LABEL: &str = "berth.drain";
 const DEADLINE_LABEL: &str = "berth.deadline";
 const STATELESS_LABEL: &str = "berth.stateless";
 
-pub(super) fn parse_settings(spec: &Value, ingress: Vec<Port>) -> Result<Settings, ServiceError> {
-    let (labels, template) = (&spec["Labels"], &spec["TaskTemplate"]);
-    let container_labels = &template["ContainerSpec"]["Labels"];
+pub(super) fn parse_settings(spec: &ServiceSpec, ingress: Vec<Port>) -> Result<Settings, ServiceError> {
+    let (labels, template) = (&spec.labels, &spec.task_template);
+    let container_labels = &template.container_spec.labels;
     check_labels(labels, container_labels)?;
     let job = parse_job(spec)?;
     if job.is_some() && !ingress.is_empty() {
         return Err(invalid("EndpointSpec.Ports", "a job cannot publish ingress ports"));
     }
-    let constraints = &template["Placement"]["Constraints"];
-    check_limit("constraints", items(constraints).len(), MAX_CONSTRAINTS)?;
-    let rollback = update_policy(&spec["RollbackConfig"]);
+    let constraints = &template.placement.constraints;
+    check_limit("constraints", constraints.len(), MAX_CONSTRAINTS)?;
+    let rollback = update_policy(&spec.rollback_config.clone().unwrap_or_default());
     if rollback.failure_action == FailureAction::Rollback {
         return Err(invalid("RollbackConfig.FailureAction", "expected pause or continue"));
     }
     let (min_drain_ms, max_drain_ms) = parse_drain(labels, container_labels)?;
     Ok(Settings {
-        replicas: slot_count(&spec["Mode"]),
-        constraints: texts(constraints).map(parse_constraint).collect::<Result<_, _>>()?,
-        max_per_host: number(&template["Placement"]["MaxReplicas"]),
-        restart: restart_policy(&template["RestartPolicy"]),
-        update: update_policy(&spec["UpdateConfig"]),
+        replicas: slot_count(&spec.mode),
+        constraints: constraints
+            .iter()
+            .map(|text| parse_constraint(text))
+            .collect::<Result<_, _>>()?,
+        max_per_host: template.placement.max_replicas.unwrap_or(0),
+        restart: restart_policy(&template.restart_policy),
+        update: update_policy(&spec.update_config.clone().unwrap_or_default()),
         rollback,
         ingress,
         is_stateless: parse_stateless(labels)?,
@@ -61,43 +63,43 @@ pub(super) fn parse_settings(spec: &Value, ingress: Vec<Port>) -> Result<Setting
         min_drain_ms,
         max_drain_ms,
         job,
-        spread_labels: parse_preferences(&template["Placement"]["Preferences"])?,
+        spread_labels: parse_preferences(&template.placement.preferences)?,
         shared_volumes: parse_shared_volumes(labels)?,
     })
 }
 
-fn restart_policy(policy: &Value) -> RestartPolicy {
+fn restart_policy(policy: &RestartConfig) -> RestartPolicy {
     RestartPolicy {
-        condition: match text(&policy["Condition"]) {
+        condition: match policy.condition.as_str() {
             "none" => RestartCondition::Never,
             "on-failure" => RestartCondition::OnFailure,
             _ => RestartCondition::Any,
         },
-        delay_ms: to_millis(policy["Delay"].as_u64().unwrap_or(DEFAULT_RESTART_DELAY_NANOS)),
-        max_attempts: number(&policy["MaxAttempts"]),
-        window_ms: to_millis(number(&policy["Window"])),
+        delay_ms: to_millis(policy.delay.unwrap_or(DEFAULT_RESTART_DELAY_NANOS)),
+        max_attempts: policy.max_attempts.and_then(|count| count.try_into().ok()).unwrap_or(0),
+        window_ms: to_millis(policy.window.unwrap_or(0)),
     }
 }
 
-fn update_policy(config: &Value) -> UpdatePolicy {
-    let monitor = config["Monitor"].as_u64().filter(|nanos| *nanos > 0);
+fn update_policy(config: &UpdateConfig) -> UpdatePolicy {
+    let monitor = config.monitor.filter(|nanos| *nanos > 0);
     UpdatePolicy {
-        parallelism: config["Parallelism"].as_u64().unwrap_or(1),
-        delay_ms: to_millis(number(&config["Delay"])),
+        parallelism: config.parallelism.unwrap_or(1),
+        delay_ms: to_millis(config.delay.unwrap_or(0)),
         monitor_ms: to_millis(monitor.unwrap_or(DEFAULT_MONITOR_NANOS)),
-        max_failure_ppm: config["MaxFailureRatio"].as_f64().map_or(0, to_parts_per_million),
-        failure_action: match text(&config["FailureAction"]) {
+        max_failure_ppm: config.max_failure_ratio.map_or(0, to_parts_per_million),
+        failure_action: match config.failure_action.as_deref().unwrap_or_default() {
             "continue" => FailureAction::Continue,
             "rollback" => FailureAction::Rollback,
             _ => FailureAction::Pause,
         },
-        starts_first: config["Order"] == "start-first",
+        starts_first: config.order.as_deref() == Some("start-first"),
     }
 }
 
-fn parse_preferences(list: &Value) -> Result<Vec<String>, ServiceError> {
-    check_limit("placement preferences", items(list).len(), MAX_PREFERENCES)?;
-    let descriptors = items(list).iter().map(|one| text(&one["Spread"]["SpreadDescriptor"]));
+fn parse_preferences(list: &[Preference]) -> Result<Vec<String>, ServiceError> {
+    check_limit("placement preferences", list.len(), MAX_PREFERENCES)?;
+    let descriptors = list.iter().map(|one| one.spread.descriptor.as_str());
     descriptors
         .filter(|one| !one.is_empty())
         .map(parse_spread_label)
@@ -113,14 +115,14 @@ fn parse_spread_label(descriptor: &str) -> Result<String, ServiceError> {
     label.ok_or_else(|| invalid_value("TaskTemplate.Placement.Preferences", descriptor, expected))
 }
 
-fn parse_stateless(labels: &Value) -> Result<bool, ServiceError> {
-    let label = labels[STATELESS_LABEL].as_str().unwrap_or("false");
+fn parse_stateless(labels: &Labels) -> Result<bool, ServiceError> {
+    let label = labels.get(STATELESS_LABEL).map_or("false", String::as_str);
     let parsed = label.to_ascii_lowercase().parse::<bool>();
     parsed.map_err(|_| invalid_value(STATELESS_LABEL, label, "expected true or false"))
 }
 
-fn parse_deadline(labels: &Value) -> Result<u64, ServiceError> {
-    let Some(label) = labels[DEADLINE_LABEL].as_str() else {
+fn parse_deadline(labels: &Labels) -> Result<u64, ServiceError> {
+    let Some(label) = labels.get(DEADLINE_LABEL) else {
         return Ok(DEFAULT_DEADLINE_MS);
     };
     let deadline = parse_millis(label).filter(|millis| *millis > 0);
@@ -128,9 +130,9 @@ fn parse_deadline(labels: &Value) -> Result<u64, ServiceError> {
 }
 
 /// The minimum and maximum drain time. Traefik sends requests until its next poll, however idle the task is now.
-fn parse_drain(labels: &Value, container_labels: &Value) -> Result<(u64, u64), ServiceError> {
-    let is_polled = entries(labels).any(|(name, _)| name.starts_with("traefik."));
-    let max = match labels[DRAIN_LABEL].as_str().or(container_labels[DRAIN_LABEL].as_str()) {
+fn parse_drain(labels: &Labels, container_labels: &Labels) -> Result<(u64, u64), ServiceError> {
+    let is_polled = labels.keys().any(|name| name.starts_with("traefik."));
+    let max = match labels.get(DRAIN_LABEL).or(container_labels.get(DRAIN_LABEL)) {
         Some(label) => parse_millis(label)
             .filter(|millis| *millis <= MAX_DRAIN_MS)
             .ok_or_else(|| invalid_value(DRAIN_LABEL, label, "expected a duration such as 5s, and at most 10m"))?,
@@ -141,12 +143,12 @@ fn parse_drain(labels: &Value, container_labels: &Value) -> Result<(u64, u64), S
 }
 
 fn parse_millis(duration: &str) -> Option<u64> {
-    u64::try_from(nanoseconds(duration)?).ok().map(to_millis)
+    nanoseconds(duration).filter(|nanos| *nanos >= 0).map(to_millis)
 }
 
 /// Rounds up, since 0 often has a meaning of its own.
-fn to_millis(nanos: u64) -> u64 {
-    nanos.div_ceil(1_000_000)
+fn to_millis(nanos: i64) -> u64 {
+    nanos.unsigned_abs().div_ceil(1_000_000)
 }
 
 #[allow(clippy::cast_possible_truncation, reason = "the schema limits the ratio to 1")]

@@ -277,7 +277,8 @@ fn volumes_on_a_directory_or_disk_of_the_host_are_local() {
         ("cifs", "//nas/a", "rw", 0),
     ] {
         let mount = volume_with(&json!({ "type": kind, "device": device, "o": flags }));
-        assert_eq!(super::mounts::local_volumes(&json!([mount])).len(), count, "{device}");
+        let mount = serde_json::from_value(mount).unwrap();
+        assert_eq!(super::mounts::local_volumes(&[mount]).len(), count, "{device}");
     }
 }
 
@@ -323,8 +324,11 @@ fn a_round_trip_through_a_client_changes_nothing() {
     let (before, after) = (parse(&sent).unwrap(), parse(&returned).unwrap());
     assert_eq!(before.task, after.task);
     assert_eq!(before.settings, after.settings);
-    assert_eq!(after.task.template["ContainerSpec"]["Labels"], json!({ "empty": "" }));
-    assert_eq!(parse(&before.spec).unwrap().spec, before.spec);
+    assert_eq!(
+        after.task.template.json()["ContainerSpec"]["Labels"],
+        json!({ "empty": "" })
+    );
+    assert_eq!(parse(before.spec.json()).unwrap().spec, before.spec);
 }
 
 #[test]
