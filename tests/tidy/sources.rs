@@ -7,6 +7,9 @@ use crate::{assert_no_violations, read_repository_file, repository_files, reposi
 /// Maximum number of lines in a source file, excluding tests.
 const MAX_FILE_LINES: usize = 800;
 
+/// Maximum number of indexes such as `value["Name"]` in the scheduler and the cluster, excluding tests.
+const MAX_JSON_INDEXES: usize = 150;
+
 fn rust_files() -> Vec<PathBuf> {
     repository_files()
         .into_iter()
@@ -202,4 +205,36 @@ fn no_debug_assertions_in_crates_that_disable_them() {
         }
     }
     assert_no_violations("debug assertions that no test checks", &violations);
+}
+
+/// Counts the indexes by a string literal before a file's inline tests. An array literal follows no expression.
+fn count_string_indexes(text: &str) -> usize {
+    let mut sections = text.split("#[cfg(test)]\n");
+    let first = sections.next();
+    let is_inline_module = |line: &str| line.contains("mod ") && line.ends_with('{');
+    let others = sections.take_while(|section| !section.lines().next().is_some_and(is_inline_module));
+    let code: String = first.into_iter().chain(others).collect();
+    let ends_expression = |last: char| last.is_alphanumeric() || "_])?".contains(last);
+    code.match_indices("[\"")
+        .filter(|(at, _)| code[..*at].ends_with(ends_expression))
+        .count()
+}
+
+/// A misspelled key reads as null, while a misspelled field does not compile.
+#[test]
+fn the_cluster_reads_documents_as_types() {
+    let sample = "#[cfg(test)]\nmod tests;\na[\"b\"][\"c\"] = [\"d\"];\n#[cfg(test)]\nmod more {\ne[\"f\"]";
+    assert_eq!(count_string_indexes(sample), 2);
+    let counts: Vec<(usize, PathBuf)> = rust_files()
+        .into_iter()
+        .filter(|path| path.starts_with("runtime/scheduler") || path.starts_with("runtime/cluster"))
+        .filter(|path| !is_test_file(path))
+        .map(|path| (count_string_indexes(&read_repository_file(&path)), path))
+        .filter(|(count, _)| *count > 0)
+        .collect();
+    let total: usize = counts.iter().map(|(count, _)| count).sum();
+    assert!(
+        total <= MAX_JSON_INDEXES,
+        "JSON is indexed by a string {total} times; use the types of client/wire: {counts:?}"
+    );
 }

@@ -4,6 +4,8 @@ mod pattern;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::labels::has_label;
+
 use pattern::Pattern;
 
 /// Filters by key. Values of one key are ORed, except labels, which are ANDed.
@@ -96,22 +98,14 @@ impl Filters {
 
     /// True when none of the `label!` values (`k` or `k=v`) is among the labels.
     pub(crate) fn matches_negated_labels(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.values("label!").is_none_or(|values| {
-            !values.iter().any(|unwanted| match unwanted.split_once('=') {
-                Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-                None => labels.contains_key(unwanted),
-            })
-        })
+        self.values("label!")
+            .is_none_or(|values| !values.iter().any(|unwanted| has_label(labels, unwanted)))
     }
 
     /// True when every `label` value (`k` or `k=v`) is among the labels.
     pub(crate) fn matches_labels(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.values("label").is_none_or(|values| {
-            values.iter().all(|wanted| match wanted.split_once('=') {
-                Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-                None => labels.contains_key(wanted),
-            })
-        })
+        self.values("label")
+            .is_none_or(|values| values.iter().all(|wanted| has_label(labels, wanted)))
     }
 }
 

@@ -1,13 +1,11 @@
 //! Pure functions that extract a container's host dependencies from Docker API objects.
 
 use berth_wire::cluster::Reserved;
-use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
+use berth_wire::docker::{ContainerInspect, HostConfig, NetworkResource, PortMap};
 use serde_json::{Map, Value};
 
 pub(crate) use berth_scheduler::volumes::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_volume_reported};
-
-/// The label that Compose puts on the containers, networks and volumes of a project.
-pub(crate) const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
+pub(crate) use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 
 /// The driver of networks that span all hosts.
 pub(crate) const OVERLAY_DRIVER: &str = "overlay";
@@ -26,9 +24,9 @@ pub(crate) fn is_user_network(name: &str) -> bool {
     !BUILTIN_NETWORKS.contains(&name) && !name.starts_with("container:")
 }
 
-/// Whether a network's inspect output or create request is that of an overlay.
-pub(crate) fn is_overlay(network: &Value) -> bool {
-    network["Driver"] == OVERLAY_DRIVER
+/// Whether a network's inspect output is that of an overlay.
+pub(crate) fn is_overlay(network: &NetworkResource) -> bool {
+    network.driver == OVERLAY_DRIVER
 }
 
 /// Whether a read-only bind of this path works on any host.

@@ -163,7 +163,8 @@ impl EngineObserver {
             if !self.networks.contains_key(network)
                 && let Some(document) = agent.engines.local().network(network).await?
             {
-                self.networks.insert(network.to_owned(), network_create_body(&document));
+                self.networks
+                    .insert(network.to_owned(), network_create_body(document.json()));
             }
         }
         self.placed.insert(id.to_owned(), Arc::new(inspected));

@@ -80,7 +80,8 @@ impl ContainerChanges {
     }
 
     fn apply_networks(&self, body: &mut Value, requested: &NetworkCreateRequests) {
-        let mode = body["HostConfig"]["NetworkMode"].as_str().unwrap_or_default();
+        let host = &mut body["HostConfig"];
+        let mode = host["NetworkMode"].as_str().unwrap_or_default();
         if matches!(mode, "host" | "none") || mode.starts_with("container:") {
             return;
         }
@@ -105,11 +106,11 @@ impl ContainerChanges {
             if name != "bridge" {
                 // The container has left its original network, so drop its `--link`s, which would mean
                 // something else on the default network.
-                body["HostConfig"]["Links"] = Value::Null;
+                host["Links"] = Value::Null;
             }
-            body["HostConfig"]["NetworkMode"] = json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
+            host["NetworkMode"] = json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
         } else if !is_default {
-            body["HostConfig"]["NetworkMode"] = json!(name);
+            host["NetworkMode"] = json!(name);
         }
         let original = body["NetworkingConfig"]["EndpointsConfig"].take();
         let mut endpoints = self.endpoints.clone();

@@ -9,7 +9,7 @@ use berth_wire::reasons::Pin;
 use serde_json::{Value, json};
 
 use super::documents::{
-    fixed_host_ports, is_anonymous_volume, is_overlay, is_system_file, pick_fields, reserved_resources,
+    OVERLAY_DRIVER, fixed_host_ports, is_anonymous_volume, is_system_file, pick_fields, reserved_resources,
     user_defined_networks,
 };
 use super::recreate::{ContainerChanges, link_alias};
@@ -47,7 +47,7 @@ pub(super) fn build_container_status(
         .cloned();
     let (overlays, bridges): (Vec<_>, Vec<_>) = user_defined_networks(inspected)
         .map(|(_, id)| id.to_owned())
-        .partition(|id| networks.get(id).is_some_and(is_overlay));
+        .partition(|id| networks.get(id).is_some_and(|body| body["Driver"] == OVERLAY_DRIVER));
     let requirements = Requirements {
         overlays: overlays.into_iter().collect(),
         reserved: Reserved {

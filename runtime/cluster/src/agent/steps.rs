@@ -7,6 +7,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::{Container, Request, State, must_keep_subnet};
+use berth_wire::docker::NetworkResource;
+use berth_wire::verbatim::Verbatim;
 use serde_json::Value;
 use tokio::sync::OwnedRwLockReadGuard;
 
@@ -158,8 +160,8 @@ async fn require_overlays(agent: &AgentState, container: &Container) -> Result<B
     {
         let name = view.network.overlays.get(id).map_or(id, |overlay| &overlay.name);
         let problem = match agent.engines.local().network(name).await? {
-            Some(network) if network["Id"] == *id => {
-                overlays.insert(id.clone(), network);
+            Some(network) if network.id == *id => {
+                overlays.insert(id.clone(), network.json().clone());
                 continue;
             }
             Some(_) => "has another network with the name of",
@@ -251,12 +253,10 @@ pub(crate) async fn ensure_network(
     // host was offline.
     let project = &body["Labels"][COMPOSE_PROJECT_LABEL];
     if let Some(old) = engine.network(body["Name"].as_str().unwrap_or_default()).await?
-        && project.is_string()
-        && old["Labels"][COMPOSE_PROJECT_LABEL] == *project
-        && let Some(old) = old["Id"].as_str()
-        && engine.is_unused("network", old).await?
+        && old.labels.get(COMPOSE_PROJECT_LABEL).is_some_and(|own| project == own)
+        && engine.is_unused("network", &old.id).await?
     {
-        drop(engine.remove_network(old).await);
+        drop(engine.remove_network(&old.id).await);
         if engine.create_network(id, body).await.is_ok() {
             return Ok(());
         }
@@ -315,7 +315,7 @@ pub(crate) async fn remove_container(agent: &AgentState, id: &str) -> Result<(),
             is_aborted && has_new_volumes && inspected.state.status == "created" && !shares_volumes(&view, id);
         engine.remove_container(id, is_unused || eviction.with_volumes).await?;
         for (_, network) in user_defined_networks(&inspected) {
-            let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT_LABEL].is_string();
+            let is_of_project = |network: Verbatim<NetworkResource>| network.labels.contains_key(COMPOSE_PROJECT_LABEL);
             if has_moved || is_down && engine.network(network).await.ok().flatten().is_some_and(is_of_project) {
                 remove_network_if_unused(agent, network).await;
             }

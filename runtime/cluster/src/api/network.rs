@@ -115,13 +115,11 @@ async fn inspect_end(joined: &JoinedHost, reference: &str) -> Result<PathEnd, Cl
     end.networks = inspected.network_settings.networks;
     for name in end.networks.keys() {
         let network = engine.network(name).await?.unwrap_or_default();
-        if network["Internal"] == true {
+        if network.internal {
             end.internal.insert(name.clone());
         }
-        if matches!(
-            network["Options"]["com.docker.network.bridge.enable_icc"].as_str(),
-            Some("false" | "0")
-        ) {
+        let icc = network.options.get("com.docker.network.bridge.enable_icc");
+        if matches!(icc.map(String::as_str), Some("false" | "0")) {
             end.without_icc.insert(name.clone());
         }
     }

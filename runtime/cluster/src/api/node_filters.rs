@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::HostRow;
+use berth_wire::labels::has_label;
 
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -25,12 +26,7 @@ pub(super) fn apply(
 ) -> Result<(), ClusterError> {
     for (kind, values) in filters.iter().filter(|(_, values)| !values.is_empty()) {
         let has_prefix = |text: &str| values.iter().any(|prefix| text.starts_with(prefix));
-        let has_labels = |labels: &BTreeMap<String, String>| {
-            values.iter().all(|wanted| match wanted.split_once('=') {
-                Some((name, value)) => labels.get(name).is_some_and(|known| known == value),
-                None => labels.contains_key(wanted),
-            })
-        };
+        let has_labels = |labels: &_| values.iter().all(|wanted| has_label(labels, wanted));
         match kind.as_str() {
             "id" => rows.retain(|row| has_prefix(&row.host.id)),
             "name" => rows.retain(|row| has_prefix(&row.host.name)),

@@ -15,6 +15,7 @@ use berth_scheduler::services::secrets::{check_size, put_secret, remove_secret};
 use berth_scheduler::services::{Secret, SecretKind, swarm_id};
 use berth_wire::clock;
 use berth_wire::docker::nullable;
+use berth_wire::labels::has_label;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -113,12 +114,7 @@ fn apply_filters(secrets: &mut Vec<&Secret>, text: &str) -> Result<(), ClusterEr
     let filters = parse_filters(text)?;
     for (filter, values) in filters.iter().filter(|(_, values)| !values.is_empty()) {
         let has_prefix = |text: &str| values.iter().any(|prefix| text.starts_with(prefix));
-        let has_labels = |labels: &BTreeMap<String, String>| {
-            values.iter().all(|wanted| match wanted.split_once('=') {
-                Some((name, value)) => labels.get(name).is_some_and(|known| known == value),
-                None => labels.contains_key(wanted),
-            })
-        };
+        let has_labels = |labels: &_| values.iter().all(|wanted| has_label(labels, wanted));
         match filter.as_str() {
             "id" => secrets.retain(|secret| has_prefix(&secret.id)),
             "name" => secrets.retain(|secret| has_prefix(&secret.name)),

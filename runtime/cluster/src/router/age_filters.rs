@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::Value;
+use berth_wire::docker::ContainerSummary;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -42,18 +42,23 @@ impl Router {
 
     /// Filters a host's containers by creation time. List entries have one-second precision, so ties are
     /// resolved by inspecting the container.
-    pub(super) async fn filter_by_age(&self, host: &str, rows: Vec<Value>, filters: &[AgeFilter]) -> Vec<Value> {
+    pub(super) async fn filter_by_age(
+        &self,
+        host: &str,
+        rows: Vec<ContainerSummary>,
+        filters: &[AgeFilter],
+    ) -> Vec<ContainerSummary> {
         let mut passed = Vec::new();
         'rows: for row in rows {
             for (time, wanted) in filters {
-                let mut order = row["Created"].as_i64().cmp(&Some(time.unix_timestamp()));
-                if order == Ordering::Equal && row["State"] != "unknown" {
-                    let created = self.creation_time(host, row["Id"].as_str().unwrap_or_default()).await;
+                let mut order = row.created.cmp(&time.unix_timestamp());
+                if order == Ordering::Equal && row.state != "unknown" {
+                    let created = self.creation_time(host, &row.id).await;
                     order = created.ok().flatten().map_or(order, |created| created.cmp(time));
                 }
                 // Also exclude containers whose creation time is unknown (0), because they are in the store
                 // but no engine has listed them yet.
-                if order != *wanted || row["Created"] == 0 {
+                if order != *wanted || row.created == 0 {
                     continue 'rows;
                 }
             }

@@ -5,7 +5,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use berth_scheduler::StoredStatus;
-use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::Router;
@@ -31,8 +30,8 @@ impl Router {
         let (holders, mut ambiguous) = (ids_by_name(view), Vec::new());
         for HostContainers { host, rows } in lists.iter_mut().filter(|list| list.host.id != self.identity.id) {
             for row in rows {
-                let id = row["Id"].as_str().unwrap_or_default();
-                let name = row["Names"][0].as_str().unwrap_or_default();
+                let id = row.id.as_str();
+                let Some(name) = row.names.first() else { continue };
                 if let Some((name, ids)) = holders.get_key_value(name.trim_start_matches('/'))
                     && (is_stale_copy(view, &host.id, id) || ids.iter().any(|other| *other != id))
                 {
@@ -44,7 +43,7 @@ impl Router {
             .resolve_container_names(ambiguous.iter().map(|(name, ..)| (*name).to_owned()).collect())
             .await;
         for (name, host, row) in ambiguous {
-            let id = row["Id"].as_str().unwrap_or_default();
+            let id = row.id.as_str();
             if resolved
                 .get(name)
                 .is_some_and(|(on, other)| other != id || is_stale_copy(view, &host.id, id) && *on != host.id)
@@ -56,7 +55,7 @@ impl Router {
                 } else {
                     &qualified
                 };
-                row["Names"][0] = json!(format!("/{shown}"));
+                row.names[0] = format!("/{shown}");
             }
         }
     }

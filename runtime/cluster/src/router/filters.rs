@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::docker::{ContainerSummary, PortSummary};
+use berth_wire::labels::has_label;
 use regex::bytes::RegexBuilder;
 use serde_json::Value;
 
@@ -23,8 +25,8 @@ pub(crate) fn parse(text: &str) -> Option<BTreeMap<String, Vec<String>>> {
 }
 
 /// Whether a list entry matches the filters. Without `all`, only running containers match.
-pub(super) fn matches(row: &Value, all: bool, filters: &BTreeMap<String, Vec<String>>) -> bool {
-    let is_running = matches!(row["State"].as_str(), Some("running" | "paused" | "restarting"));
+pub(super) fn matches(row: &ContainerSummary, all: bool, filters: &BTreeMap<String, Vec<String>>) -> bool {
+    let is_running = matches!(row.state.as_str(), "running" | "paused" | "restarting");
     (all || is_running || filters.contains_key("status"))
         && filters.iter().all(|(kind, wanted)| {
             let mut results = wanted.iter().map(|wanted| matches_filter_value(row, kind, wanted));
@@ -36,38 +38,37 @@ pub(super) fn matches(row: &Value, all: bool, filters: &BTreeMap<String, Vec<Str
         })
 }
 
-fn matches_filter_value(row: &Value, kind: &str, wanted: &str) -> bool {
-    let text = |field: &str| row[field].as_str().unwrap_or_default();
-    let list = |field: &str| row[field].as_array().into_iter().flatten();
-    let has_port = |field: &str| {
+fn matches_filter_value(row: &ContainerSummary, kind: &str, wanted: &str) -> bool {
+    let has_port = |field: fn(&PortSummary) -> Option<u16>| {
         let (number, protocol) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
-        let is_wanted = |port: &Value| number.parse().is_ok_and(|number: u64| port[field] == number);
-        list("Ports").any(|port| is_wanted(port) && port["Type"] == protocol)
+        let is_wanted = |port: &PortSummary| number.parse().is_ok_and(|number| field(port) == Some(number));
+        row.ports
+            .iter()
+            .any(|port| is_wanted(port) && port.protocol == protocol)
     };
-    let is_id = |id: &Value| {
-        let [id, prefix] = [id.as_str().unwrap_or_default(), wanted].map(|id| id.trim_start_matches("sha256:"));
+    let is_id = |id: &str| {
+        let [id, prefix] = [id, wanted].map(|id| id.trim_start_matches("sha256:"));
         prefix.len() >= UNIQUE_ID_PREFIX_LEN && id.starts_with(prefix)
     };
     match kind {
-        "label" => match wanted.split_once('=') {
-            Some((name, value)) => row["Labels"][name] == value,
-            None => row["Labels"][wanted].is_string(),
-        },
+        "label" => has_label(&row.labels, wanted),
         "name" => RegexBuilder::new(wanted).unicode(false).build().is_ok_and(|pattern| {
-            let names = list("Names").filter_map(Value::as_str);
-            let mut names = names.flat_map(|name| [name, name.trim_start_matches('/')]);
+            let mut names = row.names.iter().flat_map(|name| [name, name.trim_start_matches('/')]);
             names.any(|name| pattern.is_match(name.as_bytes()))
         }),
-        "id" => !wanted.is_empty() && text("Id").starts_with(wanted),
-        "status" => text("State") == wanted,
-        "ancestor" => is_id(&row["ImageID"]) || familiar_name(text("Image")) == familiar_name(wanted),
-        "volume" => list("Mounts").any(|mount| mount["Name"] == wanted || mount["Destination"] == wanted),
+        "id" => !wanted.is_empty() && row.id.starts_with(wanted),
+        "status" => row.state == wanted,
+        "ancestor" => is_id(&row.image_id) || familiar_name(&row.image) == familiar_name(wanted),
+        "volume" => row
+            .mounts
+            .iter()
+            .any(|mount| !wanted.is_empty() && mount.name == wanted || mount.destination == wanted),
         "network" => {
-            let mut networks = row["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
-            networks.any(|(name, endpoint)| name == wanted || is_id(&endpoint["NetworkID"]))
+            let mut networks = row.network_settings.networks.iter();
+            networks.any(|(name, endpoint)| name == wanted || is_id(&endpoint.network_id))
         }
-        "publish" => has_port("PublicPort"),
-        "expose" => has_port("PrivatePort"),
+        "publish" => has_port(|port| port.public_port),
+        "expose" => has_port(|port| Some(port.private_port)),
         _ => false,
     }
 }
@@ -80,11 +81,12 @@ mod tests {
 
     #[test]
     fn stored_entry_matches_only_on_stored_fields() {
-        let mut row = json!({
+        let row = json!({
             "Id": "abc", "Names": ["/web-db"], "State": "running", "Labels": { "a": "b" }, "Image": "app",
             "Ports": [{ "PublicPort": 8000, "PrivatePort": 80, "Type": "tcp" }], "Mounts": [{ "Name": "data" }],
             "NetworkSettings": { "Networks": { "net": { "NetworkID": "0123456789abc" } } },
         });
+        let mut row: ContainerSummary = serde_json::from_value(row).unwrap();
         let filter = |text: &str| {
             let pair = text
                 .split_once('=')
@@ -101,7 +103,7 @@ mod tests {
             }
         }
         assert!(matches(&row, false, &filter("")));
-        row["State"] = json!("exited");
+        row.state = "exited".to_owned();
         assert!(!matches(&row, false, &filter("")) && matches(&row, true, &filter("")));
         assert!(matches(&row, false, &filter("status=exited")));
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use berth_scheduler::Container;
 use berth_scheduler::services::names::find_slot_task;
+use berth_wire::docker::ContainerInspect;
 use berth_wire::docker::ContainerSummary;
-use serde_json::Value;
 use tokio::time::timeout;
 
 use super::short_ids::{UNIQUE_ID_PREFIX_LEN, is_short_id};
@@ -115,9 +115,9 @@ impl Router {
     async fn find_by_name_or_long_id(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let target = format!("/containers/{}/json", url_encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
-            let document = response.json::<Value>().ok().filter(|_| response.status.is_success())?;
-            let is_exact = !is_short_id(reference) || document["Name"] == format!("/{reference}");
-            document["Id"].as_str().filter(|_| is_exact).map(str::to_owned)
+            let found: ContainerInspect = response.json().ok().filter(|_| response.status.is_success())?;
+            let is_exact = !is_short_id(reference) || found.name == format!("/{reference}");
+            is_exact.then_some(found.id)
         };
         let own = self.engines.get(&self.identity.id, &target, RESPONSE_TIMEOUT).await?;
         let here = id_of(&own);

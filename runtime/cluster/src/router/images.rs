@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use berth_scheduler::services::commands::images_of;
 use berth_scheduler::{ContainerState, Image, State};
-use berth_wire::docker::{ImageInspect, ImageSummary};
+use berth_wire::docker::{ImageDeleteItem, ImageInspect, ImageSummary};
+use berth_wire::verbatim::Verbatim;
 use http::Method;
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -16,7 +17,7 @@ use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::images::familiar_name;
 use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
-use crate::transport::http::{BufferedResponse, from_value, image_path, url_encode};
+use crate::transport::http::{BufferedResponse, image_path, url_encode};
 
 /// Which other hosts are asked for an image name that this host has too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +115,7 @@ impl Router {
             .map(|(_, image)| image.id.clone());
         let is_current = |image: &ImageInspect| Some(&image.id) == current.as_ref();
         holders.sort_by_key(|(_, image)| is_current(image));
-        let (mut removed, mut done) = (None::<Vec<Value>>, Vec::new());
+        let (mut removed, mut done) = (None::<Vec<ImageDeleteItem>>, Vec::new());
         for (host, _) in &holders {
             let response = self
                 .engines
@@ -123,7 +124,7 @@ impl Router {
             match response.and_then(BufferedResponse::error_for_status) {
                 Ok(response) => {
                     let all = removed.get_or_insert_default();
-                    let mut items: Vec<Value> = response.json().unwrap_or_default();
+                    let mut items: Vec<ImageDeleteItem> = response.json().unwrap_or_default();
                     items.retain(|item| !all.contains(item));
                     all.extend(items);
                     done.push(host.name.as_str());
@@ -141,12 +142,13 @@ impl Router {
         let Some(mut removed) = removed else {
             return Ok(Route::Forward(self.identity.id.clone(), target));
         };
-        for id in removed.iter().filter_map(|item| item["Deleted"].as_str()) {
+        for id in removed.iter().filter_map(|item| item.deleted.as_ref()) {
             self.remove_untagged_copies(id).await;
         }
         for id in holders.iter().map(|(_, image)| &image.id).collect::<BTreeSet<_>>() {
-            if removed.iter().any(|item| item["Deleted"] == **id) && self.exists_on_any_host(id, is_selected).await {
-                removed.retain(|item| item["Deleted"] != **id);
+            let deletes = |item: &ImageDeleteItem| item.deleted.as_ref() == Some(id);
+            if removed.iter().any(deletes) && self.exists_on_any_host(id, is_selected).await {
+                removed.retain(|item| !deletes(item));
             }
         }
         Route::json(&removed)
@@ -329,7 +331,7 @@ impl Router {
         search: ImageSearch,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
         let target = image_path(&self.disambiguate_image(name).await?, "json");
-        let read = |(host, image)| Some((host, from_value::<ImageInspect>(&image).ok()?));
+        let read = |(host, image): (_, Verbatim<_>)| Some((host, Option::clone(&image)?));
         let holders = self.locate_object(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
         if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.identity.id) {

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use berth_scheduler::{Container, RunState};
 use berth_wire::cluster::HostDocument;
+use berth_wire::docker::{ContainerSummary, NetworkResource, VolumeList};
+use berth_wire::verbatim::Verbatim;
 use http::StatusCode;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::filters::{matches, parse};
@@ -17,7 +20,7 @@ use super::{HostResponses, Route, Router};
 use crate::agent::documents::is_overlay;
 use crate::error::ClusterError;
 use crate::state::view::View;
-use crate::transport::http::BufferedResponse;
+use crate::transport::http::{BufferedResponse, from_value};
 
 /// Timeout for inspecting a container on its host.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,18 +53,23 @@ pub(super) fn has_node_filter(head: &RequestHead) -> bool {
 }
 
 /// Builds a list entry for a cluster container that no engine has listed.
-fn list_entry_from_store(id: &str, entry: &Container, status: &str) -> Option<Value> {
+fn list_entry_from_store(id: &str, entry: &Container, status: &str) -> Option<ContainerSummary> {
     let request = entry.request.as_ref()?;
-    Some(json!({
-        "Id": id, "Names": [format!("/{}", entry.name())], "Image": request.image.name, "ImageID": request.image.id,
-        "Command": "", "Created": 0, "Ports": [], "Labels": request.create["Labels"], "State": "created", "Status": status,
-        "HostConfig": {}, "NetworkSettings": { "Networks": {} }, "Mounts": [],
-    }))
+    Some(ContainerSummary {
+        id: id.to_owned(),
+        names: vec![format!("/{}", entry.name())],
+        image: request.image.name.clone(),
+        image_id: request.image.id.clone(),
+        labels: from_value(&request.create["Labels"]).unwrap_or_default(),
+        state: "created".to_owned(),
+        status: status.to_owned(),
+        ..ContainerSummary::default()
+    })
 }
 
 /// Builds list entries for containers that are moving to `host` but have not been created there yet. Their
 /// names are still in use.
-fn incoming_container_rows(view: &View, host: &str) -> Vec<Value> {
+fn incoming_container_rows(view: &View, host: &str) -> Vec<ContainerSummary> {
     let rows = view.containers.iter().filter_map(|(id, entry)| {
         entry
             .report
@@ -80,23 +88,20 @@ fn incoming_container_rows(view: &View, host: &str) -> Vec<Value> {
 
 /// Lists a host's containers from the store. Per-container records take precedence over the host's status
 /// report, which is updated later.
-fn last_reported_containers(view: &View, host: &str) -> Vec<Value> {
-    let mut rows: Vec<Value> = view
-        .containers_listed_on(host)
-        .map(|container| json!(container))
-        .collect();
+fn last_reported_containers(view: &View, host: &str) -> Vec<ContainerSummary> {
+    let mut rows: Vec<ContainerSummary> = view.containers_listed_on(host).cloned().collect();
     let is_created = |entry: &Container| entry.report.as_ref().is_some_and(|report| report.is_created);
     let placed = view.containers.iter();
     for (id, entry) in placed.filter(|(_, entry)| entry.instance_host() == Some(host) && is_created(entry)) {
-        if rows.iter().all(|row| row["Id"] != **id) {
+        if rows.iter().all(|row| row.id != **id) {
             rows.extend(list_entry_from_store(id, entry, ""));
         }
-        if let Some(row) = rows.iter_mut().find(|row| row["Id"] == **id) {
-            row["Names"] = json!([format!("/{}", entry.name())]);
-            row["State"] = json!(match entry.run_state() {
+        if let Some(row) = rows.iter_mut().find(|row| row.id == **id) {
+            row.names = vec![format!("/{}", entry.name())];
+            row.state = String::from(match entry.run_state() {
                 RunState::Created => "created",
-                RunState::Running if row["State"] == "paused" => "paused",
-                RunState::Running if row["State"] == "restarting" => "restarting",
+                RunState::Running if row.state == "paused" => "paused",
+                RunState::Running if row.state == "restarting" => "restarting",
                 RunState::Running => "running",
                 RunState::Ended => "exited",
             });
@@ -119,7 +124,7 @@ fn local_engine_error(responses: &HostResponses) -> Option<Route> {
     }
 }
 
-fn parse_list_entries(response: &BufferedResponse) -> Vec<Value> {
+fn parse_list_entries<T: DeserializeOwned>(response: &BufferedResponse) -> Vec<T> {
     response.json().unwrap_or_default()
 }
 
@@ -165,7 +170,7 @@ impl Router {
                 Err(_) => self.last_known_containers(host, all, &filters),
             };
             rows.retain(|row| {
-                let id = row["Id"].as_str().unwrap_or_default();
+                let id = &row.id;
                 // Check the cluster state from both before and after the query, so that a container that just
                 // moved to another host is not mistaken for a leftover duplicate.
                 let is_stray =
@@ -173,7 +178,7 @@ impl Router {
                 is_stray || view.is_reported_stale_copy(&host.id, id) || !is_evicted_or_moved(&view, &host.id, id)
             });
             for row in incoming_container_rows(&view, &host.id) {
-                if matches(&row, all, &filters) && rows.iter().all(|known| known["Id"] != row["Id"]) {
+                if matches(&row, all, &filters) && rows.iter().all(|known| known.id != row.id) {
                     rows.push(row);
                 }
             }
@@ -190,17 +195,17 @@ impl Router {
         host: &HostDocument,
         all: bool,
         filters: &BTreeMap<String, Vec<String>>,
-    ) -> Vec<Value> {
+    ) -> Vec<ContainerSummary> {
         let view = self.store.snapshot();
         let silence = self.engines.unreachable_message(host);
         let mut rows = last_reported_containers(&view, &host.id);
         rows.retain(|row| matches(row, all, filters));
         for row in &mut rows {
-            let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
+            let container = view.containers.get(&row.id);
             let waits = container.and_then(|entry| view.wait_reason(entry));
             let waits = waits.map(|waits| format!("; {waits}")).unwrap_or_default();
-            row["Status"] = json!(format!("Unknown ({silence}{waits})"));
-            row["State"] = json!("unknown");
+            row.status = format!("Unknown ({silence}{waits})");
+            row.state = String::from("unknown");
         }
         rows
     }
@@ -271,11 +276,11 @@ impl Router {
         Route::json(&sum)
     }
 
-    async fn list_on_all_hosts(
+    async fn list_on_all_hosts<T>(
         self: &Arc<Self>,
         head: &RequestHead,
-        list: impl Fn(&BufferedResponse) -> Vec<Value>,
-    ) -> Result<Vec<Vec<Value>>, Route> {
+        list: impl Fn(&BufferedResponse) -> Vec<T>,
+    ) -> Result<Vec<Vec<T>>, Route> {
         let responses = self.query_all_hosts(&head.target).await;
         if let Some(error) = local_engine_error(&responses) {
             return Err(error);
@@ -299,7 +304,7 @@ impl Router {
             let all = responses
                 .iter()
                 .flat_map(|(_, response)| response)
-                .flat_map(parse_list_entries);
+                .flat_map(parse_list_entries::<Value>);
             let mut tagged: HashSet<Value> = all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
             let view = self.store.snapshot();
             let silent = responses.iter().filter(|(_, response)| response.is_err());
@@ -314,26 +319,21 @@ impl Router {
 
     /// Lists networks. Every host has `bridge`, `host` and `none`, so only the local ones are shown.
     pub(super) async fn list_networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
-        match self.list_on_all_hosts(head, parse_list_entries).await {
+        match self
+            .list_on_all_hosts(head, parse_list_entries::<Verbatim<NetworkResource>>)
+            .await
+        {
             Ok(mut networks) => {
                 // Another host may still list an overlay that was just removed.
                 let view = self.store.snapshot();
-                let exists = |network: &Value| {
-                    view.network
-                        .overlays
-                        .contains_key(network["Id"].as_str().unwrap_or_default())
-                };
                 for others in networks.iter_mut().skip(1) {
-                    others.retain(|network| !is_overlay(network) || exists(network));
+                    others.retain(|network| !is_overlay(network) || view.network.overlays.contains_key(&network.id));
                 }
-                let mut networks = merge::dedup_by_field(networks, "Id");
-                let mut seen_names = Vec::new();
+                let mut networks = merge::dedup_by_field(networks, |network| network.id.clone());
+                let mut seen_names = HashSet::new();
                 networks.retain(|network| {
-                    let name = network["Name"].as_str().unwrap_or_default().to_owned();
-                    let is_builtin = matches!(name.as_str(), "bridge" | "host" | "none");
-                    let is_first = !seen_names.contains(&name);
-                    seen_names.push(name);
-                    is_first || !is_builtin
+                    let is_builtin = matches!(network.name.as_str(), "bridge" | "host" | "none");
+                    !is_builtin || seen_names.insert(network.name.clone())
                 });
                 Route::json(&networks)
             }
@@ -342,10 +342,7 @@ impl Router {
     }
 
     pub(super) async fn list_volumes(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
-        let list = |response: &BufferedResponse| {
-            let mut document: Value = response.json().unwrap_or_default();
-            document["Volumes"].take().as_array().cloned().unwrap_or_default()
-        };
+        let list = |response: &BufferedResponse| response.json::<VolumeList>().unwrap_or_default().volumes;
         match self.list_on_all_hosts(head, list).await {
             Ok(mut volumes) => {
                 if !parse_filters(head).is_empty() {
@@ -355,10 +352,11 @@ impl Router {
                     let own = self.engines.local().volume_names().await?;
                     let own: HashSet<&str> = own.iter().map(String::as_str).collect();
                     for others in volumes.iter_mut().skip(1) {
-                        others.retain(|volume| !own.contains(volume["Name"].as_str().unwrap_or_default()));
+                        others.retain(|volume| !own.contains(volume.name.as_str()));
                     }
                 }
-                Route::json(&json!({ "Volumes": merge::dedup_by_field(volumes, "Mountpoint"), "Warnings": null }))
+                let volumes = merge::dedup_by_field(volumes, |volume| volume.mountpoint.clone());
+                Route::json(&json!({ "Volumes": volumes, "Warnings": null }))
             }
             Err(error) => Ok(error),
         }

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, HashSet};
 
 use berth_wire::cluster::HostDocument;
+use berth_wire::docker::{ContainerSummary, PortBinding, SystemInfo};
 use serde_json::{Value, json};
 
 use crate::state::view::View;
+use crate::transport::http::from_value;
 
 /// Label added to each listed container to identify its host.
 pub(super) const HOST_LABEL: &str = "berth.host";
@@ -13,77 +15,64 @@ pub(super) const HOST_LABEL: &str = "berth.host";
 /// One host's container list, from its response or its last status report.
 pub(super) struct HostContainers<'a> {
     pub(super) host: &'a HostDocument,
-    pub(super) rows: Vec<Value>,
+    pub(super) rows: Vec<ContainerSummary>,
 }
 
 /// Merges container lists, newest first. The first list is the local host's. On a name clash the local
 /// container keeps the name, else the cluster-managed one, else the oldest; the others become `NAME.HOST`.
-pub(super) fn merge_containers(mut lists: Vec<HostContainers<'_>>, view: &View, limit: Option<usize>) -> Vec<Value> {
+pub(super) fn merge_containers(
+    mut lists: Vec<HostContainers<'_>>,
+    view: &View,
+    limit: Option<usize>,
+) -> Vec<ContainerSummary> {
     let mut names: HashSet<String> = HashSet::new();
     if let Some(own) = lists.first() {
-        names.extend(own.rows.iter().flat_map(container_names).map(str::to_owned));
+        names.extend(own.rows.iter().flat_map(|row| row.names.clone()));
     }
-    let mut others: Vec<((bool, i64), &str, &mut Value)> = lists
+    let mut others: Vec<((bool, i64), &str, &mut ContainerSummary)> = lists
         .iter_mut()
         .skip(1)
         .flat_map(|list| {
             let host = list.host;
             list.rows.iter_mut().map(move |row| {
-                let placed = row["Id"].as_str().and_then(|id| view.containers.get(id));
+                let placed = view.containers.get(&row.id);
                 let is_placed = placed.is_some_and(|one| one.active_host() == Some(&host.id));
-                (
-                    (!is_placed, row["Created"].as_i64().unwrap_or(0)),
-                    host.name.as_str(),
-                    row,
-                )
+                ((!is_placed, row.created), host.name.as_str(), row)
             })
         })
         .collect();
     others.sort_by_key(|(rank, host, _)| (*rank, *host));
     for (_, host, row) in others {
-        let Some(own) = row.get_mut("Names").and_then(Value::as_array_mut) else {
-            continue;
-        };
-        for name in own {
-            let text = name.as_str().unwrap_or_default().to_owned();
-            if !names.insert(text.clone()) {
-                *name = json!(format!("{text}.{host}"));
+        for name in &mut row.names {
+            if !names.insert(name.clone()) {
+                *name = format!("{name}.{host}");
             }
         }
     }
-    let mut all: Vec<Value> = Vec::new();
+    let mut all = Vec::new();
     for HostContainers { host, rows } in lists {
         all.extend(rows.into_iter().map(|mut row| {
-            rewrite_port_ips(&mut row, &host.address);
+            replace_wildcards(&mut row.ports, |port| &mut port.ip, &host.address);
             add_host_name(&mut row, &host.name);
             row
         }));
     }
-    all.sort_by_key(|row| std::cmp::Reverse(row["Created"].as_i64().unwrap_or(0)));
+    all.sort_by_key(|row| std::cmp::Reverse(row.created));
     all.truncate(limit.unwrap_or(usize::MAX));
     all
 }
 
-fn container_names(row: &Value) -> impl Iterator<Item = &str> {
-    row["Names"].as_array().into_iter().flatten().filter_map(Value::as_str)
-}
-
 /// Adds the host name to a list entry: as a label, and in the status text before any trailing parentheses.
-fn add_host_name(row: &mut Value, host: &str) {
-    row["Labels"][HOST_LABEL] = json!(host);
-    let status = row["Status"].as_str().unwrap_or_default();
-    if row["State"] != "unknown" {
+fn add_host_name(row: &mut ContainerSummary, host: &str) {
+    row.labels.insert(HOST_LABEL.to_owned(), host.to_owned());
+    let status = &row.status;
+    if row.state != "unknown" {
         let at = status
             .rfind(" (")
             .filter(|_| status.ends_with(')'))
             .unwrap_or(status.len());
-        row["Status"] = json!(format!("{} on {host}{}", &status[..at], &status[at..]));
+        row.status.insert_str(at, &format!(" on {host}"));
     }
-}
-
-/// Replaces wildcard IPs in a list entry's ports with the host's address.
-fn rewrite_port_ips(row: &mut Value, address: &str) {
-    replace_wildcards(row.get_mut("Ports"), "IP", address);
 }
 
 /// Replaces wildcard IPs in the port bindings of `inspect` output, which `docker port` reads.
@@ -92,21 +81,20 @@ pub(super) fn rewrite_binding_ips(document: &mut Value, address: &str) {
         .pointer_mut("/NetworkSettings/Ports")
         .and_then(Value::as_object_mut);
     for bindings in ports.into_iter().flat_map(|ports| ports.values_mut()) {
-        replace_wildcards(Some(bindings), "HostIp", address);
+        if let Ok(mut ports) = from_value::<Vec<PortBinding>>(bindings) {
+            replace_wildcards(&mut ports, |port| &mut port.host_ip, address);
+            *bindings = json!(ports);
+        }
     }
 }
 
-fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
-    let Some(ports) = ports.and_then(Value::as_array_mut) else {
-        return;
-    };
-    for port in ports.iter_mut() {
-        if matches!(port[field].as_str(), Some("0.0.0.0" | "::")) {
-            port[field] = json!(address);
-        }
+/// Replaces wildcard IPs in a container's ports with the host's address.
+fn replace_wildcards<T: Clone + PartialEq>(ports: &mut Vec<T>, ip: fn(&mut T) -> &mut String, address: &str) {
+    for ip in ports.iter_mut().map(ip).filter(|ip| *ip == "0.0.0.0" || *ip == "::") {
+        address.clone_into(ip);
     }
     // Remove the duplicates that result from replacing both `0.0.0.0` and `::` with the same address.
-    let mut seen: Vec<Value> = Vec::new();
+    let mut seen = Vec::new();
     ports.retain(|port| {
         let is_new = !seen.contains(port);
         seen.push(port.clone());
@@ -115,10 +103,10 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
 }
 
 /// Concatenates the hosts' lists, deduplicated by the field `by`.
-pub(super) fn dedup_by_field(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
+pub(super) fn dedup_by_field<T>(lists: Vec<Vec<T>>, by: fn(&T) -> String) -> Vec<T> {
     let mut seen = HashSet::new();
     let all = lists.into_iter().flatten();
-    all.filter(|document| seen.insert(document[by].to_string())).collect()
+    all.filter(|document| seen.insert(by(document))).collect()
 }
 
 /// Merges the hosts' image lists by ID. Tags are combined, because an image copied to a host in advance has
@@ -135,7 +123,7 @@ pub(super) fn merge_images(lists: Vec<Vec<Value>>) -> Vec<Value> {
             }
         }
     }
-    let mut all = dedup_by_field(lists, "Id");
+    let mut all = dedup_by_field(lists, |image| image["Id"].to_string());
     for image in &mut all {
         for kind in ["RepoTags", "RepoDigests"] {
             if let Some(known) = names
@@ -194,21 +182,16 @@ pub(super) fn system_status(view: &View, hosts: &[(&HostDocument, Result<&Value,
         add("ID", host.id.clone());
         match info {
             Ok(info) => {
+                let info: SystemInfo = from_value(info).unwrap_or_default();
                 add("Status", "Healthy".to_owned());
                 add(
                     "Containers",
                     format!(
                         "{} ({} Running, {} Paused, {} Stopped)",
-                        info["Containers"],
-                        info["ContainersRunning"],
-                        info["ContainersPaused"],
-                        info["ContainersStopped"]
+                        info.containers, info.containers_running, info.containers_paused, info.containers_stopped
                     ),
                 );
-                add(
-                    "ServerVersion",
-                    info["ServerVersion"].as_str().unwrap_or_default().to_owned(),
-                );
+                add("ServerVersion", info.server_version);
             }
             Err(reason) => {
                 add("Status", "Unhealthy".to_owned());
@@ -254,9 +237,10 @@ mod tests {
         }
     }
 
-    fn test_container_row(name: &str, created: i64) -> Value {
-        json!({ "Id": format!("id-{name}"), "Names": [format!("/{name}")], "Created": created, "State": "running",
-            "Labels": { "a": "b" }, "Ports": [{ "IP": "0.0.0.0", "PublicPort": 80 }, { "IP": "::", "PublicPort": 80 }] })
+    fn test_container_row(name: &str, created: i64) -> ContainerSummary {
+        let row = json!({ "Id": format!("id-{name}"), "Names": [format!("/{name}")], "Created": created, "State": "running",
+            "Labels": { "a": "b" }, "Ports": [{ "IP": "0.0.0.0", "PublicPort": 80 }, { "IP": "::", "PublicPort": 80 }] });
+        from_value(&row).unwrap()
     }
 
     #[test]
@@ -286,9 +270,14 @@ mod tests {
             },
         ];
         let all = merge_containers(lists, &View::default(), None);
-        let names: Vec<&str> = all.iter().flat_map(container_names).collect();
+        let names: Vec<&String> = all.iter().flat_map(|row| &row.names).collect();
         assert_eq!(names, ["/web", "/db.bb", "/db", "/web.bb"]);
-        assert_eq!(all[1]["Ports"], json!([{ "IP": "192.0.2.2", "PublicPort": 80 }]));
+        let ports: Vec<_> = all[1]
+            .ports
+            .iter()
+            .map(|port| (port.ip.as_str(), port.public_port))
+            .collect();
+        assert_eq!(ports, [("192.0.2.2", Some(80))]);
         assert_eq!(
             merge_containers(
                 vec![HostContainers {
@@ -316,9 +305,12 @@ mod tests {
             ("Up 3 seconds (healthy)", "Up 3 seconds on b (healthy)"),
             ("Exited (0) 1 second ago", "Exited (0) 1 second ago on b"),
         ] {
-            let mut row = json!({ "Status": status, "Labels": null });
+            let mut row = from_value(&json!({ "Status": status, "Labels": null })).unwrap();
             add_host_name(&mut row, "b");
-            assert_eq!(row, json!({ "Status": wanted, "Labels": { "berth.host": "b" } }));
+            assert_eq!(
+                row,
+                from_value(&json!({ "Status": wanted, "Labels": { "berth.host": "b" } })).unwrap()
+            );
         }
     }
 

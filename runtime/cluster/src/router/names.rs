@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_discovery::error_codes::KEY_EXISTS;
 use berth_scheduler::keys;
 use berth_sdk::{DeleteOptions, SetOptions};
+use berth_wire::docker::ContainerInspect;
 use http::Method;
 use serde_json::Value;
 
@@ -70,9 +71,8 @@ impl Router {
                 .await;
             let holder = match response {
                 Ok(response) => {
-                    let found: Value = response.json().unwrap_or_default();
-                    let has_it = found["Name"].as_str().and_then(|known| known.strip_prefix('/')) == Some(name);
-                    found["Id"].as_str().filter(|_| has_it).map(str::to_owned)
+                    let found: ContainerInspect = response.json().unwrap_or_default();
+                    (found.name.strip_prefix('/') == Some(name)).then_some(found.id)
                 }
                 Err(error) if host == self.identity.id => return Err(error),
                 Err(_) => Some(id),

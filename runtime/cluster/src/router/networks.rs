@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use berth_scheduler::endpoint_has_static_ip;
 use berth_wire::cluster::{Availability, Inventory};
+use berth_wire::docker::NetworkResource;
+use berth_wire::verbatim::Verbatim;
 use serde_json::Value;
 
 use super::request_head::RequestHead;
@@ -53,7 +55,7 @@ impl Router {
             && let Some(here) = self.engines.local().network(network).await?
             && !is_overlay(&here)
         {
-            let network_id = here["Id"].as_str().unwrap_or_default();
+            let network_id = &here.id;
             if !self.engines.local().is_unused("network", network_id).await? {
                 return Err(ClusterError::bad_request(format!(
                     "network {network} has containers on {}, and {reference} is on {}: a bridge network is on one host",
@@ -66,7 +68,7 @@ impl Router {
                 &self.agent,
                 &host,
                 network_id,
-                &network_create_body(&here),
+                &network_create_body(here.json()),
                 keeps_subnet,
             )
             .await?;
@@ -112,12 +114,9 @@ impl Router {
     pub(super) async fn find_used_compose_network(
         self: &Arc<Self>,
         host: &str,
-        network: &Value,
-    ) -> Option<(String, Value)> {
-        let (project, name) = (
-            network["Labels"][COMPOSE_PROJECT_LABEL].as_str()?,
-            network["Name"].as_str()?,
-        );
+        network: &NetworkResource,
+    ) -> Option<(String, Verbatim<NetworkResource>)> {
+        let (project, name) = (network.labels.get(COMPOSE_PROJECT_LABEL)?, &network.name);
         let view = self.store.snapshot();
         let has_duplicate = |other: &String| {
             let mut networks = view
@@ -145,7 +144,7 @@ impl Router {
         for other in view.hosts.keys().filter(|other| has_duplicate(other)) {
             let engine = self.engines.for_host(other);
             if let Ok(Some(duplicate)) = engine.network(name).await
-                && duplicate["Labels"][COMPOSE_PROJECT_LABEL] == project
+                && duplicate.labels.get(COMPOSE_PROJECT_LABEL) == Some(project)
                 && engine.is_unused("network", name).await == Ok(false)
             {
                 return Some((other.clone(), duplicate));
@@ -167,14 +166,14 @@ impl Router {
             self.require_majority("network", name).await?;
         }
         let holders = self
-            .locate_object(&format!("/networks/{}", url_encode(name)), has)
+            .locate_object::<NetworkResource>(&format!("/networks/{}", url_encode(name)), has)
             .await?;
         // Count distinct network IDs rather than hosts: a network that moved keeps its ID, and its old host
         // may still have a copy.
         let view = self.store.snapshot();
         let ids = holders.iter().filter_map(|(host, network)| {
-            network["Id"]
-                .as_str()
+            Some(network.id.as_str())
+                .filter(|id| !id.is_empty())
                 .or_else(|| network_id_in(&view.status.get(host)?.inventory, name))
         });
         let ids: BTreeSet<&str> = ids.collect();
@@ -185,7 +184,8 @@ impl Router {
                 hosts.join(", ")
             )));
         }
-        if let (Some(id), Some((chosen, Value::Object(_)))) = (ids.first(), holders.first())
+        if let (Some(id), Some((chosen, network))) = (ids.first(), holders.first())
+            && !network.json().is_null()
             && self.engines.for_host(chosen).is_unused("network", id).await == Ok(true)
         {
             for (host, status) in view.status.iter() {
@@ -203,7 +203,7 @@ impl Router {
             }
         }
         match holders.into_iter().next() {
-            Some((host, Value::Null)) => Err(ClusterError::unavailable(format!(
+            Some((host, network)) if network.json().is_null() => Err(ClusterError::unavailable(format!(
                 "network {name} is on {}, which does not respond",
                 view.host_name(&host)
             ))),

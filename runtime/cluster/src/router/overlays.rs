@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_scheduler::State;
 use berth_scheduler::network::check_overlays_allowed;
-use berth_wire::docker::NetworkCreate;
+use berth_wire::docker::{NetworkCreate, NetworkResource};
 use http::{Method, StatusCode};
 use serde_json::json;
 
@@ -57,7 +57,7 @@ impl Router {
         };
         let target = format!("/networks/{}", url_encode(&request.name));
         let holders = self
-            .locate_object(&target, |host| network_id_in(host, &request.name).is_some())
+            .locate_object::<NetworkResource>(&target, |host| network_id_in(host, &request.name).is_some())
             .await?;
         if holders.iter().any(|(_, network)| !is_overlay(network)) {
             return unchanged;

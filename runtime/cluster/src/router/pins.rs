@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
 use berth_wire::cluster::Inventory;
-use berth_wire::docker::{CreateRequest, HostConfig};
+use berth_wire::docker::{CreateRequest, HostConfig, NetworkResource};
 use berth_wire::network::Mode;
 use berth_wire::reasons::Pin;
-use serde_json::Value;
+use berth_wire::verbatim::Verbatim;
+use serde::de::DeserializeOwned;
 
 use super::images::{ImageSearch, last_tag_time};
 use super::networks::network_id_in;
@@ -22,7 +23,7 @@ use crate::state::view::View;
 use crate::transport::http::url_encode;
 
 /// The hosts that have an object, each with its inspect output (null if the host is unreachable).
-pub(super) type ObjectLocations = Vec<(String, Value)>;
+pub(super) type ObjectLocations<T> = Vec<(String, Verbatim<T>)>;
 
 /// Result of restricting a new container to the hosts that have its dependencies: warnings, and networks to clean up.
 #[derive(Debug, Default)]
@@ -37,11 +38,11 @@ pub(super) struct HostPinningResult {
 impl Router {
     /// Finds a Docker object such as a network or volume. Returns only this host if it has the object,
     /// otherwise all hosts that do.
-    pub(super) async fn locate_object(
+    pub(super) async fn locate_object<T: DeserializeOwned + Default>(
         self: &Arc<Self>,
         target: &str,
         has: impl Fn(&Inventory) -> bool,
-    ) -> Result<ObjectLocations, ClusterError> {
+    ) -> Result<ObjectLocations<T>, ClusterError> {
         let own = &self.identity.id;
         let response = self.engines.get(own, target, RESPONSE_TIMEOUT).await?;
         if response.status.is_success() {
@@ -51,12 +52,12 @@ impl Router {
     }
 
     /// The other hosts that have an object; those that respond come first.
-    pub(super) async fn locate_on_other_hosts(
+    pub(super) async fn locate_on_other_hosts<T: DeserializeOwned + Default>(
         self: &Arc<Self>,
         view: &View,
         target: &str,
         has: impl Fn(&Inventory) -> bool,
-    ) -> ObjectLocations {
+    ) -> ObjectLocations<T> {
         let own = &self.identity.id;
         let responses = self
             .query_hosts(target, |host| host != own && !view.is_host_lost(host), RESPONSE_TIMEOUT)
@@ -69,7 +70,7 @@ impl Router {
                 }
                 Some((_, Ok(_))) => {}
                 _ if view.status.get(host).is_some_and(|status| has(&status.inventory)) => {
-                    holders.push((host.clone(), Value::Null));
+                    holders.push((host.clone(), Verbatim::default()));
                 }
                 _ => {}
             }
@@ -212,7 +213,7 @@ impl Router {
     ) -> Result<Option<String>, ClusterError> {
         let exact = self.disambiguate_network(&self.identity.id, name).await?;
         let id_in = |inventory: &Inventory| network_id_in(inventory, &exact).map(str::to_owned);
-        let holders = self
+        let holders: ObjectLocations<NetworkResource> = self
             .locate_object(&format!("/networks/{}", url_encode(&exact)), |one| id_in(one).is_some())
             .await?;
         let Some((mut host, mut network)) = holders.into_iter().next() else {
@@ -228,37 +229,32 @@ impl Router {
             return Ok(None);
         };
         if is_overlay(&network) {
-            request
-                .requirements
-                .overlays
-                .extend(network["Id"].as_str().map(str::to_owned));
+            request.requirements.overlays.insert(network.id.clone());
             return Ok(None);
         }
         let (is_own, mut empty_duplicate) = (host == self.identity.id, None);
-        if network["Name"] == name
+        if network.name == name
             && !(is_own && is_bound_here)
             && let Some(duplicate) = self.find_used_compose_network(&host, &network).await
             && meets_constraints(&self.store.snapshot(), &duplicate.0, request)
         {
-            empty_duplicate = network["Id"].as_str().filter(|_| is_own).map(str::to_owned);
+            empty_duplicate = is_own.then(|| network.id.clone());
             (host, network) = duplicate;
         }
         let reported = || id_in(&self.store.view.borrow().status.get(&host)?.inventory);
-        let id = network["Id"]
-            .as_str()
-            .map(str::to_owned)
-            .or_else(reported)
-            .unwrap_or_default();
-        if !is_user_network(network["Name"].as_str().unwrap_or(name)) {
+        let inspected = Some(&network).filter(|network| !network.json().is_null());
+        let id = inspected.map(|network| network.id.clone());
+        let id = id.or_else(reported).unwrap_or_default();
+        if !is_user_network(inspected.map_or(name, |network| &network.name)) {
             return Ok(None);
         }
         let is_soft = host == self.identity.id && self.engines.for_host(&host).is_unused("network", &id).await?;
-        if !network.is_null() {
-            request.networks.insert(id.clone(), network_create_body(&network));
+        if inspected.is_some() {
+            request.networks.insert(id.clone(), network_create_body(network.json()));
         }
         // A Compose project's network, and thus its other containers, follow its first container. So prefer
         // the host that has the project's volumes.
-        let project = network["Labels"][COMPOSE_PROJECT_LABEL].as_str().filter(|_| is_soft);
+        let project = network.labels.get(COMPOSE_PROJECT_LABEL).filter(|_| is_soft);
         let with_data = match project {
             Some(project) => self.host_of_project(project).await,
             None => None,

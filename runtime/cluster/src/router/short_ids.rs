@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_wire::docker::NetworkResource;
 use http::StatusCode;
 use serde_json::Value;
 
@@ -108,7 +109,8 @@ impl Router {
         }
         let name = format!("{reference}:latest");
         let target = image_path(&name, "json");
-        let holders = self.locate_object(&target, |host| host.images.values().any(|names| names.contains(&name)));
+        let holders =
+            self.locate_object::<Value>(&target, |host| host.images.values().any(|names| names.contains(&name)));
         if !holders.await?.is_empty() {
             return Ok(name);
         }
@@ -125,14 +127,14 @@ impl Router {
         host: &str,
         reference: &str,
     ) -> Result<String, ClusterError> {
-        let is_named = |network: &Value| network["Name"] == reference;
+        let is_named = |network: &NetworkResource| network.name == reference;
         if !is_short_id(reference)
             || self
                 .engines
                 .for_host(host)
                 .network(reference)
                 .await?
-                .as_ref()
+                .as_deref()
                 .is_some_and(is_named)
         {
             return Ok(reference.to_owned());
@@ -140,9 +142,9 @@ impl Router {
         let (view, target) = (self.store.snapshot(), format!("/networks/{}", url_encode(reference)));
         let mut named = BTreeSet::new();
         for (host, response) in self.query_all_hosts(&target).await {
-            let network = response.map(|response| response.json::<Value>().unwrap_or_default());
+            let network = response.map(|response| response.json::<NetworkResource>().unwrap_or_default());
             let id = match &network {
-                Ok(network) => network["Id"].as_str().filter(|_| is_named(network)),
+                Ok(network) => is_named(network).then_some(network.id.as_str()),
                 Err(_) => view
                     .status
                     .get(&host.id)

@@ -24,7 +24,7 @@ const MAX_UPLOAD_BYTES: usize = 512 << 10;
 /// How many more bytes of files may be uploaded into a container; `None` unless it is a Compose container
 /// that has not been started.
 fn remaining_upload_bytes(container: &Container) -> Option<usize> {
-    let is_compose = container.request.as_ref()?.create["Labels"][COMPOSE_PROJECT_LABEL].is_string();
+    let is_compose = container.request.as_ref()?.label(COMPOSE_PROJECT_LABEL).is_some();
     let uploads = container.uploads.iter().flat_map(|uploads| uploads.iter());
     let used: usize = uploads.map(|upload| upload.archive.len() / 4 * 3).sum();
     (is_compose && container.run_state() == RunState::Created).then(|| MAX_UPLOAD_BYTES.saturating_sub(used))

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use berth_scheduler::volumes::commands::{check_not_moving, volume_moving_error};
 use berth_scheduler::{LocalResource, Request};
+use berth_wire::docker::{VolumeKind, VolumeResource};
+use berth_wire::verbatim::Verbatim;
 use http::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
@@ -39,15 +41,17 @@ fn volume_inspect_path(name: &str) -> String {
     format!("/volumes/{}?berth-cluster=1", url_encode(name))
 }
 
+type Holders = ObjectLocations<VolumeResource>;
+
 /// Which hosts have a volume with a given name.
 #[derive(Debug)]
 enum VolumeLocation {
     Nowhere,
     /// The volume exists only on this host and has no data, options or containers, so it can be recreated
     /// wherever the first container to use it runs.
-    Placeholder(Value),
+    Placeholder(Verbatim<VolumeResource>),
     /// The hosts that have a volume of this name, in order of preference.
-    Hosts(ObjectLocations),
+    Hosts(Holders),
 }
 
 impl Router {
@@ -88,11 +92,7 @@ impl Router {
     }
 
     /// Finds hosts that have a volume but have not reported it. A host partitioned from the store may still respond.
-    async fn locate_unreported_volume(
-        self: &Arc<Self>,
-        view: &View,
-        name: &str,
-    ) -> Result<ObjectLocations, ClusterError> {
+    async fn locate_unreported_volume(self: &Arc<Self>, view: &View, name: &str) -> Result<Holders, ClusterError> {
         let mut unreachable = self
             .unresponsive_hosts
             .lock()
@@ -110,7 +110,7 @@ impl Router {
         let is_selected = |host: &str| {
             host != self.identity.id && (view.is_host_lost(host) || is_unknown(host)) && !unreachable.contains_key(host)
         };
-        let mut holders = ObjectLocations::new();
+        let mut holders = Holders::new();
         for (host, response) in self
             .query_hosts(&volume_inspect_path(name), is_selected, CONNECT_TIMEOUT)
             .await
@@ -136,14 +136,14 @@ impl Router {
 
     /// Orders same-named volumes: in use first, then on unreachable hosts (possibly in use), then non-empty,
     /// then oldest.
-    async fn rank_same_named_volumes(&self, name: &str, holders: ObjectLocations) -> ObjectLocations {
+    async fn rank_same_named_volumes(&self, name: &str, holders: Holders) -> Holders {
         let (has_duplicates, mut ranked) = (holders.len() > 1, Vec::new());
         for (host, volume) in holders {
             let is_used = has_duplicates
-                && !volume.is_null()
+                && !volume.json().is_null()
                 && self.engines.for_host(&host).is_unused("volume", name).await == Ok(false);
-            let created = OffsetDateTime::parse(volume["CreatedAt"].as_str().unwrap_or_default(), &Rfc3339);
-            let is_empty = volume["BerthIsEmpty"] == true;
+            let created = OffsetDateTime::parse(&volume.created_at, &Rfc3339);
+            let is_empty = volume.json()["BerthIsEmpty"] == true;
             ranked.push(((!is_used, is_empty, created.ok()), (host, volume)));
         }
         ranked.sort_by_key(|(rank, _)| *rank);
@@ -160,8 +160,11 @@ impl Router {
         let mut found = Vec::new();
         for name in names.into_iter().take(MAX_PROJECT_VOLUMES) {
             if let Ok(VolumeLocation::Hosts(holders)) = self.locate_volume(name).await
-                && let Some((host, volume)) = holders.into_iter().next().filter(|(_, volume)| !volume.is_null())
-                && let owner = volume["Labels"][COMPOSE_PROJECT_LABEL].as_str()
+                && let Some((host, volume)) = holders
+                    .into_iter()
+                    .next()
+                    .filter(|(_, volume)| !volume.json().is_null())
+                && let owner = volume.labels.as_ref().and_then(|all| all.get(COMPOSE_PROJECT_LABEL))
                 && owner.is_none_or(|owner| owner == project)
             {
                 // Give lowest priority to volumes without the Compose project label: they were created
@@ -189,7 +192,7 @@ impl Router {
             return Ok(self.identity.id.clone());
         };
         let (host, volume) = holders.swap_remove(0);
-        if volume.is_null() {
+        if volume.json().is_null() {
             let view = self.store.view.borrow();
             let host = view.host_name(&host);
             return Err(ClusterError::unavailable(format!(
@@ -227,25 +230,19 @@ impl Router {
         body: &[u8],
     ) -> Result<Route, ClusterError> {
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
-        let host = match request["Name"].as_str().filter(|name| !name.is_empty()) {
-            Some(name) => {
-                if !self.has_volume(name).await? {
-                    self.require_majority("volume", name).await?;
-                }
-                self.find_volume(name).await?
-            }
-            None => self.identity.id.clone(),
+        let Some(name) = request["Name"].as_str().filter(|name| !name.is_empty()) else {
+            return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         };
-        if let Some(name) = request["Name"].as_str() {
+        if !self.has_volume(name).await? {
+            self.require_majority("volume", name).await?;
+        }
+        let host = self.find_volume(name).await?;
+        {
             let mut requested = self.requested_volumes.lock().unwrap_or_else(PoisonError::into_inner);
             if requested.len() >= MAX_REMEMBERED_VOLUME_NAMES {
                 requested.clear();
             }
             requested.insert(name.to_owned());
-        }
-        let name = request["Name"].as_str().unwrap_or_default();
-        if name.is_empty() {
-            return Ok(Route::Forward(host, head.target.clone()));
         }
         let response = self
             .engines
@@ -291,7 +288,7 @@ impl Router {
             VolumeLocation::Nowhere => (Vec::new(), None, true),
             VolumeLocation::Placeholder(volume) => (vec![self.identity.id.clone()], Some(volume), true),
             VolumeLocation::Hosts(holders) => {
-                let (mut hosts, mut volumes): (Vec<String>, Vec<Value>) = holders.into_iter().unzip();
+                let (mut hosts, mut volumes): (Vec<String>, Vec<_>) = holders.into_iter().unzip();
                 let mut template = None;
                 let named = self
                     .host_from_constraints(request)
@@ -302,7 +299,7 @@ impl Router {
                     warning = Some(format!(
                         "volume {name} is on {data}; the constraint gives this container a new one of that name on {empty}"
                     ));
-                    template = Some(volumes.swap_remove(0)).filter(|volume| !volume.is_null());
+                    template = Some(volumes.swap_remove(0)).filter(|volume| !volume.json().is_null());
                     hosts = vec![named];
                 } else if hosts.len() > 1 && request.constraints.iter().all(berth_scheduler::Rule::is_soft) {
                     let view = self.store.view.borrow();
@@ -321,9 +318,9 @@ impl Router {
             }
         };
         if let Some(volume) = template {
-            let mut body = pick_fields(&volume, &["Name", "Driver", "Labels"]);
+            let mut body = pick_fields(volume.json(), &["Name", "Driver", "Labels"]);
             // Copy the driver options too, because they may specify where the data is stored.
-            body["DriverOpts"] = volume["Options"].clone();
+            body["DriverOpts"] = json!(volume.options);
             request.volumes.insert(name.to_owned(), body);
         }
         add_host_restriction(
@@ -361,9 +358,9 @@ impl Router {
     }
 
     /// Whether a volume of this host has no data, no options and no container.
-    async fn is_empty_unused_volume(&self, name: &str, volume: &Value) -> Result<bool, ClusterError> {
-        let is_plain = volume["Options"].as_object().is_none_or(serde_json::Map::is_empty);
-        let entries = tokio::fs::read_dir(volume["Mountpoint"].as_str().unwrap_or_default()).await;
+    async fn is_empty_unused_volume(&self, name: &str, volume: &VolumeResource) -> Result<bool, ClusterError> {
+        let is_plain = volume.options.as_ref().map_or(VolumeKind::Managed, VolumeKind::of) == VolumeKind::Managed;
+        let entries = tokio::fs::read_dir(&volume.mountpoint).await;
         let is_empty = match entries {
             Ok(mut entries) => matches!(entries.next_entry().await, Ok(None)),
             Err(_) => false,

@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use berth_wire::docker::{
-    ContainerInspect, ContainerSummary, CreateResponse, ImageInspect, ImageSummary, NetworkResource,
+    ContainerInspect, ContainerSummary, CreateResponse, ImageInspect, ImageSummary, NetworkResource, VolumeList,
+    VolumeResource,
 };
+use berth_wire::verbatim::Verbatim;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -183,7 +185,7 @@ impl Engine<'_> {
         self.get("/networks").await.map(Option::unwrap_or_default)
     }
 
-    pub(crate) async fn network(self, reference: &str) -> Result<Option<Value>, ClusterError> {
+    pub(crate) async fn network(self, reference: &str) -> Result<Option<Verbatim<NetworkResource>>, ClusterError> {
         self.get(&format!("/networks/{}", url_encode(reference))).await
     }
 
@@ -208,21 +210,18 @@ impl Engine<'_> {
     }
 
     pub(crate) async fn volume_names(self) -> Result<Vec<String>, ClusterError> {
-        let list: Value = self.get("/volumes").await?.unwrap_or_default();
-        let volumes = list["Volumes"].as_array().into_iter().flatten();
-        Ok(volumes
-            .filter_map(|volume| volume["Name"].as_str().map(str::to_owned))
-            .collect())
+        let list: VolumeList = self.get("/volumes").await?.unwrap_or_default();
+        Ok(list.volumes.into_iter().map(|volume| volume.name).collect())
     }
 
     /// Whether the host has a volume with this `KEY=VALUE` label.
     pub(crate) async fn has_volume_with_label(self, label: &str) -> Result<bool, ClusterError> {
         let filters = url_encode(&json!({ "label": [label] }).to_string());
-        let list: Option<Value> = self.get(&format!("/volumes?filters={filters}")).await?;
-        Ok(list.is_some_and(|list| !list["Volumes"][0].is_null()))
+        let list: Option<VolumeList> = self.get(&format!("/volumes?filters={filters}")).await?;
+        Ok(list.is_some_and(|list| !list.volumes.is_empty()))
     }
 
-    pub(crate) async fn volume(self, name: &str) -> Result<Option<Value>, ClusterError> {
+    pub(crate) async fn volume(self, name: &str) -> Result<Option<Verbatim<VolumeResource>>, ClusterError> {
         self.get(&format!("/volumes/{}", url_encode(name))).await
     }
 

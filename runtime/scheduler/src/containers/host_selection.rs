@@ -204,10 +204,7 @@ impl<'a> PlacementQuery<'a> {
             .filter(|_| include_members)
             .map(|(id, item, _)| (*id, *item));
         let placed = neighbours.chain(members).flat_map(|(id, item)| {
-            let label = item
-                .request
-                .as_ref()
-                .and_then(|request| request.create["Labels"][rule.key()].as_str());
+            let label = item.request.as_ref().and_then(|request| request.label(rule.key()));
             container_references(match_by_name, id, item.name(), label)
         });
         let local = ledger.state.containers_listed_on(&account.host.id);

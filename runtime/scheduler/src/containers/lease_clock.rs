@@ -18,7 +18,7 @@ impl Request {
     /// Whether two instances of the container must never run at once.
     #[must_use]
     pub fn is_single_instance(&self) -> bool {
-        self.create["Labels"][SINGLE_INSTANCE_LABEL] == "true"
+        self.label(SINGLE_INSTANCE_LABEL) == Some("true")
     }
 }
 

@@ -454,6 +454,12 @@ impl Requirements {
 }
 
 impl Request {
+    /// The value of one of the container's labels.
+    #[must_use]
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.create["Labels"][name].as_str()
+    }
+
     /// The volumes that the request mounts by name.
     pub(crate) fn named_volumes(&self) -> impl Iterator<Item = &str> {
         self.pins.iter().filter_map(|pin| match &pin.tie {

@@ -26,7 +26,7 @@ pub(crate) fn overlays_of(container: &Container) -> impl Iterator<Item = &str> {
 
 pub(crate) fn relations_of(container: &Container) -> impl Iterator<Item = Relation<'_>> {
     let request = overlays_of(container).next().and(container.request.as_ref());
-    let project = request.and_then(|request| request.create["Labels"]["com.docker.compose.project"].as_str());
+    let project = request.and_then(|request| request.label("com.docker.compose.project"));
     overlays_of(container)
         .map(Relation::Overlay)
         .chain(project.map(Relation::Project))

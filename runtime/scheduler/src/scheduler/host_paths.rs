@@ -89,7 +89,7 @@ fn project_uses<'a>(
     request: &'a Request,
     placed: impl Iterator<Item = (&'a Request, &'a str)>,
 ) -> Vec<PathUse<'a>> {
-    let identity = |request: &'a Request| IDENTITY_LABELS.map(|label| request.create["Labels"][label].as_str());
+    let identity = |request: &'a Request| IDENTITY_LABELS.map(|label| request.label(label));
     let own = identity(request);
     let mut uses = Vec::new();
     let mut add = |host: &'a str, other: [Option<&str>; 3], path: &'a str| {

@@ -9,7 +9,7 @@ use crate::model::{Container, Health, LocalResource, RunState, State};
 type ContainerWithId<'a> = (&'a str, &'a Container);
 
 fn compose_label<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
-    container.request.as_ref()?.value.create["Labels"][format!("com.docker.compose.{name}")].as_str()
+    container.request.as_ref()?.label(&format!("com.docker.compose.{name}"))
 }
 
 /// The containers whose namespaces or volumes a container shares, or that it is linked to.
