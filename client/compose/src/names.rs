@@ -4,22 +4,19 @@
 use std::collections::BTreeMap;
 
 use berth_wire::labels::STACK_LABEL;
-pub use berth_wire::labels::{ALIAS_LABEL, COMPOSE_PROJECT_LABEL as PROJECT_LABEL};
+pub use berth_wire::labels::{
+    ALIAS_LABEL, COMPOSE_PROJECT_LABEL as PROJECT_LABEL, COMPOSE_SERVICE_LABEL as SERVICE_LABEL, DEPENDS_ON_LABEL,
+    ONE_OFF_LABEL,
+};
 
-/// Label: a container's service.
-pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// Label: a container's replica number, starting at 1.
 pub const CONTAINER_NUMBER_LABEL: &str = "com.docker.compose.container-number";
 /// Label that names the host a container runs on; present in cluster-wide container listings.
 pub const HOST_LABEL: &str = "berth.host";
-/// Label: `True` for a container created by `compose run`.
-pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label: hash of the configuration that a container was created from.
 pub const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
 /// Label: the container's image ID.
 pub const IMAGE_LABEL: &str = "com.docker.compose.image";
-/// Label: the service's dependencies, as `NAME:CONDITION:RESTART,…`.
-pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label: the project directory, the base of relative paths.
 pub const WORKING_DIR_LABEL: &str = "com.docker.compose.project.working_dir";
 /// Label: the project's Compose files, comma-separated.

@@ -4,6 +4,7 @@
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 
 /// Declares a Docker API struct: `PascalCase` JSON names, all fields optional, and `null` treated as missing.
 macro_rules! document {
@@ -85,6 +86,7 @@ pub use system::{
 };
 pub use volume::{
     FileChange, PathStat, PruneVolumesResponse, VolumeCreate, VolumeKind, VolumeList, VolumeResource, VolumeUsage,
+    is_anonymous_volume,
 };
 
 /// The value type of a `PathSet`. Serializes as `{}` and ignores its input when deserializing.
@@ -119,8 +121,22 @@ where
 }
 
 /// Serde predicate for omitting zero-valued fields, as Go's `omitempty` does.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+#[doc(hidden)]
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// Whether Go's `omitempty` omits the value.
+#[doc(hidden)]
+pub fn is_zero(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(object) => object.is_empty(),
+    }
 }
 
 /// Serializes an empty list or map as `null`, as Docker does.

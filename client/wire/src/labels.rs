@@ -4,6 +4,12 @@ use std::collections::BTreeMap;
 
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
+/// The label with a container's Compose service.
+pub const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
+/// `True` for a container created by `compose run`, which is not an instance of its service.
+pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+/// A Compose service's dependencies, as `NAME:CONDITION:RESTART,…`.
+pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// The label of services and containers that names their stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// The service label with a job's schedule.
@@ -14,6 +20,13 @@ pub const VOLUMES_LABEL: &str = "berth.volumes";
 pub const OPTIONS_LABEL: &str = "berth.options";
 /// The container label with a second name for the tasks, in which `#` stands for the slot.
 pub const ALIAS_LABEL: &str = "berth.alias";
+
+/// For each kind of Swarm expression, its environment variable prefix and the label that lists them.
+pub const SWARM_EXPRESSION_KINDS: [(&str, &str); 3] = [
+    ("constraint:", "com.docker.swarm.constraints"),
+    ("affinity:", "com.docker.swarm.affinities"),
+    ("reschedule:", "com.docker.swarm.reschedule-policies"),
+];
 
 /// Whether the labels have the `NAME` or `NAME=VALUE` of a list's filter.
 #[must_use]

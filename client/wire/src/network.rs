@@ -145,6 +145,25 @@ pub enum Transport {
     Udp,
 }
 
+/// Formats a port as the engine does: `80/tcp`.
+#[doc(hidden)]
+pub fn port_key(port: u16, protocol: Transport) -> String {
+    match protocol {
+        Transport::Tcp => format!("{port}/tcp"),
+        Transport::Udp => format!("{port}/udp"),
+    }
+}
+
+/// Parses a reserved port, such as `80/tcp`.
+#[doc(hidden)]
+pub fn parse_port_key(text: &str) -> Option<(u16, Transport)> {
+    match text.split_once('/')? {
+        (number, "tcp") => Some((number.parse().ok()?, Transport::Tcp)),
+        (number, "udp") => Some((number.parse().ok()?, Transport::Udp)),
+        _ => None,
+    }
+}
+
 /// What encrypts a host's traffic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

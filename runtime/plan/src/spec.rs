@@ -10,7 +10,7 @@ use crate::host_features::IoWeightFile;
 use crate::lsm::{RelabelMode, SelinuxLabels};
 use crate::step::{
     DeviceKind, DeviceRule, Endpoint, LogLimit, MountFlags, MountOption, Propagation, Protocol, Rlimit, ServicePort,
-    StdinMode, TerminalSize, is_zero,
+    StdinMode, TerminalSize,
 };
 
 /// A container's full configuration. It is persisted with the container, and the setup steps for each start
@@ -246,11 +246,11 @@ pub struct PublishedPort {
     /// The host port; 0 to pick any free port.
     pub host_port: u16,
     /// The end of a host port range: any free port in `host_port..=last_port` may be used. 0 if there is no range.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "berth_wire::docker::is_default")]
     pub last_port: u16,
     /// Number of consecutive ports after the first that this mapping also covers. The host ports of such a
     /// range are forwarded, but not reserved by binding sockets.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "berth_wire::docker::is_default")]
     pub more: u16,
 }
 

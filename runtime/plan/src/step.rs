@@ -167,14 +167,9 @@ pub enum HostStep {
         /// The container's port.
         port: u16,
         /// For a port range: how many consecutive ports after the first are also forwarded.
-        #[serde(default, skip_serializing_if = "is_zero")]
+        #[serde(default, skip_serializing_if = "berth_wire::docker::is_default")]
         more: u16,
     },
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
-pub(crate) fn is_zero(number: &u16) -> bool {
-    *number == 0
 }
 
 /// How device cgroup rules are enforced.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_wire::docker::{ContainerSummary, CreateRequest};
+use berth_wire::docker::{ContainerSummary, CreateRequest, is_anonymous_volume};
 
 use super::EngineCall;
 use super::engine_state::{
@@ -296,9 +296,10 @@ fn may_be_missing_uploads(service: &Service, container: &ContainerSummary) -> bo
 fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, inherited: &BTreeSet<&str>) {
     for mount in request.host_config.mounts.iter_mut().flatten() {
         let target = mount.target.trim_end_matches('/');
-        let before = old.mounts.iter().find(|before| {
-            before.destination.trim_end_matches('/') == target && is_anonymous_volume_name(&before.name)
-        });
+        let before = old
+            .mounts
+            .iter()
+            .find(|before| before.destination.trim_end_matches('/') == target && is_anonymous_volume(&before.name));
         if let Some(before) = before.filter(|_| mount.kind == "volume" && mount.source.is_empty()) {
             mount.source.clone_from(&before.name);
         }
@@ -315,7 +316,7 @@ fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, 
     for mount in old
         .mounts
         .iter()
-        .filter(|mount| mount.kind == "volume" && is_anonymous_volume_name(&mount.name))
+        .filter(|mount| mount.kind == "volume" && is_anonymous_volume(&mount.name))
     {
         if !mounted.contains(mount.destination.trim_end_matches('/')) && !inherited.contains(mount.name.as_str()) {
             binds.push(format!("{}:{}", mount.name, mount.destination));
@@ -325,9 +326,4 @@ fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, 
     if binds.is_empty() {
         request.host_config.binds = None;
     }
-}
-
-/// The engine names anonymous volumes with 64 hex digits.
-fn is_anonymous_volume_name(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

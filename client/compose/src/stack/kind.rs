@@ -2,7 +2,7 @@
 
 use berth_wire::docker::EndpointSettings;
 use berth_wire::docker::service::{MAX_NAME_BYTES, is_service_name};
-use berth_wire::labels::CRON_LABEL;
+use berth_wire::labels::{CRON_LABEL, SWARM_EXPRESSION_KINDS};
 
 use super::status::StackStatus;
 use crate::definitions::Network;
@@ -21,13 +21,6 @@ const STACK_KEYS: [&str; 6] = [
     "update_config",
     "rollback_config",
     "endpoint_mode",
-];
-
-/// Classic Swarm's placement rules: the prefix of each as a variable, and its label.
-const CLASSIC_RULES: [(&str, &str); 3] = [
-    ("constraint:", "com.docker.swarm.constraints"),
-    ("affinity:", "com.docker.swarm.affinities"),
-    ("reschedule:", "com.docker.swarm.reschedule-policies"),
 ];
 
 const HAS_CONTAINERS: &str = "it already has containers; down and then up makes it a stack, which keeps its named \
@@ -150,7 +143,7 @@ fn plain_only_key(service: &Service) -> Option<String> {
     } = service;
     let on_a_network = |has: fn(&EndpointSettings) -> bool| networks.iter().any(|(_, settings)| has(settings));
     let has_mac = !config.mac_address.is_empty() || on_a_network(|settings| !settings.mac_address.is_empty());
-    let has_rule = CLASSIC_RULES.iter().any(|(prefix, label)| {
+    let has_rule = SWARM_EXPRESSION_KINDS.iter().any(|(prefix, label)| {
         config.labels.contains_key(*label) || config.env.iter().any(|variable| variable.starts_with(*prefix))
     });
     let has_external_link = shares

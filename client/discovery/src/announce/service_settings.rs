@@ -3,29 +3,18 @@
 use std::collections::BTreeMap;
 
 use berth_wire::keys_labels::PROJECT_LABEL;
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL, STACK_LABEL};
 pub use berth_wire::registration::key_segment_error;
 use berth_wire::registration::{MAX_NAME_BYTES, Registration, SelfRegisteredPort};
 
 /// The container label that sets its service name.
 const SERVICE_LABEL: &str = "berth.service";
 
-/// docker-compose's service name label.
-const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
-
-/// docker-compose's project label. It becomes a tag, because projects may share service names.
-const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
-
-/// Label of a `docker-compose run` container, which is not an instance of its service.
-const COMPOSE_ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
-
 /// Swarm's label with the name of a task, which is also that of its container.
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 
 /// Swarm's label with the name of a task's service.
 const TASK_SERVICE_LABEL: &str = "com.docker.swarm.service.name";
-
-/// The label with the name of a task's stack. Like a Compose project, it becomes a tag.
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// Traefik's own container label for a routing rule.
 const TRAEFIK_RULE_LABEL: &str = "traefik.frontend.rule";
@@ -126,6 +115,7 @@ impl<'a> ServiceSettings<'a> {
         tags
     }
 
+    /// The stack or Compose project. It becomes a tag, because projects may share service names.
     fn labelled_project(&self) -> Option<&'a str> {
         task_label(self.container, STACK_LABEL)
             .or_else(|| self.compose_label(COMPOSE_PROJECT_LABEL))
@@ -184,13 +174,12 @@ impl<'a> ServiceSettings<'a> {
     /// Reads a Compose label of the container, ignoring one inherited from an image that Compose built.
     /// Containers that Compose itself created are recognized by their `oneoff` label.
     fn compose_label(&self, name: &str) -> Option<&'a str> {
-        let is_inherited =
-            self.label("com.docker.compose.version").is_some() && self.label(COMPOSE_ONE_OFF_LABEL).is_none();
+        let is_inherited = self.label("com.docker.compose.version").is_some() && self.label(ONE_OFF_LABEL).is_none();
         self.label(name).filter(|_| !is_inherited)
     }
 
     fn compose_service(&self) -> Option<&'a str> {
-        let one_off = self.label(COMPOSE_ONE_OFF_LABEL).unwrap_or_default();
+        let one_off = self.label(ONE_OFF_LABEL).unwrap_or_default();
         self.compose_label(COMPOSE_SERVICE_LABEL)
             .filter(|_| !one_off.eq_ignore_ascii_case("true"))
     }

@@ -86,6 +86,12 @@ impl VolumeKind {
     }
 }
 
+/// Whether the name looks like that of an anonymous volume (64 hex digits).
+#[must_use]
+pub fn is_anonymous_volume(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
+}
+
 /// File metadata, sent base64-encoded in the `X-Docker-Container-Path-Stat` header.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

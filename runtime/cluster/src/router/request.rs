@@ -7,17 +7,11 @@ use berth_scheduler::{Request, ReschedulePolicy, Rule, SINGLE_INSTANCE_LABEL};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig, VolumeKind};
 use berth_wire::keys_labels::KeysLabels;
+use berth_wire::labels::SWARM_EXPRESSION_KINDS;
 use serde_json::{Value, json};
 
 use crate::agent::documents::{fixed_host_ports, is_system_file, reserved_resources};
 use crate::error::ClusterError;
-
-/// For each kind of Swarm expression, its environment variable prefix and the label that lists them.
-const SWARM_EXPRESSION_KINDS: [(&str, &str); 3] = [
-    ("constraint:", "com.docker.swarm.constraints"),
-    ("affinity:", "com.docker.swarm.affinities"),
-    ("reschedule:", "com.docker.swarm.reschedule-policies"),
-];
 
 /// Maximum Swarm scheduling expressions of one kind (such as constraints) per create request. Limited because
 /// every host parses them all.

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use berth_scheduler::State;
 use berth_scheduler::report::docker::Filters;
 use berth_scheduler::services::names::{find_slot_task, is_compose_stack};
+use berth_wire::labels::ONE_OFF_LABEL;
 
 use crate::agent::documents::COMPOSE_PROJECT_LABEL;
 use crate::error::ClusterError;
-
-const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 /// Refuses a new container with these labels if it belongs to a stack's project, unless it is from `compose run`.
 pub(super) fn check_create(state: &State, labels: &BTreeMap<String, String>) -> Result<(), ClusterError> {

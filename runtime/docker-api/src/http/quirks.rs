@@ -1,5 +1,6 @@
 //! Compatibility with request formats of API 1.18 and older.
 
+use berth_wire::docker::is_zero;
 use serde_json::{Map, Value};
 
 /// Legacy top-level fields of a create request, and their names in `HostConfig`.
@@ -19,7 +20,7 @@ pub(super) fn migrate_legacy_fields(mut request: Value) -> Value {
     };
     let found: Vec<(&str, Value)> = LEGACY_FIELDS
         .into_iter()
-        .filter_map(|(old, new)| Some((new, top.get(old).filter(|value| is_set(value))?.clone())))
+        .filter_map(|(old, new)| Some((new, top.get(old).filter(|value| !is_zero(value))?.clone())))
         .collect();
     if found.is_empty() {
         return request;
@@ -30,7 +31,7 @@ pub(super) fn migrate_legacy_fields(mut request: Value) -> Value {
     }
     if let Value::Object(host) = host {
         for (name, value) in found {
-            if !host.get(name).is_some_and(is_set) {
+            if host.get(name).is_none_or(is_zero) {
                 host.insert(name.to_owned(), value);
             }
         }
@@ -40,19 +41,7 @@ pub(super) fn migrate_legacy_fields(mut request: Value) -> Value {
 
 /// Keeps only the non-empty fields of a JSON object.
 pub(super) fn non_empty_fields(document: Map<String, Value>) -> Map<String, Value> {
-    document.into_iter().filter(|(_, value)| is_set(value)).collect()
-}
-
-/// Null, false, zero and empty values count as unset.
-fn is_set(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => false,
-        Value::Bool(true) => true,
-        Value::Number(number) => number.as_f64() != Some(0.0),
-        Value::String(text) => !text.is_empty(),
-        Value::Array(list) => !list.is_empty(),
-        Value::Object(object) => !object.is_empty(),
-    }
+    document.into_iter().filter(|(_, value)| !is_zero(value)).collect()
 }
 
 #[cfg(test)]

@@ -3,14 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_plan::{IpcMode, NamespaceMode};
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, DEPENDS_ON_LABEL};
 
 use crate::model::container::{Container, Status};
 use crate::model::health::HealthStatus;
-
-/// Labels that Docker Compose sets on its containers.
-const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
-const PROJECT_LABEL: &str = "com.docker.compose.project";
-const SERVICE_LABEL: &str = "com.docker.compose.service";
 
 /// A `depends_on` condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,8 +26,8 @@ impl Dependencies {
         Self::from_labels(&container.config.labels, |project, service| {
             let matches = |other: &&Container| {
                 let labels = &other.config.labels;
-                labels.get(PROJECT_LABEL).is_some_and(|name| name == project)
-                    && labels.get(SERVICE_LABEL).is_some_and(|name| name == service)
+                labels.get(COMPOSE_PROJECT_LABEL).is_some_and(|name| name == project)
+                    && labels.get(COMPOSE_SERVICE_LABEL).is_some_and(|name| name == service)
             };
             all.clone().filter(matches).map(|other| other.id.clone()).collect()
         })
@@ -40,7 +36,8 @@ impl Dependencies {
     /// Parses Compose's `depends_on` label, a comma-separated list of `SERVICE:CONDITION:RESTART`. `ids`
     /// returns the container IDs of a service.
     fn from_labels(labels: &BTreeMap<String, String>, ids: impl Fn(&str, &str) -> Vec<String>) -> Self {
-        let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(PROJECT_LABEL)) else {
+        let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(COMPOSE_PROJECT_LABEL))
+        else {
             return Self::default();
         };
         let mut found = Vec::new();
@@ -103,7 +100,7 @@ mod tests {
     use super::*;
 
     fn describe_dependencies(depends_on: &str) -> String {
-        let labels = [(DEPENDS_ON_LABEL, depends_on), (PROJECT_LABEL, "shop")];
+        let labels = [(DEPENDS_ON_LABEL, depends_on), (COMPOSE_PROJECT_LABEL, "shop")];
         let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let ids = |project: &str, service: &str| match service {
             "web" => vec![format!("{project}-1"), format!("{project}-2")],

@@ -250,13 +250,8 @@ pub struct PortMapping {
     /// The host port.
     pub host_port: u16,
     /// For a port range, the number of consecutive ports after the first; 0 for a single port.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "berth_wire::docker::is_default")]
     pub(crate) more: u16,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
-fn is_zero(number: &u16) -> bool {
-    *number == 0
 }
 
 impl PortMapping {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use berth_wire::docker::is_anonymous_volume;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Image, State};
@@ -9,12 +10,6 @@ use crate::model::{Image, State};
 /// Maximum number of images, volumes or networks listed in a host's status in the store. Any others can be
 /// seen only while the host is reachable.
 pub const MAX_INVENTORY_ITEMS: usize = 1_000;
-
-/// Whether the name looks like that of an anonymous volume (64 hex digits).
-#[must_use]
-pub fn is_anonymous_volume(volume: &str) -> bool {
-    volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
-}
 
 /// Whether the host's status in the store already lists the volume. Also true if it never will, because the
 /// volume is anonymous or the list is full.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, Reserved};
-use berth_wire::network::Transport;
+use berth_wire::network::port_key;
 
 use crate::model::services::{Port, TaskRef, TaskSpec};
 use crate::model::volumes::original_name;
@@ -90,10 +90,8 @@ impl<'a> TaskResources<'a> {
     /// The fixed host ports and those that the engine chose, such as `80/tcp`.
     pub(crate) fn ports(self) -> impl Iterator<Item = Cow<'a, str>> {
         let fixed = &self.reserved.ports;
-        let reported = self.reported_ports.iter().map(|port| match port.protocol {
-            Transport::Tcp => format!("{}/tcp", port.published),
-            Transport::Udp => format!("{}/udp", port.published),
-        });
+        let reported = self.reported_ports.iter();
+        let reported = reported.map(|port| port_key(port.published, port.protocol));
         let chosen = reported.filter(move |port| !fixed.contains(port));
         fixed
             .iter()

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use berth_wire::docker::service::{Privileges, TaskTemplate};
 use berth_wire::docker::{CreateRequest, Empty, EndpointSettings, Mount, PortBinding};
 use berth_wire::labels::{ALIAS_LABEL, STACK_LABEL};
+use berth_wire::network::port_key;
 use serde_json::{Value, json};
 
 use super::names::expand_alias;
-use super::parse::{DEFAULT_GRACE_NANOS, DRAIN_LABEL, Options, port_key};
+use super::parse::{DEFAULT_GRACE_NANOS, DRAIN_LABEL, Options};
 use super::template::Context;
 use super::{Revision, Service, Task, TaskSpec, swarm_id};
 use crate::model::State;

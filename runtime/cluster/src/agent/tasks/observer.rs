@@ -6,7 +6,7 @@ use berth_scheduler::services::agent::{LocalTasks, Observed};
 use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
 use berth_scheduler::{Health, RunState, State};
 use berth_wire::docker::ContainerInspect;
-use berth_wire::network::{Cidr, Transport};
+use berth_wire::network::{Cidr, parse_port_key};
 
 use super::{publish_fences, steps};
 use crate::agent::AgentState;
@@ -153,15 +153,11 @@ fn summarize(inspected: &ContainerInspect) -> Observed {
 
 /// Parses two ports of the form `80/tcp`.
 fn parse_port(target: &str, published: &str) -> Option<Port> {
-    let (target, protocol) = match target.split_once('/')? {
-        (number, "tcp") => (number, Transport::Tcp),
-        (number, "udp") => (number, Transport::Udp),
-        _ => return None,
-    };
+    let (target, protocol) = parse_port_key(target)?;
     Some(Port {
         protocol,
         published: published.split_once('/')?.0.parse().ok()?,
-        target: target.parse().ok()?,
+        target,
     })
 }
 
@@ -184,6 +180,7 @@ fn check_addresses(container: &mut Observed, spec: &TaskSpec, range: Option<Cidr
 
 #[cfg(test)]
 mod tests {
+    use berth_wire::network::Transport;
     use serde_json::json;
 
     use super::*;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use berth_wire::network::Transport;
+use berth_wire::network::{Transport, parse_port_key, port_key};
 use berth_wire::reasons::ApiError;
 
 use crate::model::grants::{DOCKER_PORT, KEYS_PORT};
 use crate::model::{DEFAULT_PEER_PORT, State, peer_port};
 use crate::placement::reserved_resources;
-use crate::services::parse::{Options, ParsedSpec, port_key};
+use crate::services::parse::{Options, ParsedSpec};
 use crate::services::{Port, Service, ServiceError, TaskSpec, error};
 
 /// Swarm's range for ingress ports without a number. It ends below Linux's ephemeral ports.
@@ -120,7 +120,7 @@ fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
     for host in state.hosts.values() {
         let status = state.status.get(&host.id).into_iter();
         let ports = status.flat_map(|status| &status.inventory.reserved.ports);
-        owners.extend(ports.filter_map(|port| Some((parse_key(port)?, Owner::ContainerOnHost(&host.name)))));
+        owners.extend(ports.filter_map(|port| Some((parse_port_key(port)?, Owner::ContainerOnHost(&host.name)))));
         owners.insert((peer_port(host), Transport::Tcp), Owner::Store);
         for protocol in [Transport::Tcp, Transport::Udp] {
             owners.insert((host.port, protocol), Owner::Host(&host.name));
@@ -128,7 +128,7 @@ fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
     }
     for container in state.containers.values() {
         let ports = reserved_resources(container).into_iter().flat_map(|(_, ports)| ports);
-        owners.extend(ports.filter_map(|port| Some((parse_key(port)?, Owner::PlacedContainer(container.name())))));
+        owners.extend(ports.filter_map(|port| Some((parse_port_key(port)?, Owner::PlacedContainer(container.name())))));
     }
     if !state.grants.is_empty() {
         owners.extend([KEYS_PORT, DOCKER_PORT].map(|port| ((port, Transport::Tcp), Owner::Grants)));
@@ -145,19 +145,10 @@ fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
 
 /// The ports on a task's host. Those of `berth.options` are only among its reservations.
 fn host_ports(task: &TaskSpec) -> impl Iterator<Item = PortKey> {
-    let reserved = task.reserved.ports.iter().filter_map(|port| parse_key(port));
+    let reserved = task.reserved.ports.iter().filter_map(|port| parse_port_key(port));
     task.host_ports.iter().map(key).chain(reserved)
 }
 
 fn key(port: &Port) -> PortKey {
     (port.published, port.protocol)
-}
-
-/// Parses a reserved port, such as `80/tcp`.
-fn parse_key(text: &str) -> Option<PortKey> {
-    match text.split_once('/')? {
-        (number, "tcp") => Some((number.parse().ok()?, Transport::Tcp)),
-        (number, "udp") => Some((number.parse().ok()?, Transport::Udp)),
-        _ => None,
-    }
 }

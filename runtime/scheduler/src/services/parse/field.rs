@@ -1,5 +1,6 @@
 //! Checks JSON against the type of a field, and reports errors by the field's path.
 
+use berth_wire::docker::is_zero;
 use berth_wire::docker::service::Field;
 use serde_json::{Map, Value};
 
@@ -118,18 +119,6 @@ fn normalize_choice(path: &str, sent: &str, supported: &[&str], others: &[&str])
         Some(choice) => Ok(Value::from(*choice)),
         None if others.iter().copied().any(is_meant) => Err(unsupported_value(path, sent, supported)),
         None => Err(invalid_value(path, sent, &expected_one_of(supported))),
-    }
-}
-
-/// Whether Go's `omitempty` omits the value.
-fn is_zero(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Bool(flag) => !flag,
-        Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(list) => list.is_empty(),
-        Value::Object(object) => object.is_empty(),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_plan::checks::is_network_alias;
 use berth_wire::docker::service::{Attachment, EndpointSpec, PortConfig};
-use berth_wire::network::Transport;
+use berth_wire::network::{Transport, port_key};
 use serde_json::Value;
 
 use super::field::{check_limit, invalid, invalid_value};
@@ -36,14 +36,6 @@ pub(super) struct Networks {
     /// Sorted aliases, by overlay ID.
     pub(super) overlays: BTreeMap<String, Vec<String>>,
     builtin: Option<&'static str>,
-}
-
-/// Formats a port as the engine does: `80/tcp`.
-pub(crate) fn port_key(port: u16, protocol: Transport) -> String {
-    match protocol {
-        Transport::Tcp => format!("{port}/tcp"),
-        Transport::Udp => format!("{port}/udp"),
-    }
 }
 
 pub(super) fn parse_endpoint(spec: &EndpointSpec) -> Result<Endpoint, ServiceError> {
