@@ -365,6 +365,17 @@ impl Announcer {
             fencing
                 .registered
                 .send_if_modified(|known| known.replace(registered) != *known);
+            if is_synced {
+                let own = containers
+                    .iter()
+                    .filter(|one| one.is_found() && one.self_registered().next().is_some());
+                let ids = own
+                    .map(|one| one.container_id.chars().take(SHORT_ID_LEN).collect::<String>())
+                    .collect();
+                fencing
+                    .self_registered
+                    .send_if_modified(|known| std::mem::replace(known, ids) != *known);
+            }
         }
         match &self.confirmation {
             Some(confirmation) if is_synced => confirmation.on_synced(containers),

@@ -71,6 +71,8 @@ pub(crate) struct AgentState {
     pub(crate) events: EngineEvents,
     /// This host's containers that are registered for service discovery; `None` until known.
     pub(crate) registered: watch::Sender<Option<RegisteredServices>>,
+    /// The short IDs of those that have registered a port themselves.
+    pub(crate) self_registered: watch::Sender<BTreeSet<String>>,
     pub(crate) fetching: ImageFetches,
     /// IDs that belong both to a cluster container and to a non-cluster container on this host. This happens
     /// if the host left the cluster, kept its containers, and rejoined.
@@ -104,6 +106,7 @@ impl AgentState {
             fencing: Fencing::new(deadlines),
             events: EngineEvents::default(),
             registered: watch::Sender::default(),
+            self_registered: watch::Sender::default(),
             fetching: ImageFetches::default(),
             strays: watch::Sender::default(),
             network_lock: tokio::sync::Mutex::default(),

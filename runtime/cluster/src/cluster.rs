@@ -145,6 +145,7 @@ impl JoinedHost {
                 lease_pointer_key: keys::document_key("registrations", &self.identity.id),
                 fences: self.agent.records.watch_fencing_conditions(),
                 registered: self.agent.registered.clone(),
+                self_registered: self.agent.self_registered.clone(),
             },
         }
     }

@@ -140,13 +140,17 @@ fn update_waits_for_each_new_task_to_register() {
     let register = |task: &Task| {
         App::find(&cluster.swarm.docker(task.host.unwrap()), &task.container).put(KEY, "ttl=600");
     };
-    let old = cluster.run_service("orders", 2, "--replicas 2 --stop-signal KILL app httpd -f");
+    let old = cluster.run_service(
+        "orders",
+        2,
+        "--replicas 2 -p mode=host,target=80 -e SERVICE_80_IGNORE=1 --stop-signal KILL app httpd -f",
+    );
     old.iter().for_each(register);
     eventually("the hosts to report both registrations", TIMEOUT, || {
         let reports = crate::network::stored_documents(cluster.hosts(), "status");
         let counts = reports
             .iter()
-            .filter_map(|report| Some(report["monitoring"]["services"].as_object()?.len()));
+            .filter_map(|report| Some(report["monitoring"]["self_registered"].as_array()?.len()));
         (counts.sum::<usize>() == 2).then_some(())
     });
     cluster.update("orders", "-d --force").ok();

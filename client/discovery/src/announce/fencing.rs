@@ -27,6 +27,8 @@ pub struct Fencing {
     /// (`None` before the first sync). A moved container starts on its new host only after this host has
     /// deregistered it.
     pub registered: watch::Sender<Option<RegisteredServices>>,
+    /// After each successful sync, publishes the short IDs of the containers that have registered a port themselves.
+    pub self_registered: watch::Sender<BTreeSet<String>>,
 }
 
 impl Fencing {

@@ -140,7 +140,7 @@ async fn reconcile(
         }
     };
     offline.track(agent, view, &local);
-    awaited.hold_back(agent, view, &mut local);
+    awaited.hold_back(view, &mut local);
     let (own, tasks) = (agent.identity.as_agent(), &agent.tasks);
     if !own.sees_own_lease(view) {
         return true;

@@ -34,6 +34,7 @@ const MAX_STATUS_BYTES: usize = 1 << 20;
 /// Publishes the host's containers and inventory whenever they change.
 pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, monitor: Arc<Monitor>) {
     let mut registered = agent.registered.subscribe();
+    let mut self_registered = agent.self_registered.subscribe();
     let key = key("status", &agent.identity.id);
     let (mut reported, mut reported_monitoring, mut due) = (None, monitor.load().await, Instant::now());
     loop {
@@ -96,6 +97,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
         tokio::select! {
             _ = timeout_at(due, agent.events.for_status.notified()) => {}
             _ = registered.changed() => {}
+            _ = self_registered.changed() => {}
         }
         sleep(DEBOUNCE).await;
     }

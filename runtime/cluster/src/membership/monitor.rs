@@ -227,6 +227,7 @@ impl Monitor {
             certificate_expiry: self.certificate_expiry(HOST_PEM_FILE),
             metrics_address: self.metrics_address,
             services: services.collect(),
+            self_registered: self.agent.self_registered.borrow().clone(),
             unhealthy: containers
                 .iter()
                 .filter(|container| container.status.ends_with("(unhealthy)"))

@@ -311,6 +311,9 @@ pub struct HostMonitoring {
     pub services: BTreeMap<String, BTreeSet<String>>,
     /// The directory of those services, such as `/services`.
     pub prefix: String,
+    /// The short IDs of the containers that have registered a port themselves. Updates wait for that.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub self_registered: BTreeSet<String>,
     /// The short IDs of the containers whose health check fails.
     pub unhealthy: BTreeSet<String>,
     /// The latest moves to this host, oldest first.

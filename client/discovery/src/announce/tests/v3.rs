@@ -155,6 +155,7 @@ async fn fenced_off_container_is_not_written_to_v3() {
         lease_pointer_key: "/note".to_owned(),
         fences,
         registered: watch::Sender::new(None),
+        self_registered: watch::Sender::default(),
     };
     let announcer = Announcer::new(store.client.clone(), "services", 3, None, RegisteredKeys::in_memory())
         .with_layouts(vec![RegistryLayout::Skydns])
