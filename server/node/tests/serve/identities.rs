@@ -290,7 +290,13 @@ fn history_of_a_container_is_compacted_before_it_fills_the_store() {
     let server = Server::start_with_config(|config| config.clients.v3.quota_bytes = 1 << 20);
     let put = format!(r#"{{"key":"{SHOP_KEY}","value":"{}"}}"#, "AAAA".repeat(20 << 10));
     let is_written = || call(&server, "shop", "kv/put", &put).status == 200;
-    assert_eq!((0..20).filter(|_| is_written()).count(), 15);
+    assert_eq!((0..20).filter(|_| is_written()).count(), 14);
+    let grant = |ttl| call(&server, "blog", "lease/grant", &format!(r#"{{"TTL":{ttl}}}"#)).status;
+    assert_eq!(
+        [30, 86_400].map(grant),
+        [200, 429],
+        "another project can still take a lock"
+    );
     assert_eq!(post(server.client(), "/v3/kv/put", "", put.as_bytes()).status, 200);
     // The compactor needs two of its rounds.
     std::thread::sleep(std::time::Duration::from_secs(20));
