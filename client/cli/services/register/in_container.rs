@@ -63,11 +63,13 @@ fn wanted_keys(directory: &str, services: &Registrations) -> BTreeMap<String, St
 }
 
 async fn sync(store: &EtcdClient, ttl: u64, written: &mut BTreeMap<String, String>, wanted: BTreeMap<String, String>) {
-    for key in written.keys().filter(|key| !wanted.contains_key(*key)) {
+    let mut undeleted = Vec::new();
+    for (key, value) in written.iter().filter(|(key, _)| !wanted.contains_key(*key)) {
         if let Err(error) = store.delete(key, &DeleteOptions::default()).await
             && error.store_code() != Some(KEY_NOT_FOUND)
         {
             tracing::warn!(key, error = error.chain(), "cannot deregister");
+            undeleted.push((key.clone(), value.clone()));
         }
     }
     let options = SetOptions {
@@ -81,5 +83,5 @@ async fn sync(store: &EtcdClient, ttl: u64, written: &mut BTreeMap<String, Strin
             Err(error) => tracing::warn!(key, error = error.chain(), "cannot register"),
         }
     }
-    *written = wanted;
+    *written = wanted.into_iter().chain(undeleted).collect();
 }
