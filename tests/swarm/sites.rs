@@ -127,5 +127,12 @@ fn proxies_of_the_docker_config_reach_builds_and_containers() {
     config["proxies"][format!("unix://{}", hosts.path(0, "berth.sock").display())] = json!({ "httpProxy": "q" });
     write("config.json", &config.to_string());
     assert_eq!(output("run --rm own"), "mine,q,keys.berth.internal");
+    output("run -d --name main --stop-signal KILL app sleep 1000");
+    assert_eq!(
+        output("run --rm --network container:main own"),
+        "mine,q,keys.berth.internal"
+    );
+    assert!(output("exec main cat /proc/self/environ").contains("no_proxy=keys.berth.internal"));
+    output("rm -f main");
     output("compose down");
 }

@@ -18,7 +18,7 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::no_proxy::exempt_keys_from_proxy;
 use crate::remap::IdMap;
-use crate::spec::{ExecPlanInputs, ExecSpec, Spec, StartResources};
+use crate::spec::{ExecPlanInputs, ExecSpec, Network, Spec, StartResources};
 use crate::step::{Command, HostStep, PLAN_VERSION, Plan, StageStep, StdinMode};
 use crate::user::{Account, AccountFiles};
 use crate::{capabilities, devices, fork_order, lsm, mounts, network, seccomp, sharing};
@@ -349,7 +349,7 @@ fn start_env(spec: &Spec, placement: &StartResources) -> Vec<String> {
     let from_links = placement.link_env.iter();
     let from_links = from_links.filter(|variable| spec.env.iter().all(|own| name(own) != name(variable)));
     let mut env = spec.env.iter().chain(from_links).cloned().collect();
-    if placement.keys.is_some() {
+    if placement.keys.is_some() || spec.network == Network::Joined {
         exempt_keys_from_proxy(&mut env);
     }
     env

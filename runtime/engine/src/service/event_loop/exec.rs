@@ -55,7 +55,9 @@ impl EventLoop {
         let container = self.running_container(&found.exec.container_id)?;
         let mut spec = berth_plan::resolve_exec(&found.exec.config, start, id, &container.spec)?;
         container.add_link_variables(&mut spec.env);
-        if self.actions.shared.keys.address_for(&container).is_some() {
+        if self.actions.shared.keys.address_for(&container).is_some()
+            || container.spec.network == berth_plan::Network::Joined
+        {
             berth_plan::exempt_keys_from_proxy(&mut spec.env);
         }
         if !self.execs.mark_started(id) {
