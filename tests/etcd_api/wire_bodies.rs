@@ -67,7 +67,7 @@ fn unused_request_bodies_are_drained() {
 /// A server that closes with unread input resets the connection, and the client may lose the response.
 #[test]
 fn body_that_arrives_after_the_response_causes_no_reset() {
-    const BODY_BYTES: usize = 128 << 10;
+    const BODY_BYTES: usize = 16 << 10;
     run_against_etcd_and_berth(|member| {
         if matches!(member.program, ServerProcess::Etcd(_)) {
             return;

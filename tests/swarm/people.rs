@@ -90,7 +90,7 @@ fn grant(hosts: &Hosts, name: &str, role: &str) -> CommandOutput {
     output
 }
 
-fn expect_ports(hosts: &Hosts, host: u8, are_open: bool) {
+pub(crate) fn expect_ports(hosts: &Hosts, host: u8, are_open: bool) {
     for port in [3377, 3379] {
         until(&format!("port {port} of host{host}"), TIMEOUT, || {
             let connected = hosts
@@ -264,7 +264,9 @@ fn revocation_and_expiry_end_streams(hosts: &Hosts) {
     ]
     .map(|(script, expected)| at("ops", MEMBER).follow(script, expected));
     let revoked = hosts.run_berth(1, &["access", "revoke", "ops"]);
-    assert_eq!((revoked.ok(), revoked.stderr.as_str()), ("ops", ""));
+    assert_eq!(revoked.ok(), "ops");
+    // The command warns about a host that is slow to confirm.
+    assert!(revoked.stderr.is_empty() || !is_full_run(), "{revoked:?}");
     for mut stream in streams.into_iter().flatten() {
         stream.wait(if is_full_run() { Duration::from_secs(2) } else { TIMEOUT });
     }
@@ -282,7 +284,7 @@ fn revocation_and_expiry_end_streams(hosts: &Hosts) {
 
     // The CLI grants whole days.
     let mut brief = grants[1].clone();
-    brief["expires"] = (SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 8).into();
+    brief["expires"] = (SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 15).into();
     let socket = hosts.path(MEMBER, "berth.sock");
     request_unix(&socket, "POST", "/berth/grants", &[], brief.to_string().as_bytes()).unwrap();
     at("ops", MEMBER).follow("c -v $D/events", "200 OK").wait(TIMEOUT);

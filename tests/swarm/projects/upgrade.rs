@@ -113,6 +113,11 @@ fn upgrade_from_the_released_version_replaces_no_task() {
         assert_unchanged(&cluster, &old_client);
         assert_unchanged(&cluster, &new_client);
     }
+    // An upgrade opens no port and exposes no key.
+    for index in 0..3 {
+        crate::people::expect_ports(cluster.hosts(), index, false);
+        assert_eq!(cluster.hosts().run_berth(index, &["access", "containers"]).ok(), "off");
+    }
     assert_eq!(db[0].read("/data/rows"), "kept");
     assert_eq!(db[0].read("/run/secrets/password"), "sesame");
 }
