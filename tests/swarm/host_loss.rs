@@ -151,11 +151,19 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
         etcdctl(1, &["put", &key, "second"]);
     }
     put_key(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
+    let hidden = ["_top", "app/_state/a", "app/_state/_b"];
+    for key in hidden {
+        put_key(&hosts, 1, key, "kept");
+    }
     let token = hosts.run_berth(0, &["up"]).ok().trim().to_owned();
     let token = token.rsplit(' ').next().unwrap();
     let refused = hosts.run_berth(1, &["join", token]);
-    assert!(refused.stderr.contains("has 35 keys"), "{refused:?}");
-    hosts.run_berth(1, &["join", "--keep-keys", token]).ok();
+    assert!(refused.stderr.contains("has 38 keys"), "{refused:?}");
+    let joined = hosts.run_berth(1, &["join", "--keep-keys", token]);
+    crate::network::assert_prints(&joined, 0, &["restart this host's v3 clients"]);
+    for key in hidden {
+        expect_key(&hosts, 0, key, "kept");
+    }
     let values = etcdctl(0, &["get", "--prefix", "", "--print-value-only"]);
     assert_eq!(values, "second\n".repeat(33) + "first");
     expect_key(&hosts, 0, "services/printer/631-tcp", "192.0.2.9:631");

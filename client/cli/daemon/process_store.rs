@@ -348,6 +348,18 @@ impl StoreControl for InProcessStore {
         self.is_data_missing.load(Ordering::Relaxed)
     }
 
+    fn hidden_keys(&self) -> ClusterFuture<'_, Vec<String>> {
+        Box::pin(async {
+            Ok(self
+                .node
+                .lock()
+                .await
+                .as_ref()
+                .map(Node::hidden_keys)
+                .unwrap_or_default())
+        })
+    }
+
     fn metrics(&self) -> Option<ClusterFuture<'_, String>> {
         // The lock is held only while the member starts or stops.
         let text = self.node.try_lock().ok()?.as_ref()?.metrics();

@@ -164,6 +164,15 @@ impl Node {
         crate::pages::metrics::collect(Arc::clone(&self.app))
     }
 
+    /// The v2 nodes whose name starts with `_`, parents first. No client can list them.
+    #[must_use]
+    pub fn hidden_keys(&self) -> Vec<String> {
+        let state = self.handle.latest_state();
+        let keys = state.view.hidden_keys();
+        keys.map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned())
+            .collect()
+    }
+
     /// The first bound peer address.
     #[must_use]
     pub fn peer_addr(&self) -> Option<SocketAddr> {

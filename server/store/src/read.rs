@@ -171,6 +171,13 @@ impl View {
         self.tree.len()
     }
 
+    /// The nodes that no listing of their parent shows, parents first.
+    pub fn hidden_keys(&self) -> impl Iterator<Item = &Key> {
+        let (from, to) = descendant_range(b"/");
+        let keys = self.tree.nodes_between(&from, &to).map(|(key, _)| key);
+        keys.filter(|key| matches!(key.as_bytes().rsplit(|byte| *byte == b'/').next(), Some([b'_', ..])))
+    }
+
     /// Whether there is no node but the root.
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -345,7 +345,7 @@ impl Cluster {
             return Ok(LocalKeys::default());
         }
         self.store_control.isolate_from_clients().await?;
-        LocalKeys::read_for_join(&self.store, &self.settings.services, request).await
+        LocalKeys::read_for_join(self, request).await
     }
 
     /// Completes the join after this host has been admitted. An inner error means that the host joined, but

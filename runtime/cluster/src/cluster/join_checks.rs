@@ -28,7 +28,7 @@ pub(super) fn for_request(store: &JoiningStore) -> Option<JoiningStore> {
 impl Cluster {
     /// Describes the standalone store. Fails if the request does not say what becomes of its keys.
     pub(super) async fn describe_own_store(&self, request: &JoinRequest) -> Result<JoiningStore, ClusterError> {
-        let keys = LocalKeys::read_for_join(&self.store, &self.settings.services, request).await?;
+        let keys = LocalKeys::read_for_join(self, request).await?;
         Ok(JoiningStore {
             protection: Protection::read(&self.store, false).await?,
             keys: keys.names().count(),

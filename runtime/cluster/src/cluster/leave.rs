@@ -144,8 +144,8 @@ impl Cluster {
         let notes = std::iter::once(summary).chain(notes).collect();
         let mut report = self.compare_protection(protection.as_ref()).await;
         if has_container_keys == Ok(true) && !was_last {
-            let warning =
-                "the keys under /projects/ and /containers/ stay in the cluster: containers here no longer have them";
+            let warning = "the keys under /projects/ and /containers/ stay in the cluster: containers here get those from \
+                 before the join, so restart the ones that use them";
             report.warnings.push(warning.to_owned());
         }
         Ok(LeaveReport { notes, ..report })

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_etcd3::kv::{
     Compare, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use berth_sdk::{EtcdClient, GetOptions, SetOptions, V3Error};
-use berth_wire::access::is_within;
+use berth_sdk::{EtcdClient, GetOptions, SdkError, SetOptions, V3Error};
+use berth_wire::access::{RESERVED_DIRECTORY, is_within};
 use berth_wire::cluster::JoinRequest;
 use berth_wire::etcd::Node;
 use tokio::task::JoinSet;
 
+use super::Cluster;
 use crate::error::ClusterError;
 
 /// Maximum number of keys listed in an error message.
@@ -25,6 +27,8 @@ const KEY_CONFLICT_CODES: [u16; 3] = [102, 104, 105];
 /// The longest time to live that the store accepts.
 const MAX_TTL_SECONDS: u64 = 9_223_372_036;
 const COPY_ERROR_CONTEXT: &str = "writing this host's keys to the cluster's store";
+const V3_WARNING: &str = "restart this host's v3 clients: their leases, locks and leased keys stay in its old store, \
+                          and their watches can miss events";
 
 /// A v2 key or directory.
 #[derive(Debug)]
@@ -42,6 +46,7 @@ pub(super) struct LocalKeys {
     /// v2 directories with a TTL, parents first. Other directories are created implicitly with their keys.
     directories: Vec<V2Entry>,
     v3: Vec<KeyValue>,
+    has_used_v3: bool,
 }
 
 impl LocalKeys {
@@ -51,24 +56,17 @@ impl LocalKeys {
     }
 
     /// Reads the keys to copy. Fails if there are any and neither `--keep-keys` nor `--drop-keys` was given.
-    pub(super) async fn read_for_join(
-        store: &EtcdClient,
-        services: &str,
-        request: &JoinRequest,
-    ) -> Result<Self, ClusterError> {
+    pub(super) async fn read_for_join(cluster: &Cluster, request: &JoinRequest) -> Result<Self, ClusterError> {
         let mut keys = Self::default();
         if !Self::must_read(request) {
             return Ok(keys);
         }
-        let options = GetOptions {
-            recursive: true,
-            quorum: true,
-        };
-        let root = store.get("/", options).await;
+        let (store, services) = (&cluster.store, &cluster.settings.services);
+        let root = read_v2_tree(store, services, cluster.store_control.hidden_keys().await?).await;
         let root = root.map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
-        collect_v2_entries(root.event.node, services, None, &mut keys);
+        collect_v2_entries(root, services, None, &mut keys);
         keys.directories.reverse();
-        keys.v3 = read_unleased_keys(store).await.map_err(|error| {
+        (keys.v3, keys.has_used_v3) = read_unleased_keys(store).await.map_err(|error| {
             ClusterError::bad_request(format!(
                 "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its keys behind: \
                  berth leave brings them back",
@@ -119,7 +117,11 @@ impl LocalKeys {
         };
         let skipped = run_concurrently(self.v2.into_values().map(copy)).await?
             + run_concurrently(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await?;
-        Ok((skipped > 0).then(|| format!("{skipped} of this host's keys had expired or are taken in the cluster, and were not copied: see the log. berth leave brings them back")))
+        let skipped = (skipped > 0).then(|| format!("{skipped} of this host's keys had expired or are taken in the cluster, and were not copied: see the log. berth leave brings them back"));
+        let warnings = skipped
+            .into_iter()
+            .chain(self.has_used_v3.then(|| V3_WARNING.to_owned()));
+        Ok(warnings.reduce(|first, second| format!("{first}; {second}")))
     }
 }
 
@@ -213,8 +215,38 @@ fn describe_v3_key(pair: &KeyValue) -> String {
     format!("{} in v3", pair.key.escape_ascii())
 }
 
-/// Reads all v3 keys that have no lease.
-async fn read_unleased_keys(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error> {
+/// Reads all v2 nodes, with those of `hidden` that are not Berth's own or the lock module's.
+async fn read_v2_tree(store: &EtcdClient, services: &str, mut hidden: Vec<String>) -> Result<Node, SdkError> {
+    let options = || GetOptions {
+        recursive: true,
+        quorum: true,
+    };
+    let is_below = |key: &str, directory: &str| is_within(key.as_bytes(), directory.as_bytes());
+    let of_announcer = format!("{}/_", services.trim_end_matches('/'));
+    hidden.retain(|key| {
+        !is_below(key, RESERVED_DIRECTORY) && !is_below(key, "/_etcd") && !key.starts_with(&of_announcer)
+    });
+    let mut root = store.get("/", options()).await?.event.node;
+    for key in hidden {
+        // Below its parent, it inherits the TTL of that.
+        let mut parent = &mut root;
+        while let Some(index) = parent
+            .nodes
+            .iter()
+            .position(|node| node.dir && is_below(&key, &node.key))
+        {
+            parent = &mut parent.nodes[index];
+        }
+        match store.get(&key, options()).await {
+            Err(error) if error.store_code() == Some(KEY_NOT_FOUND) => {}
+            response => parent.nodes.push(response?.event.node),
+        }
+    }
+    Ok(root)
+}
+
+/// Reads all v3 keys that have no lease, and whether any key was ever written.
+async fn read_unleased_keys(store: &EtcdClient) -> Result<(Vec<KeyValue>, bool), V3Error> {
     let mut request = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -232,7 +264,7 @@ async fn read_unleased_keys(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error
         found.extend(page.kvs.into_iter().filter(|pair| pair.lease == 0));
         match next {
             Some(next) => request.key = next.into(),
-            None => return Ok(found),
+            None => return Ok((found, page.header.is_some_and(|header| header.revision > 1))),
         }
     }
 }

@@ -69,6 +69,9 @@ pub trait StoreControl: StoreConnector {
     /// Whether this host's Raft member was not started because its data directory was missing or empty.
     fn is_data_missing(&self) -> bool;
 
+    /// The v2 nodes of this host's member whose name starts with `_`, parents first.
+    fn hidden_keys(&self) -> ClusterFuture<'_, Vec<String>>;
+
     /// The `/metrics` text of this host's member; `None` if it runs none.
     fn metrics(&self) -> Option<ClusterFuture<'_, String>>;
 
