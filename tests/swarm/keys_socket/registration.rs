@@ -136,8 +136,8 @@ fn bad_input_gets_the_codes_of_etcd(app: &App) {
 
 #[test]
 fn update_waits_for_each_new_task_to_register() {
-    let cluster = Fixture::start_berth();
-    let register = |task: &Task| {
+    let mut cluster = Fixture::start_berth();
+    let register = |cluster: &Fixture, task: &Task| {
         App::find(&cluster.swarm.docker(task.host.unwrap()), &task.container).put(KEY, "ttl=600");
     };
     let old = cluster.run_service(
@@ -145,7 +145,7 @@ fn update_waits_for_each_new_task_to_register() {
         2,
         "--replicas 2 -p mode=host,target=80 -e SERVICE_80_IGNORE=1 --stop-signal KILL app httpd -f",
     );
-    old.iter().for_each(register);
+    old.iter().for_each(|task| register(&cluster, task));
     eventually("the hosts to report both registrations", TIMEOUT, || {
         let reports = crate::network::stored_documents(cluster.hosts(), "status");
         let counts = reports
@@ -159,9 +159,15 @@ fn update_waits_for_each_new_task_to_register() {
         let is_waiting = |task: &Task| task.state == "starting" && task.id != registered;
         let tasks = cluster.expect_tasks("orders", |tasks| tasks.iter().any(is_waiting));
         let new = tasks.into_iter().find(is_waiting).unwrap();
-        cluster.expect_kept("orders", &cluster.expect_running("orders", 1));
+        let serving = cluster.expect_running("orders", 1);
+        if registered.is_empty() {
+            let (hosts, index) = (cluster.swarm.hosts(), serving[0].host.unwrap());
+            assert!(hosts.process(index).stop().success());
+            hosts.start_host(index, &format!("host{index}"));
+        }
+        cluster.expect_kept("orders", &serving);
         cluster.expect_registered("orders", 1);
-        register(&new);
+        register(&cluster, &new);
         registered = new.id;
     }
     cluster.expect_update_state("orders", "completed");

@@ -212,6 +212,11 @@ impl Monitor {
                 crashed.contains(&container.id) || matches!(container.state.as_str(), "running" | "restarting");
             (should_run && !names.is_empty()).then(|| (id.to_owned(), names.clone()))
         });
+        // After a restart, the first report precedes the announcer's first sync.
+        let mut self_registered = self.agent.self_registered.borrow().clone();
+        let running = containers.iter().filter(|container| container.state == "running");
+        self_registered
+            .extend(running.filter_map(|one| reported?.self_registered.get(StoredStatus::short_id(&one.id)).cloned()));
         let disk = self.disk().map(|disk| {
             let is_similar = |old: &DiskSpace| {
                 let threshold = (disk.total / 100).min(disk.free / 10);
@@ -227,7 +232,7 @@ impl Monitor {
             certificate_expiry: self.certificate_expiry(HOST_PEM_FILE),
             metrics_address: self.metrics_address,
             services: services.collect(),
-            self_registered: self.agent.self_registered.borrow().clone(),
+            self_registered,
             unhealthy: containers
                 .iter()
                 .filter(|container| container.status.ends_with("(unhealthy)"))

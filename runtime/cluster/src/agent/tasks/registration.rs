@@ -30,6 +30,12 @@ impl AwaitedRegistrations {
             {
                 let since = known.remove(id).unwrap_or_else(Instant::now);
                 container.is_starting = since.elapsed() < REGISTRATION_TIMEOUT;
+                if !container.is_starting {
+                    tracing::warn!(
+                        task = StoredStatus::short_id(id),
+                        "a new task has not registered itself as the others did; the update continues"
+                    );
+                }
                 self.0.insert(id.clone(), since);
             }
         }
