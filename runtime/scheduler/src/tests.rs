@@ -6,6 +6,7 @@ mod handover;
 mod moves;
 mod overlay;
 mod placement;
+mod released;
 mod restore;
 mod services;
 mod volumes;

@@ -35,6 +35,7 @@ fn read_documents(hosts: &Hosts) -> Documents {
             documents.insert(key.to_owned(), (node["modifiedIndex"].as_u64().unwrap(), value));
         }
     }
+    documents.retain(|key, _| !key.contains("/tokens/"));
     documents
 }
 
@@ -71,6 +72,10 @@ fn upgrade_from_the_released_version_replaces_no_task() {
     }
     need_root();
     let hosts = Hosts::start(&build_commit(STACKS_COMMIT), 3);
+    // Right after a join, the released version can overlook that another host has a later image of the same name.
+    for index in [1, 2] {
+        hosts.docker(index)[0].ok(&["rmi", "app"]);
+    }
     hosts.join_all();
     expect_voters(&hosts, 3);
     expect_published_paths(&hosts, 3);

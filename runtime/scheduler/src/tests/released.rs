@@ -1,0 +1,93 @@
+//! The documents of a real cluster of c8dbb102, recorded by `tests/swarm/projects/upgrade.rs`: three hosts with a
+//! stack, a secret, a schedule and a moved volume.
+
+use std::collections::BTreeMap;
+
+use imbl::OrdMap;
+use serde::Serialize;
+
+use crate::report::plan_deploy;
+use crate::services::commands::{Deploy, update_service};
+use crate::services::keys;
+use crate::services::parse::parse_spec;
+use crate::{Scheduler, State, Stored};
+
+fn documents() -> BTreeMap<String, (u64, String)> {
+    serde_json::from_str(include_str!("c8dbb102.json")).unwrap()
+}
+
+fn load() -> State {
+    let mut state = State::default();
+    for (key, (index, value)) in documents() {
+        state.apply(&key, Some(&value), index);
+    }
+    state
+}
+
+/// Checks that all keys of one kind are loaded, and would be written with the same bytes.
+#[track_caller]
+fn assert_round_trip<T: Serialize>(loaded: &OrdMap<String, Stored<T>>, key: impl Fn(&str) -> String) {
+    let pattern = key("*");
+    let (prefix, suffix) = pattern.split_once('*').unwrap();
+    let stored: BTreeMap<String, String> = documents()
+        .into_iter()
+        .filter(|(key, _)| key.starts_with(prefix) && key.ends_with(suffix))
+        .map(|(key, (_, value))| (key, value))
+        .collect();
+    let written = loaded
+        .iter()
+        .map(|(id, one)| (key(id), serde_json::to_string(&*one.value).unwrap()));
+    assert!(!stored.is_empty(), "{pattern}");
+    assert_eq!(BTreeMap::from_iter(written), stored);
+}
+
+#[test]
+fn documents_keep_their_bytes() {
+    let state = load();
+    assert_round_trip(&state.services.all, keys::service);
+    assert_round_trip(&state.services.revisions, keys::revision);
+    assert_round_trip(&state.services.statuses, keys::status);
+    assert_round_trip(&state.services.tasks, keys::task);
+    assert_round_trip(&state.services.reports, keys::report);
+    assert_round_trip(&state.services.secrets, |id| crate::keys::document_key("secrets", id));
+    assert_round_trip(&state.settings, |id| crate::keys::document_key("settings", id));
+    assert_round_trip(&state.volume_drains, |id| {
+        crate::keys::document_key("volume-drains", id)
+    });
+}
+
+#[test]
+fn scheduler_has_nothing_to_change() {
+    let mut state = load();
+    let role = state.scheduler.clone().unwrap();
+    let mut scheduler = Scheduler::new(&role.host, &role.lease);
+    scheduler.set_wall_clock(state.services.reports.values().map(|report| report.time).max().unwrap());
+    for now in [0, 60_000] {
+        let writes = scheduler.decide(&state, now);
+        assert!(writes.is_empty(), "{writes:?}");
+    }
+    // It is in charge, since it would replace a missing task.
+    let tasks = state.services.tasks_where(|task| task.slot == 3 && !task.is_retired());
+    let key = keys::task_directory(&tasks[0].task.id);
+    state.apply(&key, None, state.index + 1);
+    assert!(!scheduler.decide(&state, 60_001).is_empty());
+}
+
+#[test]
+fn deploying_a_stored_spec_changes_nothing() {
+    let state = load();
+    assert_eq!(state.services.live().count(), 4);
+    for service in state.services.live() {
+        let spec = serde_json::to_value(&service.current.spec).unwrap();
+        let deploy = Deploy {
+            parsed: parse_spec(&state, &spec, &BTreeMap::new()).unwrap(),
+            image: None,
+            other_images: Vec::new(),
+            revision_id: "new".to_owned(),
+            now: service.updated + 1,
+        };
+        let writes = update_service(&state, &service.id, service.generation, &deploy).unwrap();
+        let plan = plan_deploy(&state, &service.id, &writes, false).unwrap();
+        assert_eq!(plan["action"], "none", "{}: {plan}", service.name);
+    }
+}
