@@ -151,7 +151,7 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
         etcdctl(1, &["put", &key, "second"]);
     }
     put_key(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
-    let hidden = ["_top", "app/_state/a", "app/_state/_b"];
+    let hidden = ["_top", "services/_config/a", "app/_state/_b"];
     for key in hidden {
         put_key(&hosts, 1, key, "kept");
     }

@@ -192,6 +192,7 @@ fn keys_that_are_written_during_a_join_are_kept() {
     berth_harness::need_root();
     let hosts = berth_harness::Hosts::start(&crate::berth(), 2);
     let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
+    crate::put_key(&hosts, 1, "total", "7");
     let written = std::thread::scope(|scope| {
         let joining = scope.spawn(|| {
             hosts.run_berth(
@@ -200,13 +201,17 @@ fn keys_that_are_written_during_a_join_are_kept() {
             )
         });
         let numbers = (0..10_000).take_while(|_| !joining.is_finished());
-        let put = |key: &String| crate::store_request(&hosts, 1, "PUT", key, "value=1").is_some();
+        let put = |key: &String| {
+            crate::store_request(&hosts, 1, "PUT", "/v2/keys/total?prevExist=false", "value=0");
+            crate::store_request(&hosts, 1, "PUT", key, "value=1").is_some()
+        };
         let keys = numbers.map(|number| format!("/v2/keys/key{number}"));
         let written: Vec<String> = keys.filter(put).collect();
         joining.join().unwrap().ok();
         written
     });
     assert!(!written.is_empty());
+    crate::expect_key(&hosts, 0, "total", "7");
     for key in written {
         assert!(crate::store_request(&hosts, 0, "GET", &key, "").is_some(), "{key}");
     }

@@ -139,8 +139,15 @@ impl InProcessStore {
         tls::generate_self_signed(&config)?;
         let deadline = Instant::now() + BIND_TIMEOUT;
         while gateway.is_none() {
-            let relay = relay.clone();
-            match GatewayPort::start(&config, move |stream, client| relay.clone().forward(stream, client)) {
+            let (relay, holds) = (relay.clone(), self.route.holds.clone());
+            let started = GatewayPort::start(&config, move |stream, client| {
+                let (relay, holds) = (relay.clone(), holds.clone());
+                async move {
+                    holds.closed().await;
+                    relay.forward(stream, client).await;
+                }
+            });
+            match started {
                 Err(NodeError::Listen { .. }) if Instant::now() < deadline => sleep(BIND_INTERVAL).await,
                 started => *gateway = Some(started?),
             }
@@ -326,6 +333,10 @@ impl StoreControl for InProcessStore {
     fn isolate_from_clients(&self) -> ClusterFuture<'_, ()> {
         let restarted = tokio::task::block_in_place(|| Handle::current().block_on(self.restart_isolated()));
         Box::pin(std::future::ready(restarted.map_err(to_cluster_error)))
+    }
+
+    fn hold_clients(&self) -> Box<dyn Send> {
+        Box::new(self.route.holds.subscribe())
     }
 
     fn archive_saved_store(&self) -> Result<(), ClusterError> {

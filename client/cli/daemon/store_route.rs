@@ -5,9 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_access::{Connecting, StoreConnector};
 use berth_wire::access::{ClientInfo, Identity};
+use tokio::sync::watch;
 
 #[derive(Debug, Default)]
-pub(crate) struct StoreRoute(Mutex<Targets>);
+pub(crate) struct StoreRoute {
+    targets: Mutex<Targets>,
+    /// New clients wait while this has a receiver.
+    pub(crate) holds: watch::Sender<()>,
+}
 
 #[derive(Debug, Default)]
 struct Targets {
@@ -20,7 +25,7 @@ struct Targets {
 
 impl StoreRoute {
     fn targets(&self) -> MutexGuard<'_, Targets> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.targets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_member(&self, member: Arc<dyn StoreConnector>, is_isolated: bool) {
@@ -39,6 +44,12 @@ impl StoreRoute {
             .relay
             .clone()
             .or_else(|| targets.member.clone().filter(|_| is_admitted));
-        Box::pin(async move { target.ok_or(io::ErrorKind::ConnectionRefused)?.connect(client).await })
+        let holds = self.holds.clone();
+        Box::pin(async move {
+            if client.identity != Identity::Host {
+                holds.closed().await;
+            }
+            target.ok_or(io::ErrorKind::ConnectionRefused)?.connect(client).await
+        })
     }
 }

@@ -65,6 +65,7 @@ use instances::desired_instances;
 pub use instances::{SHORT_ID_LEN, parse_endpoint_key, why_unreachable};
 use key_cache::{ContainerKeys, DesiredKeyCache};
 use known_keys::{KeyWrite, KnownKeys, directory_of};
+pub use layouts::JSON_SUBDIR;
 use layouts::{HostSettings, single_writer_keys};
 pub use registered_keys::RegisteredKeys;
 pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;

@@ -10,6 +10,9 @@ use super::metadata::InstanceMetadata;
 use super::service_settings::{ServiceSettings, task_service};
 use crate::layout::RegistryLayout;
 
+/// The directory of the `json` layout, below the prefix.
+pub const JSON_SUBDIR: &str = "_json";
+
 /// SkyDNS's key prefix for its default domain, `skydns.local`.
 pub(super) const SKYDNS_PREFIX: &str = "/skydns/local/skydns";
 
@@ -169,7 +172,7 @@ impl<'a> ReachablePort<'a> {
             tags: texts.tags,
             attributes: texts.attributes,
         };
-        let key = format!("{prefix}/_json/{}/{}", self.service(), self.unique_dns_label());
+        let key = format!("{prefix}/{JSON_SUBDIR}/{}/{}", self.service(), self.unique_dns_label());
         Some(self.build_key_value(key, serde_json::to_string(&document).ok()?))
     }
 

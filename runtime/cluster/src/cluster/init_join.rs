@@ -364,9 +364,12 @@ impl Cluster {
         self.store_control.set_role(StoreRole::Stopped).await?;
         self.store_control.archive_saved_store()?;
         self.dir.write_host_config(own)?;
+        // An app that missed its key would create it again, and the copy would skip that.
+        let hold = self.store_control.hold_clients();
         self.start(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         let copied = kept.copy_to(&self.store).await;
+        drop(hold);
         self.store_control
             .set_registration_mode(self.registration_settings())
             .await?;

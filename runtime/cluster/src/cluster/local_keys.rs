@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use berth_discovery::announce::{CHANGE_LOG_SUBDIR, INSTANCES_SUBDIR, JSON_SUBDIR};
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_etcd3::kv::{
     Compare, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -222,10 +223,15 @@ async fn read_v2_tree(store: &EtcdClient, services: &str, mut hidden: Vec<String
         quorum: true,
     };
     let is_below = |key: &str, directory: &str| is_within(key.as_bytes(), directory.as_bytes());
-    let of_announcer = format!("{}/_", services.trim_end_matches('/'));
-    hidden.retain(|key| {
-        !is_below(key, RESERVED_DIRECTORY) && !is_below(key, "/_etcd") && !key.starts_with(&of_announcer)
-    });
+    let of_announcer = [INSTANCES_SUBDIR, CHANGE_LOG_SUBDIR, JSON_SUBDIR]
+        .map(|name| format!("{}/{name}", services.trim_end_matches('/')));
+    for own in of_announcer
+        .iter()
+        .map(String::as_str)
+        .chain([RESERVED_DIRECTORY, "/_etcd"])
+    {
+        hidden.retain(|key| !is_below(key, own));
+    }
     let mut root = store.get("/", options()).await?.event.node;
     for key in hidden {
         // Below its parent, it inherits the TTL of that.

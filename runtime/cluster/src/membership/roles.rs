@@ -50,6 +50,9 @@ pub trait StoreControl: StoreConnector {
     /// Cuts everyone but Berth itself off from the store, until the next [`Self::set_role`].
     fn isolate_from_clients(&self) -> ClusterFuture<'_, ()>;
 
+    /// Makes a gateway's new clients, except Berth itself, wait until the result is dropped.
+    fn hold_clients(&self) -> Box<dyn Send>;
+
     /// Archives the copy of this host's standalone store that an earlier join saved, so that a later
     /// `berth leave` does not restore stale data.
     ///
