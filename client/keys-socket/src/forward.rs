@@ -40,8 +40,22 @@ pub(crate) async fn connect(caller: &Caller) -> Result<UnixStream, KeysError> {
         return Err(caller.deny("berth engine --store offers only lookups and registration"));
     };
     caller.admit(REQUEST_COST).await?;
-    let stream = timeout(CONNECT_TIMEOUT, connector.connect(caller.client_info())).await;
-    stream.map_err(KeysError::unavailable)?.map_err(KeysError::unavailable)
+    let connecting = async {
+        let stream = connector
+            .connect(caller.client_info())
+            .await
+            .map_err(KeysError::unavailable)?;
+        if caller.host.setting.is_confirmed(&caller.host.store).await {
+            Ok(stream)
+        } else {
+            Err(KeysError::unavailable(
+                "it has not confirmed that container access is on",
+            ))
+        }
+    };
+    timeout(CONNECT_TIMEOUT, Box::pin(connecting))
+        .await
+        .map_err(KeysError::unavailable)?
 }
 
 impl Upstream {

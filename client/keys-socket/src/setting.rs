@@ -1,6 +1,7 @@
 //! Follows the replicated setting that turns container access on and off.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_sdk::{EtcdClient, KeysCall, Method, StatusCode};
@@ -25,6 +26,8 @@ const EXTERNAL_POLL_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct Setting {
     is_on: watch::Sender<Option<bool>>,
+    /// Whether a watch keeps `is_on` current.
+    is_followed: AtomicBool,
     revoked: watch::Sender<()>,
     headers: Mutex<HeaderMap>,
 }
@@ -40,6 +43,15 @@ impl Setting {
             )),
             None => Err(KeysError::unavailable("this host has not reached it yet")),
         }
+    }
+
+    /// Whether access is on in the present store. After a join or leave, [`Self::check`] briefly knows only the former.
+    pub(crate) async fn is_confirmed(&self, store: &EtcdClient) -> bool {
+        if self.is_followed.load(Ordering::Relaxed) {
+            return *self.is_on.borrow() == Some(true);
+        }
+        matches!(self.read(store, false).await, Some((true, _)))
+            || matches!(self.read(store, true).await, Some((true, _)))
     }
 
     /// Changes whenever open connections must be closed.
@@ -60,6 +72,7 @@ impl Setting {
                 self.set(true);
                 sleep(EXTERNAL_POLL_INTERVAL).await;
             } else if self.follow_until_change(store).await.is_none() {
+                self.is_followed.store(false, Ordering::Relaxed);
                 sleep(RETRY_INTERVAL).await;
             }
         }
@@ -81,6 +94,7 @@ impl Setting {
             .ok()?;
         // The store may have been replaced since the read, and then the watch does not continue it.
         self.set(self.read(store, true).await?.0);
+        self.is_followed.store(true, Ordering::Relaxed);
         loop {
             let response = timeout(2 * PROGRESS_INTERVAL, events.next()).await.ok()?.ok()??;
             if response.event.action != "progress" {
