@@ -104,9 +104,9 @@ impl Cluster {
     pub(crate) async fn leave(&self, force: bool) -> Result<LeaveReport, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
-        let (protection, has_container_keys) = tokio::join!(
+        let (protection, may_have_container_keys) = tokio::join!(
             timeout(SETTINGS_TIMEOUT, Protection::read(&joined.store.client, false)),
-            timeout(SETTINGS_TIMEOUT, has_container_keys(&joined.store.client)),
+            timeout(SETTINGS_TIMEOUT, may_have_container_keys(&joined.store.client)),
         );
         let protection = protection.ok().and_then(Result::ok);
         let mut warning = None;
@@ -143,8 +143,8 @@ impl Cluster {
         let summary = format!("this host is on its own again; {containers}");
         let notes = std::iter::once(summary).chain(notes).collect();
         let mut report = self.compare_protection(protection.as_ref()).await;
-        if has_container_keys == Ok(true) && !was_last {
-            let warning = "the keys under /projects/ and /containers/ stay in the cluster: containers here get those from \
+        if may_have_container_keys != Ok(false) && !was_last {
+            let warning = "any keys under /projects/ and /containers/ stay in the cluster: containers here get those from \
                  before the join, so restart the ones that use them";
             report.warnings.push(warning.to_owned());
         }
@@ -424,11 +424,11 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
     Ok(())
 }
 
-async fn has_container_keys(store: &berth_sdk::EtcdClient) -> bool {
+async fn may_have_container_keys(store: &berth_sdk::EtcdClient) -> bool {
     for directory in DEFAULT_DIRECTORIES {
-        if KeyCount::read(store, directory)
+        if !KeyCount::read(store, directory)
             .await
-            .is_ok_and(|count| count.directories + count.v3 > 0)
+            .is_ok_and(|count| count.directories + count.v3 == 0)
         {
             return true;
         }

@@ -14,9 +14,9 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A registration alone does not change the version of the view.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Since when each of this host's tasks has been held back, by ID.
+/// Since when each of this host's tasks has been held back, by ID; `None` after the timeout.
 #[derive(Debug, Default)]
-pub(super) struct AwaitedRegistrations(BTreeMap<String, Instant>);
+pub(super) struct AwaitedRegistrations(BTreeMap<String, Option<Instant>>);
 
 impl AwaitedRegistrations {
     /// Marks the healthy containers whose registration is missing as starting.
@@ -28,14 +28,14 @@ impl AwaitedRegistrations {
                 && !container.is_starting
                 && should_register(state, &task.record)
             {
-                let since = known.remove(id).unwrap_or_else(Instant::now);
-                container.is_starting = since.elapsed() < REGISTRATION_TIMEOUT;
-                if !container.is_starting {
+                let mut since = known.remove(id).unwrap_or_else(|| Some(Instant::now()));
+                if since.take_if(|since| since.elapsed() >= REGISTRATION_TIMEOUT).is_some() {
                     tracing::warn!(
                         task = StoredStatus::short_id(id),
                         "a new task has not registered itself as the others did; the update continues"
                     );
                 }
+                container.is_starting = since.is_some();
                 self.0.insert(id.clone(), since);
             }
         }
@@ -43,7 +43,7 @@ impl AwaitedRegistrations {
 
     /// Waits until the tasks that are held back should be checked again; `None` if there are none.
     pub(super) async fn next_check(&self) -> Option<()> {
-        self.0.first_key_value()?;
+        self.0.values().flatten().next()?;
         sleep(POLL_INTERVAL).await;
         Some(())
     }
