@@ -54,7 +54,10 @@ fn a_flooding_container_gets_errors_while_others_are_served() {
         });
         for port in 1..=64 {
             let key = format!("services/quiet/{port}-tcp");
-            assert_eq!(quiet.put(&key, "ttl=600")["value"], quiet.get(&key).unwrap());
+            assert_eq!(
+                quiet.put(&key, "ttl=600")["value"],
+                eventually(&key, TIMEOUT, || quiet.get(&key))
+            );
         }
         quiet.put("containers/quiet/large", &format!("value={}", "x".repeat(1 << 20)));
         assert!(host_list(&hosts, 0)[0]["silent"].is_null());

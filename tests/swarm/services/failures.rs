@@ -115,5 +115,9 @@ fn one_off_task_succeeds_and_cannot_return_to_a_removed_secret() {
     cluster
         .docker("service rollback migrate")
         .assert_fails("/run/secrets/token has been removed");
-    assert_prints(&cluster.update("migrate", "--args false"), 1, &["non-zero exit (1)"]);
+    assert_prints(
+        &cluster.update("migrate", "--update-monitor 10s --args false"),
+        1,
+        &["non-zero exit (1)"],
+    );
 }
