@@ -151,6 +151,8 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
         etcdctl(1, &["put", &key, "second"]);
     }
     put_key(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
+    crate::store_request(&hosts, 1, "POST", "/v2/keys/queue", "value=%FF").unwrap();
+    hosts.run_berth(1, &["lock", "job", "--", "true"]).ok();
     let hidden = ["_top", "services/_config/a", "app/_state/_b"];
     for key in hidden {
         put_key(&hosts, 1, key, "kept");
@@ -158,9 +160,9 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
     let token = hosts.run_berth(0, &["up"]).ok().trim().to_owned();
     let token = token.rsplit(' ').next().unwrap();
     let refused = hosts.run_berth(1, &["join", token]);
-    assert!(refused.stderr.contains("has 38 keys"), "{refused:?}");
+    assert!(refused.stderr.contains("has 39 keys"), "{refused:?}");
     let joined = hosts.run_berth(1, &["join", "--keep-keys", token]);
-    crate::network::assert_prints(&joined, 0, &["restart this host's v3 clients"]);
+    crate::network::assert_prints(&joined, 0, &["v3 clients", "v2 locks", "v2 queues", "not UTF-8"]);
     for key in hidden {
         expect_key(&hosts, 0, key, "kept");
     }

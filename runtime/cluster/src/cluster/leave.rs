@@ -144,8 +144,8 @@ impl Cluster {
         let notes = std::iter::once(summary).chain(notes).collect();
         let mut report = self.compare_protection(protection.as_ref()).await;
         if may_have_container_keys != Ok(false) && !was_last {
-            let warning = "any keys under /projects/ and /containers/ stay in the cluster: containers here get those from \
-                 before the join, so restart the ones that use them";
+            let warning = "any keys under /projects/ and /containers/ stay in the cluster: containers here find older ones \
+                 or none, so restart those that use them";
             report.warnings.push(warning.to_owned());
         }
         Ok(LeaveReport { notes, ..report })

@@ -28,8 +28,7 @@ const KEY_CONFLICT_CODES: [u16; 3] = [102, 104, 105];
 /// The longest time to live that the store accepts.
 const MAX_TTL_SECONDS: u64 = 9_223_372_036;
 const COPY_ERROR_CONTEXT: &str = "writing this host's keys to the cluster's store";
-const V3_WARNING: &str = "restart this host's v3 clients: their leases, locks and leased keys stay in its old store, \
-                          and their watches can miss events";
+const LOCKS_DIRECTORY: &str = "/_etcd";
 
 /// A v2 key or directory.
 #[derive(Debug)]
@@ -48,6 +47,7 @@ pub(super) struct LocalKeys {
     directories: Vec<V2Entry>,
     v3: Vec<KeyValue>,
     has_used_v3: bool,
+    has_used_locks: bool,
 }
 
 impl LocalKeys {
@@ -63,7 +63,9 @@ impl LocalKeys {
             return Ok(keys);
         }
         let (store, services) = (&cluster.store, &cluster.settings.services);
-        let root = read_v2_tree(store, services, cluster.store_control.hidden_keys().await?).await;
+        let hidden = cluster.store_control.hidden_keys().await?;
+        keys.has_used_locks = hidden.iter().any(|key| key == LOCKS_DIRECTORY);
+        let root = read_v2_tree(store, services, hidden).await;
         let root = root.map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
         collect_v2_entries(root, services, None, &mut keys);
         keys.directories.reverse();
@@ -103,9 +105,34 @@ impl LocalKeys {
         self.names().filter(|key| is_within(key, directory.as_bytes())).count()
     }
 
+    /// What no copy preserves, as far as this store has it.
+    fn caveats(&self) -> Vec<String> {
+        let nodes = || self.v2.values().map(|entry| &entry.node);
+        let is_in_order = |node: &Node| node.key.ends_with(&format!("/{:020}", node.created_index));
+        let is_binary = |node: &Node| {
+            node.value
+                .iter()
+                .chain([&node.key])
+                .any(|text| text.contains('\u{fffd}'))
+        };
+        let all = [
+            self.has_used_v3
+                .then_some("restart this host's v3 clients: their leases, locks and watches are void"),
+            self.has_used_locks
+                .then_some("restart this host's holders of v2 locks: others can now take those"),
+            nodes()
+                .any(is_in_order)
+                .then_some("empty the copied v2 queues before adding to them: indexes differ here"),
+            nodes()
+                .any(is_binary)
+                .then_some("bytes in v2 keys and values that are not UTF-8 were replaced"),
+        ];
+        all.into_iter().flatten().map(str::to_owned).collect()
+    }
+
     /// Writes the keys that do not yet exist in the cluster's store, and returns a warning about the others.
     pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<Option<String>, ClusterError> {
-        let mut taken = Vec::new();
+        let (mut taken, caveats) = (Vec::new(), self.caveats());
         for directory in self.directories {
             let key = directory.node.key.clone();
             if !copy_v2(store.clone(), directory, false).await? {
@@ -119,9 +146,7 @@ impl LocalKeys {
         let skipped = run_concurrently(self.v2.into_values().map(copy)).await?
             + run_concurrently(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await?;
         let skipped = (skipped > 0).then(|| format!("{skipped} of this host's keys had expired or are taken in the cluster, and were not copied: see the log. berth leave brings them back"));
-        let warnings = skipped
-            .into_iter()
-            .chain(self.has_used_v3.then(|| V3_WARNING.to_owned()));
+        let warnings = skipped.into_iter().chain(caveats);
         Ok(warnings.reduce(|first, second| format!("{first}; {second}")))
     }
 }
@@ -228,7 +253,7 @@ async fn read_v2_tree(store: &EtcdClient, services: &str, mut hidden: Vec<String
     for own in of_announcer
         .iter()
         .map(String::as_str)
-        .chain([RESERVED_DIRECTORY, "/_etcd"])
+        .chain([RESERVED_DIRECTORY, LOCKS_DIRECTORY])
     {
         hidden.retain(|key| !is_below(key, own));
     }
