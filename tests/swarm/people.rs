@@ -246,8 +246,17 @@ fn reader_changes_nothing(reader: &Laptop<'_>) {
 fn revocation_and_expiry_end_streams(hosts: &Hosts) {
     let at = |name, host| Laptop { hosts, name, host };
     let mut unaffected = at("eve", GATEWAY).follow("c -v $D/events", "200 OK");
-    let flood = "c -Z --parallel-max 300 --parallel-immediate \"$K/v2/keys/[0-256]?wait=true\"";
-    let _flood = at("eve", GATEWAY).follow(flood, "256 per person");
+    // curl advances its handshakes in turn, so on a busy machine hundreds at once would all time out.
+    let flood: [Process; 9] = std::array::from_fn(|_| {
+        let batch = at("eve", GATEWAY).follow("c -v -Z --parallel-immediate \"$K/v2/keys/[1-30]?wait=true\"", "200 OK");
+        until("30 responses", TIMEOUT, || {
+            (batch.output().matches("< HTTP/1.1 ").count() == 30).then_some(())
+        });
+        batch
+    });
+    until("the limit", TIMEOUT, || {
+        flood[8].output().contains("256 per person").then_some(())
+    });
     let streams = [MEMBER, GATEWAY].map(|host| {
         [
             ("c -v $K/v2/keys/never?wait=true", "200 OK"),
