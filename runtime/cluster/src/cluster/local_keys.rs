@@ -29,6 +29,10 @@ const KEY_CONFLICT_CODES: [u16; 3] = [102, 104, 105];
 const MAX_TTL_SECONDS: u64 = 9_223_372_036;
 const COPY_ERROR_CONTEXT: &str = "writing this host's keys to the cluster's store";
 const LOCKS_DIRECTORY: &str = "/_etcd";
+const WHOLE_TREE: GetOptions = GetOptions {
+    recursive: true,
+    quorum: true,
+};
 
 /// A v2 key or directory.
 #[derive(Debug)]
@@ -63,10 +67,12 @@ impl LocalKeys {
             return Ok(keys);
         }
         let (store, services) = (&cluster.store, &cluster.settings.services);
+        let failed = |error: SdkError| ClusterError::internal("reading the keys of this host's own store", &error);
+        // First, because a restarted member has applied its whole log only after a quorum read.
+        let mut root = store.get("/", WHOLE_TREE).await.map_err(failed)?.event.node;
         let hidden = cluster.store_control.hidden_keys().await?;
         keys.has_used_locks = hidden.iter().any(|key| key == LOCKS_DIRECTORY);
-        let root = read_v2_tree(store, services, hidden).await;
-        let root = root.map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
+        add_hidden(store, services, hidden, &mut root).await.map_err(failed)?;
         collect_v2_entries(root, services, None, &mut keys);
         keys.directories.reverse();
         (keys.v3, keys.has_used_v3) = read_unleased_keys(store).await.map_err(|error| {
@@ -241,39 +247,28 @@ fn describe_v3_key(pair: &KeyValue) -> String {
     format!("{} in v3", pair.key.escape_ascii())
 }
 
-/// Reads all v2 nodes, with those of `hidden` that are not Berth's own or the lock module's.
-async fn read_v2_tree(store: &EtcdClient, services: &str, mut hidden: Vec<String>) -> Result<Node, SdkError> {
-    let options = || GetOptions {
-        recursive: true,
-        quorum: true,
-    };
+/// Reads the hidden nodes that are not Berth's own or the lock module's into `root`.
+async fn add_hidden(store: &EtcdClient, services: &str, hidden: Vec<String>, root: &mut Node) -> Result<(), SdkError> {
     let is_below = |key: &str, directory: &str| is_within(key.as_bytes(), directory.as_bytes());
-    let of_announcer = [INSTANCES_SUBDIR, CHANGE_LOG_SUBDIR, JSON_SUBDIR]
-        .map(|name| format!("{}/{name}", services.trim_end_matches('/')));
-    for own in of_announcer
-        .iter()
-        .map(String::as_str)
-        .chain([RESERVED_DIRECTORY, LOCKS_DIRECTORY])
-    {
-        hidden.retain(|key| !is_below(key, own));
-    }
-    let mut root = store.get("/", options()).await?.event.node;
-    for key in hidden {
+    let services = services.trim_end_matches('/');
+    let mut own = vec![RESERVED_DIRECTORY.to_owned(), LOCKS_DIRECTORY.to_owned()];
+    own.extend([INSTANCES_SUBDIR, CHANGE_LOG_SUBDIR, JSON_SUBDIR].map(|name| format!("{services}/{name}")));
+    for key in hidden.iter().filter(|key| !own.iter().any(|own| is_below(key, own))) {
         // Below its parent, it inherits the TTL of that.
-        let mut parent = &mut root;
+        let mut parent = &mut *root;
         while let Some(index) = parent
             .nodes
             .iter()
-            .position(|node| node.dir && is_below(&key, &node.key))
+            .position(|node| node.dir && is_below(key, &node.key))
         {
             parent = &mut parent.nodes[index];
         }
-        match store.get(&key, options()).await {
+        match store.get(key, WHOLE_TREE).await {
             Err(error) if error.store_code() == Some(KEY_NOT_FOUND) => {}
             response => parent.nodes.push(response?.event.node),
         }
     }
-    Ok(root)
+    Ok(())
 }
 
 /// Reads all v3 keys that have no lease, and whether any key was ever written.
