@@ -223,3 +223,29 @@ fn host_stays_protected_and_current_while_it_becomes_a_member_and_restarts() {
         "{responses}"
     );
 }
+
+#[test]
+fn host_whose_own_certificate_is_not_allowed_registers_containers() {
+    need_root();
+    let files = Scratch::new();
+    let dir = files.path().display();
+    for line in [
+        format!("cert server --hosts 127.0.0.1 --dir {dir}"),
+        format!("cert client --name ops --dir {dir}/other"),
+    ] {
+        berth().run(&line.split(' ').collect::<Vec<_>>()).ok();
+    }
+    let flags = format!(
+        "--listen-client https://127.0.0.1:2379 --cert-file {dir}/server.pem --key-file {dir}/server-key.pem \
+         --trusted-ca-file {dir}/other/ca.pem --client-cert-auth --client-cert-allowed-cn ops"
+    );
+    let hosts = Hosts::start_with(&berth(), &[&flags.split(' ').collect::<Vec<_>>()]);
+    run_sleep_container(&hosts.docker(0)[0], "web", "--expose 80").ok();
+    let lookup = "-f --noproxy * --cacert ca.pem --cert other/ops.pem --key other/ops-key.pem \
+                  https://127.0.0.1:2379/v2/keys/services/web/80-tcp";
+    until("the registration", TIMEOUT, || {
+        let mut curl = Command::new("curl");
+        curl.args(lookup.split(' ')).current_dir(files.path());
+        (hosts.lan.on_host(0, || berth_harness::run(&mut curl, TIMEOUT)).code == 0).then_some(())
+    });
+}

@@ -17,10 +17,10 @@ use serde_json::Value;
 
 use crate::TIMEOUT;
 
-const SOCKET: SocketAddr = SocketAddr::new(IpAddr::V4(KEYS_ADDRESS), KEYS_PORT);
+pub(crate) const SOCKET: SocketAddr = SocketAddr::new(IpAddr::V4(KEYS_ADDRESS), KEYS_PORT);
 
 /// A running container that serves HTTP on port 80.
-struct App {
+pub(crate) struct App {
     pid: String,
     short_id: String,
 }
@@ -30,7 +30,7 @@ fn docker_ok(docker: &DockerCli, line: &str) -> String {
 }
 
 impl App {
-    fn run(docker: &DockerCli, name: &str, flags: &str) -> Self {
+    pub(crate) fn run(docker: &DockerCli, name: &str, flags: &str) -> Self {
         docker_ok(
             docker,
             &format!("run -d --stop-signal KILL --name {name} {flags} app httpd -f"),
@@ -47,7 +47,7 @@ impl App {
         }
     }
 
-    fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let namespace = std::fs::File::open(format!("/proc/{}/ns/net", self.pid)).unwrap();
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| setns(namespace, CloneFlags::CLONE_NEWNET).map(|()| work()));

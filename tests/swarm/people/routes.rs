@@ -1,11 +1,12 @@
-//! Walks every Docker route as `read-only`.
+//! Walks every Docker route as `read-only`, and as a container.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use berth_harness::{Hosts, base64};
+use berth_harness::{Hosts, base64, need_root, request};
 
 use super::{Laptop, SECRET};
+use crate::keys_socket::{App, SOCKET};
 
 /// The paths that `read-only` may GET. Every other method is denied.
 const READABLE: &str = "
@@ -97,6 +98,27 @@ fn every_route_is_classified() {
         difference.is_empty(),
         "in only one of the source and READABLE or DENIED: {difference:?}"
     );
+}
+
+#[test]
+fn keys_socket_serves_no_docker_route() {
+    need_root();
+    let hosts = Hosts::start(&crate::berth(), 1);
+    let app = App::run(&hosts.docker(0)[0], "web", "");
+    for path in paths_in_source().iter().map(|path| path.replace('*', "web")) {
+        for method in ["GET", "POST", "PUT", "DELETE"] {
+            let response = app.inside(|| request(SOCKET, method, &path, &[], b"")).unwrap();
+            if (method, path.as_str()) == ("GET", "/version") {
+                assert!(response.text().contains("etcdserver"));
+            } else {
+                assert!(
+                    [401, 404, 405].contains(&response.status),
+                    "{method} {path}: {}",
+                    response.text()
+                );
+            }
+        }
+    }
 }
 
 /// Sends all requests of a method on one connection. `web` names a container, a service, a secret and a config.
