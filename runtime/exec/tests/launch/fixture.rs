@@ -243,7 +243,9 @@ impl LaunchFixture {
             assert!(record["time"].as_str().unwrap().ends_with('Z') && record["stream"].is_string());
             record["log"].as_str().unwrap().to_owned()
         };
-        text.lines().map(log).collect()
+        // The keeper may be in the middle of writing the last record.
+        let (complete, _) = text.rsplit_once('\n').unwrap_or_default();
+        complete.lines().map(log).collect()
     }
 
     pub(crate) fn attach(&self, id: &str, stdin: bool) -> std::os::unix::net::UnixStream {
