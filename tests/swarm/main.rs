@@ -26,6 +26,7 @@ mod nodes;
 mod outages;
 mod people;
 mod placement;
+mod power;
 mod processes;
 mod projects;
 mod protection;

@@ -6,10 +6,12 @@
 mod faults;
 mod lookups;
 mod network;
+mod operators;
 mod oracle;
 mod projects;
 mod services;
 mod settings;
+mod traffic;
 mod users;
 
 use std::collections::BTreeSet;
@@ -68,7 +70,7 @@ struct RandomClusterTest {
     random: fastrand::Rng,
     /// Chooses the changes of services, so that they do not affect a seed's other steps.
     service_random: fastrand::Rng,
-    /// The same for the project and for drains with volumes.
+    /// The same for the projects, prunes and drains with volumes.
     project_random: fastrand::Rng,
     started: Instant,
     powered_off: BTreeSet<u8>,
@@ -82,8 +84,8 @@ struct RandomClusterTest {
     addresses: Vec<u8>,
     containers: Vec<Container>,
     services: Vec<services::Service>,
-    /// `None` without the cluster network, which a stack needs.
-    project: Option<projects::Project>,
+    /// Empty without the cluster network, which a stack needs.
+    projects: Vec<projects::Project>,
     /// The host whose drain with volumes is yet to be undone.
     drained_with_volumes: Option<u8>,
     /// For each volume, the lines that were confirmed as written to it.
@@ -120,7 +122,7 @@ impl RandomClusterTest {
             addresses: (0..count).collect(),
             containers: Vec::new(),
             services: Vec::new(),
-            project: None,
+            projects: Vec::new(),
             drained_with_volumes: None,
             volumes: Vec::new(),
             keys: Vec::new(),
@@ -188,8 +190,39 @@ impl RandomClusterTest {
         expect_eq(count_voters, Some(if self.count < 3 { 1 } else { 3 }));
     }
 
+    fn expect_ready_hosts(&self) {
+        for host_index in 0..self.count {
+            let count_ready = |rows: Vec<serde_json::Value>| rows.iter().filter(|row| row["silent"].is_null()).count();
+            expect_eq(
+                || self.host_rows(host_index).map(count_ready),
+                Some(usize::from(self.count)),
+            );
+        }
+    }
+
+    /// Checks what must hold under every fault.
+    fn assert_safety(&self) {
+        self.assert_writers_have_their_data();
+        self.assert_no_request_is_misrouted();
+    }
+
+    /// Runs the steps, with one blackout and one forced leave among them.
+    fn run_random_steps(&mut self) {
+        let [blackout, leave] = [(); 2].map(|()| self.project_random.usize(..STEPS_PER_SEED));
+        for step in 0..STEPS_PER_SEED {
+            if step == leave {
+                self.leave_with_volume();
+            }
+            if step == blackout {
+                self.reboot_without_quorum();
+            }
+            self.run_random_step();
+            self.assert_safety();
+        }
+    }
+
     fn run_random_step(&mut self) {
-        if self.project_random.u8(..100) < 20 {
+        if self.project_random.u8(..100) < 30 {
             self.random_volume_action();
         } else {
             self.random_service_action();
@@ -240,12 +273,15 @@ fn run_seed(seed: u64) {
         let _done = SetOnDrop(&is_done);
         if world.has_network {
             world.populate_networks();
-            world.populate_project();
+            world.populate_projects();
         }
         world.populate_services();
-        (0..STEPS_PER_SEED).for_each(|_| world.run_random_step());
+        world.run_random_steps();
         world.heal_and_rejoin_hosts();
+        world.start_stopped_writers();
         world.assert_final_state();
+        world.assert_safety();
+        world.expect_all_routes();
         if world.has_network {
             world.assert_full_reachability();
         }

@@ -62,6 +62,6 @@ pub(crate) fn sorted_lines(text: &str) -> Vec<String> {
     lines
 }
 
-fn percent_encode(text: &str) -> String {
+pub(crate) fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }

@@ -10,11 +10,8 @@ use super::examples::{compose, project_containers};
 use super::isolation::{contains_secret, send_secret};
 use super::sockets::{assert_reachability, drain, exchange};
 use super::*;
-use crate::processes::{host_cgroup_patterns, kill_process, sleep_processes};
+use crate::power::{DELETE_POLICY_RULES, boot, kill_host};
 use crate::{cluster_docker_cli, expect_berth_why_contains, put_key};
-
-const DELETE_POLICY_RULES: &str =
-    "ip rule | cut -d: -f1 | grep -vxE '0|3276[67]' | sed 's/^/rule del pref /' | ip -batch -";
 
 #[test]
 fn host_that_forwards_nothing_is_reported() {
@@ -195,21 +192,8 @@ fn assert_no_loss(all: &[Namespace; 4], work: impl FnOnce()) {
 
 /// Ends all processes of a host and clears its kernel's network state, then starts it.
 fn reboot(hosts: &mut Hosts, index: u8) {
-    hosts.process(index).kill();
-    let processes = sleep_processes(&host_cgroup_patterns(hosts, 3));
-    for process in processes.iter().filter(|process| process.host == index) {
-        process
-            .keeper_pid()
-            .into_iter()
-            .chain([process.pid])
-            .for_each(kill_process);
-    }
-    hosts.kill_tunnel(index);
-    host(hosts, index).shell(&format!(
-        "for link in $(ip -br link | grep -oE '^[^ @]+' | grep -vxE 'lo|eth0'); do ip link del $link || true; done
-        nft flush ruleset; ip route flush type unreachable; {DELETE_POLICY_RULES}"
-    ));
-    hosts.start_host(index, &format!("host{index}"));
+    kill_host(hosts, index);
+    boot(hosts, index);
 }
 
 #[test]

@@ -137,12 +137,12 @@ impl Namespace {
     }
 
     /// Like `resolve`, for a query that is not repeated.
-    pub(super) fn resolve_within(&self, name: &str, timeout: Duration) -> Vec<Ipv4Addr> {
-        let config = std::fs::read_to_string(format!("{}/root/etc/resolv.conf", self.process)).unwrap();
-        let server = config
-            .lines()
-            .find_map(|line| line.strip_prefix("nameserver "))
-            .unwrap();
+    pub(crate) fn resolve_within(&self, name: &str, timeout: Duration) -> Vec<Ipv4Addr> {
+        // The container may have exited.
+        let config = std::fs::read_to_string(format!("{}/root/etc/resolv.conf", self.process)).unwrap_or_default();
+        let Some(server) = config.lines().find_map(|line| line.strip_prefix("nameserver ")) else {
+            return Vec::new();
+        };
         let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         for label in name.split('.') {
             query.push(u8::try_from(label.len()).unwrap());

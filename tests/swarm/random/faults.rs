@@ -1,15 +1,38 @@
 //! Host fault injection and the final repair. A simulated power cut kills all processes of a host but keeps
 //! its page cache; `tests/cluster/power.rs` tests the loss of unsynced data.
 
+use std::time::{Duration, Instant};
+
 use berth_harness::until;
 use serde_json::Value;
 
 use super::RandomClusterTest;
 use super::users::LOCAL_SOCKET;
-use crate::processes::{kill_process, sleep_processes};
+use crate::power::{boot, kill_host};
 use crate::{TIMEOUT, run_shell_on_host};
 
+/// How long a rebooted host is alone. It restarts its tasks after 5 s.
+const TIME_WITHOUT_QUORUM: Duration = Duration::from_secs(8);
+
 impl RandomClusterTest {
+    /// All hosts lose power. One returns before the others, and is pruned meanwhile.
+    pub(super) fn reboot_without_quorum(&mut self) {
+        for host_index in 0..self.count {
+            if !self.powered_off.contains(&host_index) {
+                self.power_off(host_index);
+            }
+        }
+        let first = self.project_random.u8(..self.count);
+        self.clear_host_faults(first);
+        let end = Instant::now() + TIME_WITHOUT_QUORUM;
+        self.prune(first, None);
+        until("the other hosts to return", TIMEOUT, || {
+            self.assert_safety();
+            (Instant::now() >= end).then_some(())
+        });
+        (0..self.count).for_each(|host_index| self.clear_host_faults(host_index));
+    }
+
     pub(super) fn inject_fault(&mut self) {
         let host_index = self.random.u8(..self.count);
         if self.powered_off.contains(&host_index) {
@@ -94,18 +117,7 @@ impl RandomClusterTest {
                 self.settings.iptables()
             ),
         );
-        self.hosts.process(host_index).kill();
-        self.hosts.kill_tunnel(host_index);
-        for process in sleep_processes(&self.cgroups)
-            .iter()
-            .filter(|process| process.host == host_index)
-        {
-            process
-                .keeper_pid()
-                .into_iter()
-                .chain([process.pid])
-                .for_each(kill_process);
-        }
+        kill_host(&mut self.hosts, host_index);
         self.powered_off.insert(host_index);
     }
 
@@ -119,7 +131,7 @@ impl RandomClusterTest {
         );
         self.hosts.set_free_space(host_index, 4_096);
         if self.powered_off.remove(&host_index) {
-            self.hosts.start_host(host_index, &format!("host{host_index}"));
+            boot(&mut self.hosts, host_index);
         }
     }
 

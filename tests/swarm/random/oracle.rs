@@ -71,7 +71,7 @@ impl RandomClusterTest {
         until(&violation, BACKOFF_TIMEOUT, || {
             let result = self
                 .check_services()
-                .and_then(|()| self.check_project())
+                .and_then(|()| self.projects.iter().try_for_each(|project| self.check_project(project)))
                 .and_then(|()| self.check_state());
             result.map_err(|error| violation.0.replace(error)).ok()
         });

@@ -6,6 +6,7 @@ use berth_harness::{Response, request_unix_within};
 use serde_json::{Value, json};
 
 use super::RandomClusterTest;
+use super::traffic::serve;
 use super::users::{CLUSTER_SOCKET, LOCAL_SOCKET};
 use crate::TIMEOUT;
 use crate::processes::{SleepProcess, sleep_processes};
@@ -42,13 +43,13 @@ impl Spec {
             None => json!({"Global": {}}),
         };
         let order = if self.starts_first { "start-first" } else { "stop-first" };
-        let marker = self.marker.to_string();
+        let script = format!("{}; exec sleep 10000 {}", serve(&self.name()), self.marker);
         json!({
             "Name": self.name(),
             "Labels": {"spec": format!("{self:?}")},
             "Mode": mode,
             "TaskTemplate": {
-                "ContainerSpec": {"Image": "app", "Args": ["sleep", "10000", marker], "StopSignal": "KILL"},
+                "ContainerSpec": {"Image": "app", "Args": ["sh", "-c", script], "StopSignal": "KILL"},
                 "RestartPolicy": {"Delay": 100_000_000},
                 "Networks": Vec::from_iter(self.has_overlay.then(|| json!({"Target": "red"}))),
             },

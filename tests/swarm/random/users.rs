@@ -129,11 +129,7 @@ impl RandomClusterTest {
             self.join(other, host_index, false);
         } else if self.departed.len() + 1 < usize::from(self.count) {
             let output = self.run_and_log_command(host_index, LOCAL_SOCKET, &["leave"]);
-            let errors = [
-                "the host stays in its cluster",
-                "would start elsewhere without its data",
-            ];
-            if !errors.iter().any(|error| output.stderr.contains(error)) {
+            if !output.stderr.contains("the host stays in its cluster") {
                 self.departed.insert(host_index);
             }
         }

@@ -1,0 +1,41 @@
+//! The two halves of a power cut: no process survives it, and the kernel forgets its network state.
+
+use std::fs;
+
+use berth_harness::{Hosts, until};
+
+use crate::processes::kill_process;
+use crate::{TIMEOUT, run_shell_on_host};
+
+pub(crate) const DELETE_POLICY_RULES: &str =
+    "ip rule | cut -d: -f1 | grep -vxE '0|3276[67]' | sed 's/^/rule del pref /' | ip -batch -";
+
+/// Kills a host's `berth` and everything in its cgroup. The keeper goes first, so that it records no exit.
+pub(crate) fn kill_host(hosts: &mut Hosts, index: u8) {
+    hosts.process(index).kill();
+    hosts.kill_tunnel(index);
+    for part in ["keeper", ""] {
+        let cgroup = format!("/{}/{part}", hosts.cgroup(index));
+        let member = |entry: fs::DirEntry| -> Option<i32> {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            let read = |name: &str| fs::read_to_string(entry.path().join(name)).ok();
+            // A zombie has no command line.
+            (read("cgroup")?.contains(&cgroup) && !read("cmdline")?.is_empty()).then_some(pid)
+        };
+        until("the host's processes to exit", TIMEOUT, || {
+            let pids: Vec<i32> = fs::read_dir("/proc").unwrap().flatten().filter_map(member).collect();
+            pids.iter().copied().for_each(kill_process);
+            pids.is_empty().then_some(())
+        });
+    }
+}
+
+/// Starts a killed host without its former interfaces, routing rules and firewall.
+pub(crate) fn boot(hosts: &mut Hosts, index: u8) {
+    let script = format!(
+        "for link in $(ip -br link | grep -oE '^[^ @]+' | grep -vxE 'lo|eth0'); do ip link del $link || true; done
+        nft flush ruleset; ip route flush type unreachable || true; {DELETE_POLICY_RULES}"
+    );
+    run_shell_on_host(hosts, index, &script);
+    hosts.start_host(index, &format!("host{index}"));
+}
