@@ -25,5 +25,6 @@ pub mod secrets;
 pub mod standby;
 pub(crate) mod template;
 pub(crate) mod waiting;
+pub mod writers;
 
 pub use crate::model::services::*;

@@ -2,7 +2,7 @@
 //!
 //! | number | invariant |
 //! |---|---|
-//! | 1 | A slot runs one task, or two with start-first or a lost host. An update adds at most `parallelism` tasks. |
+//! | 1 | A slot runs one task; two with a lost host, or start-first and no volume. Updates add at most `parallelism`. |
 //! | 2 | Updates, drains and orders stop at most `parallelism` serving slots; start-first none unless it fell back. |
 //! | 3 | With timely reports, a broken revision reaches only the first batch. Other slots restart with the old one. |
 //! | 4 | Tasks and moves only go forward. A task is registered only while it desires `running`. |
@@ -293,7 +293,9 @@ impl World {
     /// Checks a task that is about to start with `revision`.
     pub(super) fn check_start(&mut self, host: usize, id: &str, revision: &Revision) {
         let task = &self.hosts[host].engine.tasks[id].record;
-        let may_overlap = |task: &Task| task.starts_first || self.history.presumed_lost.contains(&task.id);
+        let may_overlap = |task: &Task| {
+            task.starts_first && revision.spec.volumes.is_empty() || self.history.presumed_lost.contains(&task.id)
+        };
         let is_cut_off = |other: &Task| other.host != task.host && self.history.restarted.contains(&other.id);
         let local = self.hosts.iter().flat_map(|host| host.engine.tasks.values());
         let mut running = local.filter(|other| is_running(other)).map(|other| &other.record);

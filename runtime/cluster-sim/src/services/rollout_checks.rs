@@ -67,6 +67,7 @@ impl Decision<'_> {
         let revision = self.after.services.revision(&one.task.revision);
         self.service.current.settings.max_per_host > 0
             || revision.is_some_and(|revision| revision.spec.reserved != Reserved::default())
+            || !task_volumes(self.after, one.task).is_empty()
     }
 
     /// A move stops all users of its volumes at once, whatever their order and parallelism.

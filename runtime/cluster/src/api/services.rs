@@ -13,6 +13,7 @@ use berth_scheduler::State;
 use berth_scheduler::report::{docker, plan_deploy};
 use berth_scheduler::services::commands::{self, Deploy};
 use berth_scheduler::services::parse::{ParsedSpec, parse_spec};
+use berth_scheduler::services::writers::writer_warnings;
 use berth_scheduler::services::{ServiceError, guard, swarm_id};
 use berth_wire::transaction::Transaction;
 use http::{HeaderMap, StatusCode, header};
@@ -160,7 +161,7 @@ async fn update(
         "previous" => {
             let decide = |state: &State| commands::roll_back_service(state, &id, version, "", now_nanos());
             joined.store.commit_guarded(&decide).await?;
-            Vec::new()
+            writer_warnings(&joined.store.snapshot(), &id)
         }
         other => {
             return Err(ClusterError::bad_request(format!(
@@ -231,7 +232,7 @@ async fn deploy_spec(
         .await?;
     let decide = |state: &State| command(state, &request.prepare(state, &images)?);
     joined.store.commit_guarded(&decide).await?;
-    Ok(images.warnings)
+    Ok([images.warnings, writer_warnings(&joined.store.snapshot(), id)].concat())
 }
 
 /// A spec as the client sent it.

@@ -4,6 +4,7 @@ mod documents;
 pub mod keys;
 mod spec;
 mod state;
+mod switches;
 
 pub use documents::{
     Change, Deployment, Desired, Phase, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport,
@@ -13,6 +14,7 @@ pub use spec::{
     Constraint, FailureAction, FileMount, Job, Port, RestartCondition, RestartPolicy, Settings, TaskSpec, UpdatePolicy,
 };
 pub use state::{ServiceState, TaskRef};
+pub use switches::Switch;
 
 /// The length of Swarm's IDs. Clients see this prefix of a task's container ID as the task's ID.
 pub const ID_LEN: usize = 25;

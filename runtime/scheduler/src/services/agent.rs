@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use berth_wire::transaction::{Condition, Transaction};
 
 use super::constraints::SlotId;
+use super::writers::{may_overlap, written_by};
 use super::{Desired, Port, Task, TaskRef, TaskReport, TaskState, keys};
 use crate::model::{Agent, RunState, State, TransactionBuilder, to_json};
 
@@ -186,7 +187,26 @@ impl AssignedTask<'_> {
 
     /// A restore can make a released task active again, but its container has lost its networks.
     fn is_retired(&self) -> bool {
-        self.stored.task.is_retired() || self.is_released()
+        self.stored.task.is_retired() || self.is_released() || self.blocks_successor()
+    }
+
+    /// Whether a scheduler of an older version waits for a start-first successor that must not run beside this task.
+    fn blocks_successor(&self) -> bool {
+        let created = others_in_slot(self.all_local, self.stored.task)
+            .filter(|other| other.record.starts_first && other.run_state() == Some(RunState::Created));
+        created
+            .filter_map(|other| self.state.services.task(&other.record.id))
+            .any(|next| {
+                next.task.sequence > self.stored.task.sequence
+                    && next.task.desired == Desired::Running
+                    && !next.has_ended()
+                    && !self.starts_first(next.task)
+            })
+    }
+
+    fn starts_first(&self, task: &Task) -> bool {
+        let service = self.state.services.all.get(&task.service);
+        task.starts_first && service.is_none_or(|service| may_overlap(self.state, service, &task.revision))
     }
 
     /// The step for a container that runs. A problem is reported before the stop, so that it outlives this process.
@@ -288,26 +308,28 @@ impl AssignedTask<'_> {
     /// Whether a task that must stop first runs, as after a restart without quorum that the scheduler does not know of.
     fn awaits_predecessor(&self) -> bool {
         let task = self.stored.task;
-        !task.starts_first
+        !self.starts_first(task)
             && others_in_slot(self.all_local, task).any(|other| other.run_state() == Some(RunState::Running))
     }
 
-    /// Whether a task of a removed service is still stopping on one of this task's volumes.
+    /// Whether a task of a service that is removed or scaled to 0 may still write what this task writes.
     fn awaits_volume(&self) -> bool {
-        let services = &self.state.services;
-        let volumes = |task: &Task| services.revision(&task.revision).map(|revision| &revision.spec.volumes);
-        let Some(own) = volumes(self.stored.task).filter(|own| !own.is_empty()) else {
+        let (state, own) = (self.state, written_by(self.state, self.stored.task));
+        if own.is_empty() {
             return false;
-        };
-        let users = services.tasks_where(|task| {
-            task.host == self.agent.host
-                && services
-                    .all
-                    .get(&task.service)
-                    .is_some_and(|service| service.is_removed())
-                && volumes(task).is_some_and(|other| !other.is_disjoint(own))
+        }
+        let leaving = state.services.tasks_where(|task| {
+            let service = state.services.all.get(&task.service);
+            service.is_some_and(|service| service.is_removed() || service.current.settings.replicas == Some(0))
         });
-        users.iter().any(|task| !task.has_ended())
+        leaving.into_iter().any(|other| {
+            // Other hosts count too, since the data may be on a shared file system.
+            let may_run = !other.has_ended() && state.is_host_ready(&other.task.host)
+                || running_container(self.all_local.get(&other.task.id)).is_some();
+            may_run
+                && other.task.service != self.stored.task.service
+                && !written_by(state, other.task).is_disjoint(&own)
+        })
     }
 
     /// Fills in the report's times and writes it, unless the store has it already.

@@ -7,6 +7,7 @@ mod rebalance;
 mod redeploys;
 mod volume_moves;
 mod volumes;
+mod writers;
 
 use std::collections::BTreeMap;
 
@@ -37,6 +38,8 @@ struct Web {
     spec: ParsedSpec,
     /// The lowest number of serving slots since the first deploy.
     min_running: usize,
+    /// Selects the steps that do not finish for now.
+    is_slow: fn(&TaskStep) -> bool,
 }
 
 impl Web {
@@ -70,6 +73,7 @@ impl Web {
             engines: HOSTS.map(|host| (host, LocalTasks::new())).into(),
             spec,
             min_running: 0,
+            is_slow: |_| false,
         };
         let create = create_service(&web.cluster.state, "web", &web.deploy()).unwrap();
         assert!(web.cluster.write(&create));
@@ -136,6 +140,11 @@ impl Web {
         assert!((0..200).any(|_| !self.step()), "the service does not converge");
     }
 
+    fn finish_slow_steps(&mut self) {
+        self.is_slow = |_| false;
+        self.wait(MONITOR_MS);
+    }
+
     fn step(&mut self) -> bool {
         let now = self.wall_clock();
         self.cluster.scheduler.set_wall_clock(now);
@@ -151,6 +160,9 @@ impl Web {
                 lease: HOST_LEASE_VALUE,
             };
             for (id, step) in plan_steps(&self.cluster.state, agent, &self.engines[host], self.wall_clock()) {
+                if (self.is_slow)(&step) {
+                    continue;
+                }
                 self.run_step(host, &id, &step);
                 has_acted = true;
             }

@@ -48,7 +48,7 @@ impl<'a> SchedulingRound<'a, '_> {
         if !keeps_task(rollout, slot) {
             let old = slot.newest().or(slot.tasks.last());
             let task = Task {
-                starts_first: rollout.policy().starts_first,
+                starts_first: rollout.starts_first(&rollout.service.current.revision),
                 ..slot.new_task(rollout, &rollout.service.current.revision, old)
             };
             for old in &mut slot.tasks {

@@ -58,7 +58,7 @@ impl Slot<'_> {
         let may_run = old.desired == Desired::Running && !old.is_gone();
         let task = Task {
             is_planned: true,
-            starts_first: may_run && rollout.policy().starts_first,
+            starts_first: may_run && rollout.starts_first(rollout.target_revision(old)),
             ..self.new_task(rollout, rollout.target_revision(old), Some(old))
         };
         if !may_run {

@@ -13,6 +13,7 @@ use crate::services::constraints::restart::{describe_failure, ended_before_deplo
 use crate::services::constraints::{SlotId, awaited_move, is_up_to_date};
 use crate::services::jobs::current_iteration;
 use crate::services::waiting::wait_reason;
+use crate::services::writers::may_overlap;
 use crate::services::{Change, FailureAction, Phase, Service, ServiceStatus, Task, UpdatePolicy};
 
 const PARTS_PER_MILLION: u64 = 1_000_000;
@@ -82,6 +83,11 @@ impl<'a> Rollout<'a> {
         } else {
             self.service.current.settings.update
         }
+    }
+
+    /// Whether a planned replacement of this revision starts before its predecessor stops.
+    pub(super) fn starts_first(&self, revision: &str) -> bool {
+        self.policy().starts_first && may_overlap(self.state, self.service, revision)
     }
 
     /// The revision that a planned replacement of `task` gets.

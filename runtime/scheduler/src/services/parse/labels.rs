@@ -9,7 +9,7 @@ use berth_wire::labels::{ALIAS_LABEL, CRON_LABEL, OPTIONS_LABEL, VOLUMES_LABEL};
 use super::container::is_alphanumeric_or;
 use super::field::{check_limit, invalid, invalid_value, unsupported};
 use crate::model::SINGLE_INSTANCE_LABEL;
-use crate::services::ServiceError;
+use crate::services::{ServiceError, Switch};
 
 /// Shared volumes move together, and one move takes this many. More are refused.
 const MAX_SHARED_VOLUMES: usize = 256;
@@ -31,7 +31,12 @@ pub(super) fn check_labels(service: &Labels, container: &Labels) -> Result<(), S
         let reason = "it must be a container label (--container-label, or labels outside of deploy)";
         return Err(invalid(name, reason));
     }
-    if let Some(name) = find(container, [CRON_LABEL, VOLUMES_LABEL]) {
+    let mut switches = Switch::ALL.iter().map(|switch| switch.label());
+    for name in switches.clone() {
+        parse_flag(service, name)?;
+    }
+    let switch = switches.find(|name| container.contains_key(*name));
+    if let Some(name) = switch.or(find(container, [CRON_LABEL, VOLUMES_LABEL])) {
         return Err(invalid(name, "it must be a service label (--label, or deploy.labels)"));
     }
     if let Some(alias) = container.get(ALIAS_LABEL)
@@ -44,6 +49,12 @@ pub(super) fn check_labels(service: &Labels, container: &Labels) -> Result<(), S
         ));
     }
     Ok(())
+}
+
+pub(super) fn parse_flag(labels: &Labels, name: &str) -> Result<bool, ServiceError> {
+    let label = labels.get(name).map_or("false", String::as_str);
+    let parsed = label.to_ascii_lowercase().parse::<bool>();
+    parsed.map_err(|_| invalid_value(name, label, "expected true or false"))
 }
 
 pub(super) fn parse_shared_volumes(labels: &Labels) -> Result<BTreeSet<String>, ServiceError> {

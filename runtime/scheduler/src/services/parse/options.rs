@@ -58,6 +58,15 @@ impl Options {
         })
     }
 
+    /// The host paths of the `Binds` that are not read-only.
+    pub(crate) fn writable_binds(&self) -> impl Iterator<Item = &str> {
+        self.0.get("Binds").into_iter().flat_map(texts).filter_map(|bind| {
+            let mut parts = bind.split(':');
+            let (source, flags) = (parts.next()?, parts.nth(1).unwrap_or_default());
+            flags.split(',').all(|flag| flag != "ro").then_some(source)
+        })
+    }
+
     pub(crate) fn has_host_users(&self) -> bool {
         self.0.get("UsernsMode").is_some_and(|mode| mode == "host")
     }

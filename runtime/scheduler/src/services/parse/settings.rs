@@ -4,7 +4,7 @@ use berth_wire::docker::service::{Preference, RestartConfig, ServiceSpec, Update
 use berth_wire::duration::nanoseconds;
 
 use super::field::{check_limit, invalid, invalid_value};
-use super::labels::{Labels, check_labels, parse_shared_volumes};
+use super::labels::{Labels, check_labels, parse_flag, parse_shared_volumes};
 use super::mode::{parse_job, slot_count};
 use crate::services::constraints::parse_constraint;
 use crate::services::{FailureAction, Port, RestartCondition, RestartPolicy, ServiceError, Settings, UpdatePolicy};
@@ -58,7 +58,7 @@ pub(super) fn parse_settings(spec: &ServiceSpec, ingress: Vec<Port>) -> Result<S
         update: update_policy(&spec.update_config.clone().unwrap_or_default()),
         rollback,
         ingress,
-        is_stateless: parse_stateless(labels)?,
+        is_stateless: parse_flag(labels, STATELESS_LABEL)?,
         deadline_ms: parse_deadline(labels)?,
         min_drain_ms,
         max_drain_ms,
@@ -113,12 +113,6 @@ fn parse_spread_label(descriptor: &str) -> Result<String, ServiceError> {
     });
     let expected = "expected node.labels.NAME or engine.labels.NAME";
     label.ok_or_else(|| invalid_value("TaskTemplate.Placement.Preferences", descriptor, expected))
-}
-
-fn parse_stateless(labels: &Labels) -> Result<bool, ServiceError> {
-    let label = labels.get(STATELESS_LABEL).map_or("false", String::as_str);
-    let parsed = label.to_ascii_lowercase().parse::<bool>();
-    parsed.map_err(|_| invalid_value(STATELESS_LABEL, label, "expected true or false"))
 }
 
 fn parse_deadline(labels: &Labels) -> Result<u64, ServiceError> {

@@ -1,0 +1,29 @@
+//! The service labels that lift a safe default. They are read from the spec, which every version stores whole.
+
+use super::documents::Service;
+
+/// A label that is `true` or `false`, and `false` by default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Switch {
+    /// Two tasks may write a volume at once.
+    Overlap,
+}
+
+impl Switch {
+    pub(crate) const ALL: &[Self] = &[Self::Overlap];
+
+    /// The label's name.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Overlap => "berth.overlap",
+        }
+    }
+
+    /// Whether the service's current spec sets it.
+    #[must_use]
+    pub fn is_on(self, service: &Service) -> bool {
+        let value = service.current.spec.labels.get(self.label());
+        value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+}

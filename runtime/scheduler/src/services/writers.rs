@@ -1,0 +1,106 @@
+//! A volume has one writer unless the user says otherwise. Everything here follows from the stored spec, so it also
+//! holds for services that an older version deployed.
+
+use std::collections::BTreeSet;
+
+use berth_wire::docker::{Mount, VolumeKind};
+use berth_wire::host_paths::holds_files;
+
+use super::names::alias_pattern;
+use super::parse::Options;
+use super::template::expand;
+use super::{Service, Switch, Task, TaskSpec};
+use crate::model::State;
+
+/// The volumes and host paths in which a task may change data that its successor gets. They may contain templates.
+fn written_sources(spec: &TaskSpec) -> BTreeSet<String> {
+    let container = &spec.template.container_spec;
+    let keeps_data = |mount: &&Mount| match mount.kind.as_str() {
+        "volume" => !mount.source.is_empty() && VolumeKind::of(mount.driver_options()) != VolumeKind::Memory,
+        "bind" => is_data_path(&mount.source),
+        _ => false,
+    };
+    let mounts = container
+        .mounts
+        .iter()
+        .filter(|mount| !mount.read_only)
+        .filter(keeps_data);
+    let options = Options::parse(container).unwrap_or_default();
+    let binds = options.writable_binds().filter(|path| is_data_path(path));
+    let sources = mounts.map(|mount| mount.source.as_str()).chain(binds);
+    sources
+        .filter(|source| !source.contains(".Task.ID") && !source.contains(".Task.Name"))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn is_data_path(path: &str) -> bool {
+    holds_files(path) && !path.ends_with(".sock")
+}
+
+/// What a task of `revision` must be the only one to write.
+fn exclusive_sources(state: &State, service: &Service, revision: &str) -> BTreeSet<String> {
+    let revision = state
+        .services
+        .revision(revision)
+        .filter(|_| !Switch::Overlap.is_on(service));
+    revision
+        .map(|revision| written_sources(&revision.spec))
+        .unwrap_or_default()
+}
+
+/// Whether a task of `revision` may run beside another one of its slot.
+pub(crate) fn may_overlap(state: &State, service: &Service, revision: &str) -> bool {
+    exclusive_sources(state, service, revision).is_empty()
+}
+
+/// The volumes and host paths that a placed task may write, with templates expanded.
+pub(super) fn written_by(state: &State, task: &Task) -> BTreeSet<String> {
+    let services = &state.services;
+    let Some((service, revision)) = services.all.get(&task.service).zip(services.revision(&task.revision)) else {
+        return BTreeSet::new();
+    };
+    let sources = written_sources(&revision.spec).into_iter();
+    sources
+        .map(|source| expand(&source, state, service, task, &task.host))
+        .collect()
+}
+
+/// What the deploy of the service with this ID must say about the writers of its volumes.
+#[must_use]
+pub fn writer_warnings(state: &State, id: &str) -> Vec<String> {
+    let Some(service) = state.services.all.get(id) else {
+        return Vec::new();
+    };
+    let (name, settings, label) = (&service.name, &service.current.settings, Switch::Overlap.label());
+    let (sources, mut warnings) = (exclusive_sources(state, service, &service.current.revision), Vec::new());
+    if let Some(source) = sources.first()
+        && (settings.update.starts_first || settings.rollback.starts_first)
+        && settings.job.is_none()
+    {
+        warnings.push(format!(
+            "{name} uses stop-first instead of start-first, so that two tasks never write {source} at once: mount it \
+             read-only, or allow that with the service label {label}=true"
+        ));
+    }
+    if let Some(volume) = sources.iter().find(|source| has_unasked_writers(service, source)) {
+        warnings.push(format!(
+            "replicas of {name} on the same host all write to one copy of volume {volume}, which corrupts a database: \
+             run one replica, or confirm that with the service label {label}=true"
+        ));
+    }
+    warnings
+}
+
+/// Whether several replicas may write a volume at once, although the user has not named it in `berth.volumes`.
+fn has_unasked_writers(service: &Service, source: &str) -> bool {
+    let settings = &service.current.settings;
+    // Compose sets that label by itself.
+    let is_asked = settings.shared_volumes.contains(source) && alias_pattern(service).is_none();
+    settings.replicas > Some(1)
+        && settings.max_per_host != 1
+        && settings.job.as_ref().is_none_or(|job| job.max_concurrent != 1)
+        && !source.starts_with('/')
+        && !source.contains(".Task.Slot")
+        && !is_asked
+}
