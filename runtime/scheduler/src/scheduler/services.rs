@@ -106,6 +106,7 @@ impl<'a> SchedulingRound<'a, '_> {
         batch: &BTreeSet<SlotId<'a>>,
     ) -> Vec<Write> {
         let mut writes = Vec::new();
+        let mut stand_ins = rollout.count_stand_ins(slots);
         for index in 0..slots.len() {
             let slot = &mut slots[index];
             let is_in_batch = batch.contains(&slot.id);
@@ -114,7 +115,7 @@ impl<'a> SchedulingRound<'a, '_> {
             } else {
                 match slot.demand {
                     Demand::AwaitsVolume => {}
-                    Demand::Unwanted => slot.remove_tasks(),
+                    Demand::Unwanted => slot.wind_down(&mut stand_ins),
                     Demand::Wanted => slot.replace_tasks(rollout, is_in_batch),
                 }
             }

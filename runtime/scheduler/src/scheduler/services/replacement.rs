@@ -146,6 +146,18 @@ impl Slot<'_> {
         }
     }
 
+    /// Removes the tasks of an unwanted slot, except one that serves if it can be one of the remaining `stand_ins`.
+    pub(super) fn wind_down(&mut self, stand_ins: &mut usize) {
+        let kept = self.tasks.iter().position(|task| task.serves && *stand_ins > 0);
+        for (index, task) in self.tasks.iter_mut().enumerate() {
+            if Some(index) == kept {
+                *stand_ins -= 1;
+            } else {
+                task.desire(Desired::Remove);
+            }
+        }
+    }
+
     pub(super) fn remove_tasks(&mut self) {
         for task in &mut self.tasks {
             task.desire(Desired::Remove);

@@ -113,11 +113,11 @@ impl<'a> Rollout<'a> {
     }
 
     /// Whether the slot is in the first batch of an unproven update. A replacement from an earlier generation counts
-    /// too, or each retry of a failed update would take another slot.
+    /// too, or each retry of a failed update would take another slot. So does a slot that the update adds.
     fn is_on_trial(&self, slot: &Slot<'_>) -> bool {
         let is_trial = |task: &SlotTask<'_>| {
             let is_replacement = slot.has_pair() || task.is_planned && (self.is_own(task) || !task.has_given_up());
-            is_replacement && !self.is_outdated(task)
+            (is_replacement || self.is_own(task) && task.is_under_way()) && !self.is_outdated(task)
         };
         self.is_deploying() && !self.status.is_proven && slot.newest().is_some_and(is_trial)
     }
@@ -297,6 +297,15 @@ impl<'a> Rollout<'a> {
             .collect()
     }
 
+    /// How many slots that were scaled away keep serving, in place of those in which the update still starts a task.
+    pub(super) fn count_stand_ins(&self, slots: &[Slot<'_>]) -> usize {
+        if !self.is_updating() || !self.status.failure.is_empty() || self.service.current.settings.replicas.is_none() {
+            return 0;
+        }
+        let newest = slots.iter().filter(|slot| slot.is_wanted()).filter_map(Slot::newest);
+        newest.filter(|task| task.is_under_way() && !task.serves).count()
+    }
+
     /// How many further slots may begin a planned replacement.
     fn budget(&self, slots: &[Slot<'_>], timers: &mut Timers) -> usize {
         let policy = self.policy();
@@ -337,9 +346,11 @@ impl<'a> Rollout<'a> {
             Demand::AwaitsVolume => self.is_updating(),
             Demand::Unwanted => false,
         };
-        let is_starting = slot
-            .newest()
-            .is_some_and(|task| task.is_planned && !task.serves && !task.has_given_up() && !self.is_outdated(task));
+        // An added slot that fits nowhere does not count, since it may need the capacity that the update frees.
+        let is_starting = slot.newest().map_or(self.is_updating(), |task| {
+            let is_awaited = task.is_planned && !task.has_given_up() || self.is_updating() && task.is_under_way();
+            is_awaited && !task.serves && !self.is_outdated(task)
+        });
         counts && (is_starting || slot.is_in_transition() || self.is_on_trial(slot)) && !self.has_failed(slot)
     }
 }

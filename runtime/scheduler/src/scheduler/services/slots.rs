@@ -90,6 +90,11 @@ impl SlotTask<'_> {
         self.has_ended() || self.is_lost || self.is_retired() && self.host.is_empty()
     }
 
+    /// Whether the task runs or is expected to, on a host that is not lost.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.occupies_host() && !self.is_lost
+    }
+
     /// Whether the task counts as one of the service's tasks on its host.
     pub(super) fn occupies_host(&self) -> bool {
         !self.is_retired() && !self.host.is_empty() && !self.has_given_up()

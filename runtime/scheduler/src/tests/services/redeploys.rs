@@ -18,6 +18,41 @@ fn retry_of_a_failed_update_takes_no_further_slot() {
 }
 
 #[test]
+fn update_with_a_scale_up_tries_the_added_slots_first() {
+    for (crashes, first) in [(false, "v2"), (true, "v1")] {
+        let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
+        web.is_slow = |step| matches!(step, TaskStep::Start);
+        web.update(|spec| (spec.image, spec.settings.replicas) = ("v2".to_owned(), Some(2)));
+        web.is_slow = |_| false;
+        web.settle();
+        if crashes {
+            web.exit(2, "v2", 1);
+        }
+        web.wait(MONITOR_MS);
+        assert_eq!((web.images()[0], web.min_running), (first, 1));
+    }
+}
+
+#[test]
+fn added_slot_does_not_hold_up_the_update_that_makes_it_fit() {
+    let mut web = Web::create(|spec| spec.task.reserved.memory = 3 * GIB);
+    web.update(|spec| (spec.task.reserved.memory, spec.settings.replicas) = (2 * GIB, Some(6)));
+    web.wait(MONITOR_MS);
+    assert_eq!(web.hosts().len(), 6);
+}
+
+#[test]
+fn scale_down_during_an_update_keeps_a_serving_task() {
+    let mut web = Web::create(|_| {});
+    web.is_slow = |step| matches!(step, TaskStep::Start);
+    web.set_image("v2");
+    web.update(|spec| spec.settings.replicas = Some(1));
+    assert_eq!(web.images(), ["v1"]);
+    web.finish_slow_steps();
+    assert_eq!(web.images(), ["v2"]);
+}
+
+#[test]
 fn published_port_leads_only_to_tasks_with_its_target() {
     let publish = |spec: &mut ParsedSpec, target| {
         let protocol = Transport::Tcp;
