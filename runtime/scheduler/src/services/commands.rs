@@ -194,6 +194,9 @@ pub fn only_scales(state: &State, service: &Service, parsed: &ParsedSpec) -> boo
     let current = &service.current;
     let unscaled = |ingress| Settings {
         replicas: current.settings.replicas,
+        // These follow from labels, which another version may have read differently.
+        min_drain_ms: current.settings.min_drain_ms,
+        max_drain_ms: current.settings.max_drain_ms,
         ingress,
         ..parsed.settings.clone()
     };

@@ -125,7 +125,10 @@ fn parse_deadline(labels: &Labels) -> Result<u64, ServiceError> {
 
 /// The minimum and maximum drain time. Traefik sends requests until its next poll, however idle the task is now.
 fn parse_drain(labels: &Labels, container_labels: &Labels) -> Result<(u64, u64), ServiceError> {
-    let is_polled = labels.keys().any(|name| name.starts_with("traefik."));
+    let is_disabled = labels
+        .get("traefik.enable")
+        .is_some_and(|value| value.eq_ignore_ascii_case("false"));
+    let is_polled = !is_disabled && labels.keys().any(|name| name.starts_with("traefik."));
     let max = match labels.get(DRAIN_LABEL).or(container_labels.get(DRAIN_LABEL)) {
         Some(label) => parse_millis(label)
             .filter(|millis| *millis <= MAX_DRAIN_MS)

@@ -236,6 +236,7 @@ fn reads_settings_with_swarms_defaults() {
         ["TaskTemplate.RestartPolicy.Delay", 0, "/restart/delay_ms", 0],
         ["Labels", {}, "/min_drain_ms", 300],
         ["Labels", { "traefik.enable": "true" }, "/min_drain_ms", 20_000],
+        ["Labels", { "traefik.enable": "false", "traefik.tags": "a" }, "/min_drain_ms", 300],
         ["Labels", { "traefik.enable": "true", "berth.drain": "2s" }, "/min_drain_ms", 2000],
         ["TaskTemplate.ContainerSpec.Labels", { "berth.drain": "0.1s" }, "/min_drain_ms", 100],
     ]);
