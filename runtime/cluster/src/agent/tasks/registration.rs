@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_scheduler::services::agent::LocalTasks;
-use berth_scheduler::services::{Task, TaskState};
+use berth_scheduler::services::{Change, Switch, Task, TaskState};
 use berth_scheduler::{RunState, State, StoredStatus};
 use tokio::time::{Instant, sleep};
 
-/// After this long a healthy task counts as running anyway, since its new version may not register.
+/// After this long a healthy task fails if it [`must_register`], and otherwise counts as running.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A registration alone does not change the version of the view.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,7 +32,15 @@ impl AwaitedRegistrations {
                 if since.take_if(|since| since.elapsed() >= REGISTRATION_TIMEOUT).is_some() {
                     tracing::warn!(
                         task = StoredStatus::short_id(id),
-                        "a new task has not registered itself as the others did; the update continues"
+                        "a new task has not registered itself as the others did"
+                    );
+                }
+                if since.is_none() && must_register(state, &task.record) {
+                    container.problem = format!(
+                        "it has not registered itself within {} s, as the old tasks did: give a slow app a health \
+                         check, or set the service label {}=true",
+                        REGISTRATION_TIMEOUT.as_secs(),
+                        Switch::OptionalRegistration.label()
                     );
                 }
                 container.is_starting = since.is_some();
@@ -63,7 +71,72 @@ fn should_register(state: &State, task: &Task) -> bool {
             .any(|other| other.is_serving() && !other.is_on_lost_host(state))
 }
 
+/// A revision that has registered in another task is merely slow, and one that a rollback returns to is known to work.
+fn must_register(state: &State, task: &Task) -> bool {
+    let services = &state.services;
+    let registered = services.tasks_where(|other| other.revision == task.revision && has_registered(state, other));
+    registered.is_empty()
+        && services
+            .all
+            .get(&task.service)
+            .is_some_and(|service| service.change == Change::Update && !Switch::OptionalRegistration.is_on(service))
+}
+
 fn has_registered(state: &State, task: &Task) -> bool {
     let (status, id) = (state.status.get(&task.host), StoredStatus::short_id(&task.id));
     status.is_some_and(|status| status.monitoring.self_registered.contains(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_scheduler::keys::document_key;
+    use berth_scheduler::services::agent::Observed;
+    use berth_scheduler::services::{Desired, Service, TaskReport, keys};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_new_revision_fails_for_not_registering() {
+        let task = |id: &str, revision: &str| Task {
+            id: id.to_owned(),
+            service: "s".to_owned(),
+            host: "a".to_owned(),
+            revision: revision.to_owned(),
+            desired: Desired::Running,
+            is_planned: true,
+            ..Task::default()
+        };
+        for (revision, is_optional, fails) in [("2", "false", true), ("2", "true", false), ("1", "false", false)] {
+            let (mut state, mut service, mut local) = (State::default(), Service::default(), LocalTasks::new());
+            let spec = json!({ "Labels": { "berth.optional-registration": is_optional } });
+            (service.change, service.current.spec) = (Change::Update, spec.try_into().unwrap());
+            let report = TaskReport {
+                state: TaskState::Running,
+                ..TaskReport::default()
+            };
+            for (key, document) in [
+                (document_key("hosts", "a"), json!({ "id": "a" })),
+                (document_key("leases", "a"), json!(1)),
+                (
+                    document_key("status", "a"),
+                    json!({ "monitoring": { "self_registered": ["old"] } }),
+                ),
+                (keys::service("s"), json!(service)),
+                (keys::task("old"), json!(task("old", "1"))),
+                (keys::report("old"), json!(report)),
+                (keys::task("new"), json!(task("new", revision))),
+            ] {
+                state.apply(&key, Some(&document.to_string()), state.index + 1);
+            }
+            let new = local.entry("new".to_owned()).or_default();
+            new.record = task("new", revision);
+            new.container = Some(Observed {
+                run_state: RunState::Running,
+                ..Observed::default()
+            });
+            AwaitedRegistrations([("new".to_owned(), None)].into()).hold_back(&state, &mut local);
+            assert_eq!(local["new"].container.as_ref().unwrap().problem.is_empty(), !fails);
+        }
+    }
 }

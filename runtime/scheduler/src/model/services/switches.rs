@@ -7,16 +7,19 @@ use super::documents::Service;
 pub enum Switch {
     /// Two tasks may write a volume at once.
     Overlap,
+    /// A new revision need not register itself, even if the old one did.
+    OptionalRegistration,
 }
 
 impl Switch {
-    pub(crate) const ALL: &[Self] = &[Self::Overlap];
+    pub(crate) const ALL: &[Self] = &[Self::Overlap, Self::OptionalRegistration];
 
     /// The label's name.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Self::Overlap => "berth.overlap",
+            Self::OptionalRegistration => "berth.optional-registration",
         }
     }
 
