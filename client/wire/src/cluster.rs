@@ -227,6 +227,10 @@ pub struct HostRow {
     pub settings: HostSettings,
 }
 
+/// An engine with less free space accepts no image, since its containers need the rest.
+#[doc(hidden)]
+pub const MIN_FREE_IMAGE_DISK_BYTES: u64 = 1 << 30;
+
 /// The space of a file system, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpace {

@@ -3,10 +3,8 @@
 use std::io;
 use std::os::fd::AsFd;
 
+use berth_wire::cluster::MIN_FREE_IMAGE_DISK_BYTES;
 use rustix::fs::fstatvfs;
-
-/// Disk space to keep free, in bytes.
-const MIN_FREE_BYTES: u64 = 1 << 30;
 
 /// Bytes written between free space checks.
 pub const SPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 20;
@@ -17,7 +15,7 @@ pub const SPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 20;
 /// If free space is below the reserve.
 pub fn check_free_space(file: impl AsFd) -> io::Result<()> {
     let stats = fstatvfs(file)?;
-    if stats.f_bavail.saturating_mul(stats.f_frsize) >= MIN_FREE_BYTES {
+    if stats.f_bavail.saturating_mul(stats.f_frsize) >= MIN_FREE_IMAGE_DISK_BYTES {
         return Ok(());
     }
     let reason =

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::{CompletedMove, Container, ContainerState, HostMonitoring, StoredStatus};
-use berth_wire::cluster::DiskSpace;
+use berth_wire::cluster::{DiskSpace, MIN_FREE_IMAGE_DISK_BYTES};
 use berth_wire::docker::ContainerSummary;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -229,6 +229,8 @@ impl Monitor {
         });
         HostMonitoring {
             disk,
+            is_image_disk_full: rustix::fs::statvfs(self.data_dir.join("engine"))
+                .is_ok_and(|usage| usage.f_bavail.saturating_mul(usage.f_frsize) < MIN_FREE_IMAGE_DISK_BYTES),
             certificate_expiry: self.certificate_expiry(HOST_PEM_FILE),
             metrics_address: self.metrics_address,
             services: services.collect(),

@@ -104,6 +104,7 @@ impl NetworkAgent {
             backend: status.backend,
             addresses: status.addresses,
             routes: status.routes,
+            has_explicit_subnet: status.has_explicit_subnet,
             problem: status.problem,
             ..TunnelDocument::default()
         })

@@ -303,6 +303,9 @@ pub struct StoredStatus {
 pub struct HostMonitoring {
     /// The fullest file system of the data directory.
     pub disk: Option<DiskSpace>,
+    /// Whether the engine has too little space to accept an image. Its file system need not be that of `disk`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_image_disk_full: bool,
     /// When the host certificate expires, in Unix seconds.
     pub certificate_expiry: Option<u64>,
     /// The address of `--metrics-addr`.

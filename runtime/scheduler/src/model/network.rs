@@ -33,6 +33,9 @@ pub struct TunnelDocument {
     pub addresses: BTreeSet<IpAddr>,
     /// The subnets that it uses outside the cluster network.
     pub routes: BTreeSet<Cidr>,
+    /// Whether `--subnet` keeps its default network out of the cluster network.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_explicit_subnet: bool,
     /// The probed MTU.
     pub mtu: u32,
     /// The numbers of the hosts that respond to its probes.

@@ -1,5 +1,6 @@
 //! The orchestrator with the real commands and task agent, on engines that act instantly.
 
+mod blame;
 mod jobs;
 mod offline;
 mod placement;

@@ -162,6 +162,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         if self.needs_tunnel() {
             candidates.require_tunnel(&self.ledger.topology);
         }
+        self.exclude_known_failures(candidates);
         candidates.require_capacity(demand);
         let limit = self.service.current.settings.max_per_host;
         if limit > 0 {
@@ -169,6 +170,28 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
                 let overlaps = self.starts_first && self.predecessors().any(|(host, _)| host == usage.host.id);
                 self.other_slots_on(usage) + u64::from(overlaps) + replicas <= limit
             });
+        }
+    }
+
+    /// Excludes the hosts that are known to reject the task, or to run it where no request reaches it.
+    fn exclude_known_failures(&self, candidates: &mut Candidates<'_, 'a>) {
+        let (ledger, spec) = (self.ledger, &self.revision.spec);
+        candidates.require("has the image, or 1 GiB of disk free to fetch it", |usage| {
+            let image = self
+                .revision
+                .image_for(usage.host.facts.get("architecture").map(String::as_str));
+            let status = ledger.state.status.get(&usage.host.id);
+            status.is_none_or(|status| !status.monitoring.is_image_disk_full)
+                || image.is_some_and(|(image, holder)| holder == usage.host.id || usage.has_image(&image.id))
+        });
+        if spec.network_mode == "bridge" && !spec.ingress_targets.is_empty() {
+            candidates.require(
+                "runs without --subnet, as ingress ports need outside an overlay",
+                |usage| {
+                    let tunnel = ledger.topology.tunnels.get(usage.host.id.as_str());
+                    tunnel.is_none_or(|(_, tunnel)| !tunnel.has_explicit_subnet)
+                },
+            );
         }
     }
 
