@@ -261,15 +261,26 @@ impl World {
         let state = Rc::clone(&self.keyspace.head);
         // A host that is lost in the middle of its write-back may have had the only copy of a secret.
         let may_lack_data = self.is_restored() && self.hosts.iter().any(Host::is_gone);
-        let always_fails =
-            |id: &str| is_broken(&state, id) || may_lack_data && check_revision_is_stored(&state, id).is_err();
+        let is_rejected = |id: &str| {
+            state.services.revision(id).map(Behavior::of) == Some(Behavior::CannotBeFetched)
+                || may_lack_data && check_revision_is_stored(&state, id).is_err()
+        };
         for service in state.services.live() {
             let active = state
                 .services
                 .tasks_where(|task| task.service == service.id && !task.is_retired());
-            let fails =
-                always_fails(&service.current.revision) || active.iter().any(|one| always_fails(&one.task.revision));
-            let is_crash_loop = fails && !may_give_up(service);
+            let mut revisions = active
+                .iter()
+                .map(|one| &one.task.revision)
+                .chain([&service.current.revision]);
+            let is_crash_loop = revisions.any(|id| {
+                if may_give_up(service) {
+                    // A rejection uses no attempt, except in a job.
+                    is_rejected(id) && service.current.settings.job.is_none()
+                } else {
+                    is_rejected(id) || is_broken(&state, id)
+                }
+            });
             if is_crash_loop || schedule_of(service).is_some() {
                 let removal = remove_service(&self.keyspace.head, &service.id, self.wall_clock());
                 self.keyspace

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 
 use berth_scheduler::Container;
 use berth_wire::docker::PortMap;
+use serde_json::Value;
 
 use super::AgentState;
 
@@ -47,7 +48,12 @@ pub(super) async fn find_port_conflict(agent: &AgentState, container: &Container
     if !(container.is_handing_over() || container.reported_status().is_none() && is_first_attempt) {
         return None;
     }
-    let bindings = container.request.as_ref()?.create["HostConfig"]["PortBindings"].clone();
+    find_taken_port(agent, &container.request.as_ref()?.create).await
+}
+
+/// Returns an error message if something other than a container holds a host port of this create request.
+pub(super) async fn find_taken_port(agent: &AgentState, body: &Value) -> Option<String> {
+    let bindings = body["HostConfig"]["PortBindings"].clone();
     let bindings: PortMap = serde_json::from_value(bindings).ok()?;
     let bound = ports_in_use(&bindings);
     if bound.is_empty() {

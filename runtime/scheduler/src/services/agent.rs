@@ -47,6 +47,8 @@ pub struct LocalTask {
     pub container: Option<Observed>,
     /// Why the container could not be created or started. Kept in memory only.
     pub failure: Option<String>,
+    /// Whether `failure` is of a start, and is not due to the spec or image.
+    pub is_host_failure: bool,
     /// Whether the container had already exited when this process first observed it.
     pub was_interrupted: bool,
 }
@@ -172,6 +174,7 @@ impl AssignedTask<'_> {
         self.report(TaskReport {
             state,
             error,
+            is_host_failure: state == TaskState::Failed && self.local.is_some_and(|local| local.is_host_failure),
             exit_code,
             ..TaskReport::default()
         })

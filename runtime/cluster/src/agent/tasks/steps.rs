@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::State;
-use berth_scheduler::services::agent::TaskStep;
+use berth_scheduler::services::agent::{LocalTask, TaskStep};
 use berth_scheduler::services::render::create_body;
 use berth_scheduler::services::{Desired, Revision, Task};
 use http::StatusCode;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::drain::drain;
 use super::publish_fences;
 use crate::agent::documents::user_defined_networks;
-use crate::agent::{AgentState, RETRY_INTERVAL, commit_transaction, images};
+use crate::agent::{AgentState, RETRY_INTERVAL, commit_transaction, images, ports};
 use crate::error::ClusterError;
 use crate::transport::engine_api::CreateOptions;
 
@@ -42,10 +43,10 @@ pub(super) async fn execute(agent: Arc<AgentState>, id: String, step: TaskStep) 
     }
     // Without a majority no address can be claimed, which must not use up a restart attempt.
     if matches!(step, TaskStep::Create | TaskStep::Start) && agent.store.has_majority_now().await {
-        agent
-            .tasks
-            .records
-            .update(&id, |local| local.failure = Some(error.to_string()));
+        agent.tasks.records.update(&id, |local| {
+            local.failure = Some(error.to_string());
+            local.is_host_failure = matches!(step, TaskStep::Start) && error.status() != StatusCode::BAD_REQUEST;
+        });
     } else {
         sleep(RETRY_INTERVAL).await;
     }
@@ -93,6 +94,7 @@ async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     wait_for_overlays(agent, &view, revision).await?;
     tasks.files.write(&view, id, &revision.spec).await?;
     let body = create_body(&view, service, revision, task, &tasks.files.directory(id));
+    require_free_ports(agent, task, &body).await?;
     let options = CreateOptions {
         id,
         name: &task.name(&service.name),
@@ -101,6 +103,19 @@ async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     };
     for warning in agent.engines.local().create_container(&options, &body).await? {
         tracing::warn!(task = options.name, "{warning}");
+    }
+    Ok(())
+}
+
+/// Rejects a task whose host port a program holds, before its predecessor on another host is stopped for it.
+async fn require_free_ports(agent: &AgentState, task: &Task, body: &Value) -> Result<(), ClusterError> {
+    // A predecessor in the host's network looks like any other program.
+    let has_sibling =
+        agent.tasks.records.lock().values().any(|LocalTask { record, .. }| {
+            record.service == task.service && record.id != task.id && !record.is_retired()
+        });
+    if !has_sibling && let Some(conflict) = ports::find_taken_port(agent, body).await {
+        return Err(ClusterError::Conflict(conflict));
     }
     Ok(())
 }

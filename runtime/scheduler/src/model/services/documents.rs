@@ -280,6 +280,9 @@ pub struct TaskReport {
     pub state: TaskState,
     /// Why the task has failed. If it has not ended yet, its host is stopping it.
     pub error: String,
+    /// Whether its start has failed for a reason that another host may not have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_host_failure: bool,
     /// When the report was made or, if earlier, when `error` was first set.
     pub time: i64,
     /// When the task became [`TaskState::Running`], by the same clock.

@@ -9,7 +9,9 @@ use super::slots::{Demand, Slot, SlotTask};
 use crate::model::{State, Stored};
 use crate::scheduler::timers::{Timer, Timers};
 use crate::services::commands::roll_back_service;
-use crate::services::constraints::restart::{describe_failure, ended_before_deploy, run_time_ms};
+use crate::services::constraints::restart::{
+    describe_failure, ended_before_deploy, has_host_failed, is_excused, run_time_ms,
+};
 use crate::services::constraints::{SlotId, awaited_move, is_up_to_date};
 use crate::services::jobs::current_iteration;
 use crate::services::waiting::wait_reason;
@@ -157,10 +159,11 @@ impl<'a> Rollout<'a> {
         let active = slots
             .iter()
             .filter(|slot| !slot.has_finished())
-            .flat_map(|slot| slot.active());
+            .flat_map(|slot| slot.active())
+            .filter(|task| !task.stored.is_some_and(is_excused));
         if !self.is_updating() {
             return active
-                .filter(|task| task.has_given_up())
+                .filter(|task| task.has_given_up() || self.is_own(task) && task.stored.is_some_and(has_host_failed))
                 .find_map(|task| describe_failure(task.stored?));
         }
         let policy = self.policy();

@@ -13,6 +13,8 @@ const FAILURES_BEFORE_BACKOFF: u32 = 3;
 const MIN_BACKOFF_MS: u64 = 100;
 /// Where the doubling stops, so that a task recovers soon after its cause of failure is gone.
 const MAX_BACKOFF_MS: u64 = 60_000;
+/// How often in a row a slot tries again, on another host if one fits, before a host's failure fails the deploy.
+const MAX_HOST_RETRIES: u32 = 2;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The counters of a replacement, as in [`crate::services::Task`].
@@ -42,6 +44,13 @@ pub(crate) fn restart_by_policy(service: &Service, task: TaskRef<'_>) -> Option<
     if report.state == TaskState::Shutdown {
         return Some(Restart::blameless(task.task.attempts));
     }
+    // A job whose failure the client has seen must not run at some later time.
+    if has_host_failed(task) && (service.current.settings.job.is_none() || is_excused(task)) {
+        return Some(Restart {
+            attempts: task.task.attempts,
+            failures: task.task.failures.saturating_add(1),
+        });
+    }
     let policy = service.current.settings.restart;
     let run_ms = run_time_ms(task).unwrap_or(0);
     let outlasted_window = policy.window_ms > 0 && run_ms >= policy.window_ms;
@@ -58,6 +67,17 @@ pub(crate) fn restart_by_policy(service: &Service, task: TaskRef<'_>) -> Option<
     let is_covered = covers_exit(&service.current.settings, report.state != TaskState::Complete);
     let has_attempts = policy.max_attempts == 0 || attempts <= policy.max_attempts;
     (is_covered && has_attempts).then_some(Restart { attempts, failures })
+}
+
+/// Whether the task's host could not create or start it, so that the application never ran.
+pub(crate) fn has_host_failed(task: TaskRef<'_>) -> bool {
+    task.report
+        .is_some_and(|report| report.state == TaskState::Rejected || report.is_host_failure)
+}
+
+/// Whether a task's failure says nothing about its deploy yet.
+pub(crate) fn is_excused(task: TaskRef<'_>) -> bool {
+    has_host_failed(task) && task.task.failures < MAX_HOST_RETRIES
 }
 
 /// Whether the restart condition applies to an exit. A job that has succeeded is done under any condition.

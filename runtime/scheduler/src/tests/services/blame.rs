@@ -31,3 +31,47 @@ fn drain_stops_no_task_for_a_host_that_the_mesh_cannot_enter() {
     assert_eq!((web.hosts(), web.min_running), (vec!["a"], 1));
     assert!(explain_slots(&web.cluster.state)[0].stays.contains("--subnet"));
 }
+
+/// Lets the hosts fail to start the tasks that wait for it.
+fn fail_starts(web: &mut Web) {
+    for task in web.engines.values_mut().flat_map(BTreeMap::values_mut) {
+        if task
+            .container
+            .as_ref()
+            .is_some_and(|one| one.run_state == RunState::Created)
+        {
+            (task.failure, task.is_host_failure) = (Some("no space".to_owned()), true);
+        }
+    }
+    web.settle();
+}
+
+fn without_restarts() -> Web {
+    Web::create(|spec| (spec.settings.replicas, spec.settings.restart.condition) = (Some(1), RestartCondition::Never))
+}
+
+#[test]
+fn failures_of_hosts_use_no_attempt_and_only_the_third_fails_the_update() {
+    for (failures, phase) in [(2, Phase::Completed), (3, Phase::Paused)] {
+        let mut web = without_restarts();
+        web.is_slow = |step| matches!(step, TaskStep::Start);
+        web.set_image("v2");
+        (0..failures).for_each(|_| fail_starts(&mut web));
+        web.finish_slow_steps();
+        assert_eq!((web.status().phase, web.images()), (phase, vec!["v2"]));
+        assert_eq!(web.active()[0].task.attempts, 0);
+    }
+}
+
+#[test]
+fn create_that_all_hosts_reject_fails_and_only_a_job_gives_up() {
+    for job in [None, Some(crate::services::Job::default())] {
+        let web = Web::create(|spec| {
+            (spec.image, spec.settings.job) = ("missing".to_owned(), job.clone());
+            (spec.settings.replicas, spec.settings.restart.condition) = (Some(1), RestartCondition::Never);
+        });
+        assert!(web.status().failure.ends_with("no such image"));
+        assert!(web.engines.values().all(|tasks| !tasks.is_empty()));
+        assert_eq!(web.task_count() == 3, job.is_some());
+    }
+}
