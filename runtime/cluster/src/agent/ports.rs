@@ -1,17 +1,46 @@
 //! Detects published ports already used by a host process, before creating a container. The scheduler tracks
 //! only containers' ports.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 
-use berth_scheduler::Container;
+use berth_scheduler::{Container, Plan};
 use berth_wire::docker::PortMap;
 use serde_json::Value;
 
 use super::AgentState;
+use crate::error::ClusterError;
 
 /// Maximum number of ports to test by binding them. The rest of a large port range is not checked.
 const MAX_PROBED_PORTS: usize = 100;
+
+fn is_bound(address: IpAddr, port: u16, protocol: &str) -> bool {
+    let error = match protocol {
+        "tcp" => TcpListener::bind((address, port)).err(),
+        "udp" => UdpSocket::bind((address, port)).err(),
+        _ => None,
+    };
+    error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+/// Forgets the ports that the engine of a container's last host chose and that are taken here, so that it gets others.
+/// Fails instead if the scheduler has another host to try.
+pub(super) fn drop_taken_ports(plan: Option<&Plan>, chosen: &mut BTreeMap<String, String>) -> Result<(), ClusterError> {
+    let is_taken = |port: &str| {
+        let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+        number
+            .parse()
+            .is_ok_and(|number| is_bound(Ipv4Addr::UNSPECIFIED.into(), number, protocol))
+    };
+    if plan.is_some_and(|plan| plan.keeps_ports && plan.insists_on_ports)
+        && let Some(port) = chosen.values().find(|port| is_taken(port))
+    {
+        return Err(ClusterError::unavailable(format!("a program has port {port}")));
+    }
+    chosen.retain(|_, port| !is_taken(port));
+    Ok(())
+}
 
 /// The host ports in `bindings` that cannot currently be bound, with their protocols.
 fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
@@ -26,17 +55,9 @@ fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
             ))
         })
     });
-    let is_bound = |&(address, port, protocol): &(IpAddr, u16, &str)| {
-        let error = match protocol {
-            "tcp" => TcpListener::bind((address, port)).err(),
-            "udp" => UdpSocket::bind((address, port)).err(),
-            _ => None,
-        };
-        error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
-    };
     wanted
         .take(MAX_PROBED_PORTS)
-        .filter(is_bound)
+        .filter(|&(address, port, protocol)| is_bound(address, port, protocol))
         .map(|(_, port, protocol)| (port, protocol))
         .collect()
 }
@@ -85,4 +106,25 @@ pub(super) async fn find_taken_port(agent: &AgentState, body: &Value) -> Option<
         "a program of {} has port {port}/{protocol}",
         agent.identity.name()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn taken_port_changes_only_on_the_last_host_that_fits() {
+        let program = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = format!("{}/tcp", program.local_addr().unwrap().port());
+        let mut chosen = BTreeMap::from([("80/tcp".to_owned(), port)]);
+        for insists_on_ports in [true, false] {
+            let plan = Plan {
+                keeps_ports: true,
+                insists_on_ports,
+                ..Plan::default()
+            };
+            assert_eq!(drop_taken_ports(Some(&plan), &mut chosen).is_err(), insists_on_ports);
+            assert_eq!(chosen.is_empty(), !insists_on_ports);
+        }
+    }
 }

@@ -15,7 +15,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 use super::documents::{COMPOSE_PROJECT_LABEL, is_overlay, user_defined_networks};
 use super::recreate::{ContainerChanges, mount_by_name};
 use super::references::{self, ReferenceReplacements};
-use super::{AgentState, images};
+use super::{AgentState, images, ports};
 use crate::error::ClusterError;
 use crate::transport::engine_api::CreateOptions;
 use crate::transport::http::from_value;
@@ -46,9 +46,10 @@ pub(super) async fn create_container(
     requested.extend(request.networks.clone());
     let (mut networks, mut is_disconnected) = (request.networks.clone(), false);
     if let Some(observed) = container.reported_status() {
-        let changes: ContainerChanges = from_value(&observed.changes)
+        let mut changes: ContainerChanges = from_value(&observed.changes)
             .map_err(|error| ClusterError::internal("reading the container's changes", &error))?;
         let keeps_ports = container.plan.as_ref().is_some_and(|plan| plan.keeps_ports);
+        ports::drop_taken_ports(container.plan.as_deref(), &mut changes.ports)?;
         changes.apply(&mut body, &requested, keeps_ports);
         is_disconnected = changes.is_disconnected(&body);
         networks = changes.networks;

@@ -182,6 +182,9 @@ pub struct Plan {
     pub starts: bool,
     /// Whether a moved container keeps its dynamically allocated host ports, because they are free on the new host.
     pub keeps_ports: bool,
+    /// Whether another host is tried if a program holds one of those ports. Otherwise that port changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub insists_on_ports: bool,
     /// Whether the previous host was ordered to remove its copy of the container, so that the move cannot be reverted.
     pub is_final: bool,
     /// The expected failover host, which prefetches the container's image; empty if there is none.

@@ -275,6 +275,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 .insert(member.placement.host.clone(), failure.message.clone());
         }
         plan.waits.clear();
+        plan.insists_on_ports = false;
         let mut writes = self.new_transaction();
         writes
             .if_placement_unchanged(member.id, member.container)
@@ -437,11 +438,23 @@ impl<'a> SchedulingRound<'a, '_> {
                     plan.reasons
                         .extend(describe_abandoned_volumes(state, group, member, host));
                 }
+                plan.insists_on_ports =
+                    !member.observed.chosen_ports.is_empty() && self.has_alternative(group, host, &plan);
                 self.write_move(&mut writes, member, host, plan);
                 self.ledger_mut().add(host, member.id, member.container);
             }
             self.queue_transaction(&mut writes);
         }
+    }
+
+    /// Whether the group would go to another host if `host` declined it.
+    fn has_alternative(&self, group: &ColocationGroup<'a>, host: &'a str, plan: &Plan) -> bool {
+        let mut tried: Vec<&str> = group.failed_hosts().collect();
+        // A handover remembers only its last failure, so it could alternate between two hosts for ever.
+        let may_retry = plan.volume_move.is_empty() && (plan.handover.is_empty() || tried.is_empty());
+        tried.extend([host, group.current_host()]);
+        let others = vec![HostCheck::NoneOf(String::new(), tried)];
+        may_retry && self.select_host_for_group(group, others).host.is_some()
     }
 
     fn write_move(&self, writes: &mut TransactionBuilder, member: &GroupMember<'a>, host: &str, mut plan: Plan) {
