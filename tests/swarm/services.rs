@@ -12,6 +12,7 @@ mod secrets;
 mod stacks;
 pub(crate) mod updates;
 mod versions;
+mod writers;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

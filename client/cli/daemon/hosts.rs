@@ -14,6 +14,7 @@ use berth_engine::{ClusterStartControl, Engine, FetchedImage, ImageSource, Start
 use berth_node::{HostInfoFuture, HostInfoHandler};
 use berth_sdk::EtcdClient;
 use berth_wire::network::ClusterNetwork;
+use berth_wire::task_commands::ContainerCommand;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -273,6 +274,12 @@ impl ClusterBackend for ClusterApi {
         // Run in a separate task so that a client disconnect cannot cancel a join or leave halfway.
         let task = tokio::spawn(async move { api.handle(&path, request).await });
         Box::pin(async move { task.await.ok()? })
+    }
+
+    fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), String> {
+        self.0
+            .admit_command(id, command, is_running)
+            .map_err(|error| error.to_string())
     }
 
     fn swarm_info(&self) -> Option<serde_json::Value> {

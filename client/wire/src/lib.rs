@@ -25,6 +25,8 @@ pub mod registration;
 pub mod request_lines;
 pub mod signal;
 pub mod size;
+#[doc(hidden)]
+pub mod task_commands;
 pub mod transaction;
 pub mod typed;
 #[doc(hidden)]

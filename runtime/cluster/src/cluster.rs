@@ -23,6 +23,7 @@ use berth_discovery::announce::Fencing;
 use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
 use berth_wire::cluster::{HOSTS_KEY, HostRow};
+use berth_wire::task_commands::ContainerCommand;
 use http::HeaderName;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -289,6 +290,15 @@ impl Cluster {
     pub fn is_stopping_for_move(&self, id: &str) -> bool {
         self.joined()
             .is_some_and(|joined| joined.agent.is_stopping_for_move(id))
+    }
+
+    /// Called before a client's command changes a container of this host.
+    ///
+    /// # Errors
+    /// If the container is a task that cannot take the command.
+    pub fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), ClusterError> {
+        self.joined()
+            .map_or(Ok(()), |joined| joined.agent.admit_command(id, command, is_running))
     }
 
     /// Notifies this host's cluster agent that a container's settings or state changed.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use berth_access_port::AccessPort;
+use berth_wire::task_commands::ContainerCommand;
 use http::{Request, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -47,6 +48,12 @@ pub type AccessPortWatch = watch::Receiver<Option<AccessPort>>;
 pub trait ClusterBackend: Debug + Send + Sync {
     /// Handles a request of Docker's Swarm API or under `/berth`. `path` is decoded and has no version prefix.
     fn handle(&self, path: &[&str], request: ClusterRequest) -> ClusterResponse;
+
+    /// Called before a client's command changes the container with this ID.
+    ///
+    /// # Errors
+    /// The message for the client, if the container is a task that cannot take the command.
+    fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), String>;
 
     /// The `Swarm` section of `/info`; `None` outside a cluster.
     fn swarm_info(&self) -> Option<Value>;

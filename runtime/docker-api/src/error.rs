@@ -100,6 +100,9 @@ pub(crate) enum Failure {
     SearchScheme(String),
     #[error("{0}")]
     Denied(String),
+    /// The container is a task. Holds the cluster's message.
+    #[error("{0}")]
+    Task(String),
     #[error("page not found")]
     NoSuchPage,
     /// The route requires Swarm mode. Holds dockerd's message.

@@ -207,7 +207,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["containers", id, "stats"]) => stats::stats(&api, id, &params).await,
         ("GET", ["containers", id, "top"]) => top::top(&api, id, &params).await,
         ("POST", ["containers", id, "update"]) => update::update(&api, id, request).await,
-        ("POST", ["containers", id, "start"]) => lifecycle::start(&api, id, minor, request).await,
+        ("POST", ["containers", id, "start"]) => lifecycle::start(&api, id, minor, &params, request).await,
         ("POST", ["containers", id, "stop"]) => lifecycle::stop(&api, id, &params).await,
         ("POST", ["containers", id, "restart"]) => lifecycle::restart(&api, id, &params).await,
         ("POST", ["containers", id, "kill"]) => lifecycle::kill(&api, id, &params).await,

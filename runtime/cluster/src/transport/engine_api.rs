@@ -7,6 +7,7 @@ use berth_wire::docker::{
     ContainerInspect, ContainerSummary, CreateResponse, ImageInspect, ImageSummary, NetworkResource, VolumeList,
     VolumeResource,
 };
+use berth_wire::task_commands::AGENT_PARAMETER;
 use berth_wire::verbatim::Verbatim;
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -132,7 +133,7 @@ impl Engine<'_> {
     }
 
     pub(crate) async fn start(self, id: &str) -> Result<(), ClusterError> {
-        self.post(&format!("/containers/{id}/start"), &Value::Null)
+        self.post(&format!("/containers/{id}/start?{AGENT_PARAMETER}=1"), &Value::Null)
             .await
             .map(drop)
     }
@@ -198,7 +199,7 @@ impl Engine<'_> {
 
     pub(crate) async fn disconnect(self, network: &str, container: &str) -> Result<(), ClusterError> {
         self.post(
-            &format!("/networks/{network}/disconnect"),
+            &format!("/networks/{network}/disconnect?{AGENT_PARAMETER}=1"),
             &json!({ "Container": container }),
         )
         .await

@@ -58,6 +58,7 @@ fn error_status(failure: &Failure) -> StatusCode {
         | Failure::NoUpgrade
         | Failure::BadDetachKeys(_) => StatusCode::BAD_REQUEST,
         Failure::Denied(_) => StatusCode::FORBIDDEN,
+        Failure::Task(_) => StatusCode::CONFLICT,
         Failure::ClusterSocket(_) => StatusCode::BAD_GATEWAY,
         Failure::BodyTooLong(_) => StatusCode::PAYLOAD_TOO_LARGE,
         Failure::Unsupported(_) | Failure::LogsUnsupported => StatusCode::NOT_IMPLEMENTED,

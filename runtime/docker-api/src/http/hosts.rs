@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
-use berth_engine::ImageSource;
+use berth_engine::{ImageSource, Status};
+use berth_wire::task_commands::ContainerCommand;
 use http::{Request, StatusCode};
 
 use super::{Api, ApiResult, Params, json, unhandled_route_error};
@@ -38,6 +39,20 @@ pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>
     let body = body.map_err(|error| Failure::Body(error.to_string()))?;
     let response = hosts.handle(path, Request::from_parts(head, body)).await;
     response.ok_or_else(|| unhandled_route_error(method.as_str(), path))
+}
+
+/// Lets the cluster refuse a command on a task. The command itself reports a missing container.
+pub(super) async fn admit(api: &Api, reference: &str, command: ContainerCommand) -> Result<(), Failure> {
+    let Some(hosts) = api.hosts.as_ref().filter(|hosts| hosts.host_id().is_some()) else {
+        return Ok(());
+    };
+    let Ok(found) = api.engine.containers().find(reference).await else {
+        return Ok(());
+    };
+    let is_running = found.container.run.status == Status::Running;
+    hosts
+        .admit_command(&found.container.id, command, is_running)
+        .map_err(Failure::Task)
 }
 
 /// The cluster-wide image source, if the build came through the cluster socket.

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use berth_engine::{LifecycleOperation, StopGracePeriod};
 use berth_wire::docker::CreateRequest;
+use berth_wire::task_commands::{AGENT_PARAMETER, ContainerCommand};
 use http::{Request, Response, StatusCode};
 use serde_json::{Map, Value};
 
+use super::hosts::admit;
 use super::params::Params;
 use super::{Api, ApiResult, body, empty_response, quirks};
 use crate::error::Failure;
@@ -18,8 +20,14 @@ const START_BODY_REJECTED_SINCE_MINOR: u32 = 24;
 /// Like dockerd, treat a body up to this size as empty. Many clients send `{}`.
 const MAX_EMPTY_BODY_BYTES: usize = 7;
 
-pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request<Body>) -> ApiResult {
+/// SIGINT and SIGTERM, which stop a task as `stop` does. SIGKILL stands for a crash, and is the way to fail a job.
+const EXIT_SIGNALS: [i32; 2] = [2, 15];
+
+pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, params: &Params, request: Request<Body>) -> ApiResult {
     let body = body::read_bytes(request).await?;
+    if !params.flag(AGENT_PARAMETER) {
+        admit(api, id, ContainerCommand::Start).await?;
+    }
     if body.len() > MAX_EMPTY_BODY_BYTES {
         if minor >= START_BODY_REJECTED_SINCE_MINOR {
             return Err(Failure::StartWithBody);
@@ -55,11 +63,13 @@ async fn apply_legacy_host_config(api: &Arc<Api>, id: &str, host: Map<String, Va
 
 pub(crate) async fn stop(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let (signal, grace) = (parse_signal_param(params)?, stop_timeout(params)?);
+    admit(api, id, ContainerCommand::Stop).await?;
     change_container_state(api, id, LifecycleOperation::Stop { signal, grace }).await
 }
 
 pub(crate) async fn restart(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let (signal, grace) = (parse_signal_param(params)?, stop_timeout(params)?);
+    admit(api, id, ContainerCommand::Restart).await?;
     change_container_state(api, id, LifecycleOperation::Restart { signal, grace }).await
 }
 
@@ -77,11 +87,15 @@ pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
         }
         Err(failure) => return Err(failure),
     };
+    if EXIT_SIGNALS.contains(&signal) {
+        admit(api, id, ContainerCommand::Stop).await?;
+    }
     api.engine.containers().kill(id, signal).await?;
     Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
 pub(crate) async fn rename(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
+    admit(api, id, ContainerCommand::Rename).await?;
     api.engine.containers().rename(id, params.get_or_empty("name")).await?;
     Ok(empty_response(StatusCode::NO_CONTENT))
 }
@@ -92,10 +106,14 @@ pub(crate) async fn remove(api: &Arc<Api>, id: &str, params: &Params) -> ApiResu
         return Err(Failure::Unsupported("removing a link"));
     }
     let (force, volumes) = (params.flag("force"), params.flag("v"));
+    if force {
+        admit(api, id, ContainerCommand::Stop).await?;
+    }
     change_container_state(api, id, LifecycleOperation::Remove { force, volumes }).await
 }
 
 pub(crate) async fn pause(api: &Arc<Api>, id: &str) -> ApiResult {
+    admit(api, id, ContainerCommand::Pause).await?;
     change_container_state(api, id, LifecycleOperation::Pause).await
 }
 

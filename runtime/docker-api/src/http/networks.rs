@@ -11,8 +11,10 @@ use berth_wire::docker::{
     IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect, NetworkIpam,
     NetworkResource, PruneNetworksResponse,
 };
+use berth_wire::task_commands::{AGENT_PARAMETER, ContainerCommand};
 use http::{Request, StatusCode};
 
+use super::hosts::admit;
 use super::params::Params;
 use super::{Api, ApiResult, body, empty_response, json};
 use crate::error::Failure;
@@ -36,7 +38,7 @@ pub(crate) async fn route(
         // `docker inspect X` tries every object type, so a miss must be a 404.
         ("GET", [name]) => inspect(api, name).await,
         ("POST", [name, "connect"]) => connect(api, name, request).await,
-        ("POST", [name, "disconnect"]) => disconnect(api, name, request).await,
+        ("POST", [name, "disconnect"]) => disconnect(api, name, params, request).await,
         ("DELETE", [name]) => remove(api, name).await,
         _ => Err(Failure::NoSuchPage),
     }
@@ -104,14 +106,18 @@ async fn remove(api: &Arc<Api>, name: &str) -> ApiResult {
 
 async fn connect(api: &Arc<Api>, name: &str, request: Request<Body>) -> ApiResult {
     let request: NetworkConnect = body::read_json(request).await?;
+    admit(api, &request.container, ContainerCommand::Connect).await?;
     let settings = request.endpoint_config.unwrap_or_default();
     let networks = api.engine.networks();
     networks.connect(name, &request.container, settings).await?;
     Ok(empty_response(StatusCode::OK))
 }
 
-async fn disconnect(api: &Arc<Api>, name: &str, request: Request<Body>) -> ApiResult {
+async fn disconnect(api: &Arc<Api>, name: &str, params: &Params, request: Request<Body>) -> ApiResult {
     let request: NetworkDisconnect = body::read_json(request).await?;
+    if !params.flag(AGENT_PARAMETER) {
+        admit(api, &request.container, ContainerCommand::Disconnect).await?;
+    }
     api.engine
         .networks()
         .disconnect(name, &request.container, request.force)

@@ -51,6 +51,8 @@ pub struct LocalTask {
     pub is_host_failure: bool,
     /// Whether the container had already exited when this process first observed it.
     pub was_interrupted: bool,
+    /// Whether a command has stopped the container. Kept in memory only.
+    pub was_stopped: bool,
 }
 
 impl LocalTask {
@@ -282,7 +284,13 @@ impl AssignedTask<'_> {
             (None, Some(container)) if container.run_state == RunState::Created => {
                 shutdown.filter(|_| self.stored.state() > TaskState::Ready)
             }
-            (None, Some(_)) if self.local.is_some_and(|local| local.was_interrupted) => shutdown,
+            (None, Some(_))
+                if self
+                    .local
+                    .is_some_and(|local| local.was_interrupted || local.was_stopped) =>
+            {
+                shutdown
+            }
             (None, Some(Observed { exit_code: 0, .. })) => Some((TaskState::Complete, String::new())),
             (None, Some(Observed { exit_code, .. })) => {
                 Some((TaskState::Failed, format!("task: non-zero exit ({exit_code})")))

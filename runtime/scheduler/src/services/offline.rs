@@ -44,7 +44,7 @@ fn is_restartable(state: &State, task: &LocalTask, saved: &SavedServices) -> boo
         let revision = saved.revisions.get(&record.revision);
         record.slot == 0 || !settings.is_stateless && revision.is_some_and(|one| !one.spec.volumes.is_empty())
     } else {
-        covers_exit(settings, task.container.as_ref().is_some_and(|one| one.exit_code != 0))
+        task.was_stopped || covers_exit(settings, task.container.as_ref().is_some_and(|one| one.exit_code != 0))
     }
 }
 

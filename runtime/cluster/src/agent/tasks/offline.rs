@@ -65,8 +65,8 @@ impl OfflineRestarts {
                     used: task.record.attempts,
                     running_since: None,
                 });
-                // A reboot is no failure of the task.
-                let delay_ms = if task.was_interrupted {
+                // A reboot or a client's stop is no failure of the task.
+                let delay_ms = if task.was_interrupted || task.was_stopped {
                     0
                 } else {
                     attempts
@@ -106,7 +106,7 @@ impl OfflineRestarts {
         }
         tracing::info!(task = id, "restarted a task in place, since this host has no quorum");
         agent.tasks.records.update(id, |local| {
-            let was_interrupted = std::mem::take(&mut local.was_interrupted);
+            let was_interrupted = std::mem::take(&mut local.was_interrupted) | std::mem::take(&mut local.was_stopped);
             if let Some(attempts) = self.attempts.get_mut(id) {
                 attempts.used += u64::from(!was_interrupted);
                 attempts.running_since = Some(Instant::now());

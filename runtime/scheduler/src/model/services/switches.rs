@@ -9,10 +9,12 @@ pub enum Switch {
     Overlap,
     /// A new revision need not register itself, even if the old one did.
     OptionalRegistration,
+    /// Clients may restart, pause, rename and connect the container of a running task.
+    ContainerCommands,
 }
 
 impl Switch {
-    pub(crate) const ALL: &[Self] = &[Self::Overlap, Self::OptionalRegistration];
+    pub(crate) const ALL: &[Self] = &[Self::Overlap, Self::OptionalRegistration, Self::ContainerCommands];
 
     /// The label's name.
     #[must_use]
@@ -20,6 +22,7 @@ impl Switch {
         match self {
             Self::Overlap => "berth.overlap",
             Self::OptionalRegistration => "berth.optional-registration",
+            Self::ContainerCommands => "berth.container-commands",
         }
     }
 

@@ -75,3 +75,17 @@ fn create_that_all_hosts_reject_fails_and_only_a_job_gives_up() {
         assert_eq!(web.task_count() == 3, job.is_some());
     }
 }
+
+#[test]
+fn stop_by_a_client_is_neither_a_success_nor_a_failure() {
+    for exit_code in [0, 137] {
+        let mut web = without_restarts();
+        web.set_image("v2");
+        for task in web.engines.values_mut().flat_map(BTreeMap::values_mut) {
+            task.was_stopped = true;
+        }
+        web.exit(1, "v2", exit_code);
+        web.wait(MONITOR_MS);
+        assert_eq!((web.status().phase, web.images()), (Phase::Completed, vec!["v2"]));
+    }
+}
