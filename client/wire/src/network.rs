@@ -1,6 +1,8 @@
 //! Data of the cluster network that the engine, the cluster, discovery and clients share. Hidden items are
 //! internal, and may change in any version.
 
+#[doc(hidden)]
+pub mod owner;
 mod shared_map;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -281,7 +283,7 @@ pub struct HostNetwork {
     pub virtual_addresses: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>,
     /// Ingress ports, sorted.
     pub mesh: Vec<MeshPort>,
-    /// By overlay ID and lower-case name: services, and running containers of other hosts.
+    /// By overlay ID and lower-case name: services, running containers of other hosts, and [`owner`] keys.
     pub names: SharedMap<String, OverlayNames>,
     /// The primary name of each address in `names`.
     pub reverse_names: SharedMap<Ipv4Addr, String>,

@@ -18,6 +18,7 @@ mod mtu_search;
 mod overlay_request;
 mod overlays;
 mod prober;
+mod service_names;
 mod setting;
 
 pub use crate::model::network::{Attachments, Balancer, BalancerTask, Claim, NetworkState, TunnelDocument};
@@ -29,6 +30,7 @@ pub(crate) use host_network::usable_tunnels;
 pub use host_network::{desired, keep_used_overlays, max_mtu, stale_overlays};
 pub use overlays::{check_overlays_allowed, create_overlay, is_being_released, remove_overlay};
 pub use prober::Prober;
+pub use service_names::ambiguous_names;
 pub use setting::{change_setting, publish_tunnel};
 
 const BAD_REQUEST: u16 = 400;

@@ -7,7 +7,7 @@ mod round_robin;
 mod serve;
 mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -58,6 +58,11 @@ impl Resolvers {
     /// Updates the name table used by all resolvers.
     pub(crate) fn update(&self, change: impl FnOnce(&mut NameTable)) {
         self.table.send_modify(change);
+    }
+
+    /// The lower-case names of the projects that have a name in a network.
+    pub(crate) fn projects_with(&self, network: &str, name: &str) -> BTreeSet<String> {
+        self.table.borrow().projects_with(network, name)
     }
 
     /// Returns a map from IP address to container that stays in sync with the DNS name table.

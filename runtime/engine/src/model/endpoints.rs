@@ -1,12 +1,13 @@
 //! A container's network endpoints: allocated at start, added and removed while it runs.
 
 use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_publishing_steps};
+use berth_wire::network::owner::{NameOwner, project_of};
 
 use crate::model::attachments::Attachment;
 use crate::model::container::{Address, Container, NetworkState, PortMapping};
 use crate::model::names::SHORT_ID_LEN;
 use crate::model::network_failure::NetworkFailure;
-use crate::model::networks::Networks;
+use crate::model::networks::{Network, Networks};
 
 impl Networks {
     /// Allocates the endpoints for a start in interface order, non-internal networks first. Rolls back on
@@ -63,6 +64,26 @@ impl Container {
             }
         }
         names
+    }
+
+    /// The project that owns the container's names in a network: its own, or else the one that has made the network.
+    pub(crate) fn project_in<'a>(&'a self, network: &'a Network) -> Option<&'a str> {
+        project_of(&self.config.labels).or_else(|| project_of(&network.labels))
+    }
+
+    /// The owner keys of those [`Self::dns_names`] that are not unique through the container's ID.
+    pub(crate) fn owner_keys(&self, network: &Network, aliases: &[String]) -> Vec<String> {
+        let Some(project) = self.project_in(network) else {
+            return Vec::new();
+        };
+        let short = self.id.get(..SHORT_ID_LEN).unwrap_or(&self.id);
+        let chosen = self.dns_names(aliases).into_iter().filter(|name| !name.contains(short));
+        chosen.map(|name| NameOwner::Project(project).key(&name)).collect()
+    }
+
+    /// What the claim of an overlay address lists as its names.
+    pub(crate) fn claimed_names(&self, overlay: &Network, aliases: &[String]) -> Vec<String> {
+        [self.dns_names(aliases), self.owner_keys(overlay, aliases)].concat()
     }
 
     pub(crate) fn interfaces(&self) -> impl Iterator<Item = &str> {

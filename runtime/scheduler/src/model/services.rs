@@ -5,6 +5,7 @@ pub mod keys;
 mod spec;
 mod state;
 mod switches;
+pub(crate) mod task_names;
 
 pub use documents::{
     Change, Deployment, Desired, Phase, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport,

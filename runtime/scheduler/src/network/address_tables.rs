@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use berth_wire::network::owner::is_owner_key;
 use berth_wire::network::{Cidr, OverlayAddress, OverlayNames, SharedMap};
 
 use super::Claim;
@@ -50,11 +51,11 @@ impl Inputs {
             if subnet.contains(address) && host != self.layout.own_number && !self.local_addresses.contains(&address) {
                 // Stopped containers and lost hosts stay routed, so that traffic and restarts need no store.
                 entry.route = Some(host);
-                if claim.running && !is_lost {
-                    entry
-                        .names
-                        .extend(claim.names.iter().map(|name| (&claim.network, name)));
-                }
+                let names = claim
+                    .names
+                    .iter()
+                    .filter(|name| claim.running && !is_lost || is_owner_key(name));
+                entry.names.extend(names.map(|name| (&claim.network, name)));
             }
         }
         let of_services = self.service_names.get(&address).into_iter().flatten();
@@ -109,8 +110,8 @@ impl AddressTables {
 
     fn replace(&mut self, address: Ipv4Addr, old: Entry<'_>, new: Entry<'_>) {
         self.routes.set(address, new.route);
-        self.reverse_names
-            .set(address, new.names.first().map(|&(_, name)| name.clone()));
+        let primary = new.names.iter().find(|(_, name)| !is_owner_key(name));
+        self.reverse_names.set(address, primary.map(|&(_, name)| name.clone()));
         for (overlay, name) in old.names {
             self.modify_name(overlay, name, |addresses| _ = addresses.remove(&address));
         }

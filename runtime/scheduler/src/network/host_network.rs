@@ -8,6 +8,7 @@ use berth_wire::network::{Cidr, HostNetwork, MAX_HOST_NUMBER, MeshPort, Mode, Ov
 use super::address_tables::{AddressTables, Inputs, Layout, ServiceNames};
 use super::claims::is_owner;
 use super::mtu_search::MIN_MTU;
+use super::service_names::with_owners_and_replicas;
 use super::{Attachments, Balancer, BalancerTask, TunnelDocument};
 use crate::model::State;
 
@@ -109,7 +110,7 @@ impl AddressTables {
             },
             claims: state.network.claims.clone(),
             local_addresses: network.local_addresses.clone(),
-            service_names,
+            service_names: with_owners_and_replicas(state, service_names),
         });
         Some(HostNetwork {
             routes: self.routes.clone(),

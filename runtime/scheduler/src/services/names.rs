@@ -1,12 +1,10 @@
 //! The names that outlast a task: `web.2`, `web.HOST` in global mode, and Compose's `shop-web-2`.
 
-use berth_wire::labels::{ALIAS_LABEL, COMPOSE_PROJECT_LABEL};
+use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 
 use crate::model::State;
-use crate::services::{Desired, Service, Task, TaskState};
-
-/// Stands for the slot in an alias.
-const SLOT_PLACEHOLDER: char = '#';
+pub(crate) use crate::model::services::task_names::{SLOT_PLACEHOLDER, alias_pattern, expand_alias, slot_name};
+use crate::services::{Desired, Task, TaskState};
 
 /// Whether `berth compose` runs this project as services.
 #[must_use]
@@ -38,23 +36,4 @@ pub fn find_slot_task<'a>(state: &'a State, name: &str) -> Option<&'a Task> {
             .max_by_key(|one| (one.is_serving() && !one.is_on_lost_host(state), one.task.sequence))?;
         Some(&*best.task.value)
     })
-}
-
-pub(crate) fn slot_name(state: &State, service: &Service, task: &Task) -> String {
-    format!("{}.{}", service.name, state.host_name(&task.slot_name()))
-}
-
-pub(crate) fn alias_pattern(service: &Service) -> Option<&str> {
-    service.container().labels.get(ALIAS_LABEL).map(String::as_str)
-}
-
-pub(crate) fn expand_alias(state: &State, pattern: &str, task: &Task) -> String {
-    pattern.replace(SLOT_PLACEHOLDER, &number_or_host(state, task))
-}
-
-fn number_or_host(state: &State, task: &Task) -> String {
-    match task.slot {
-        0 => state.host_name(&task.home).to_owned(),
-        number => number.to_string(),
-    }
 }

@@ -1,5 +1,7 @@
 //! The DNS name table: which names each container can resolve, and their addresses. No I/O.
 
+mod lookup;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -17,6 +19,8 @@ pub(crate) struct NameTable {
     pub(crate) views: BTreeMap<String, DnsView>,
     /// Container IP addresses, keyed by network ID and then by lowercase DNS name.
     pub(crate) names: BTreeMap<String, BTreeMap<String, BTreeSet<IpAddr>>>,
+    /// The owner keys of local containers, also of stopped ones: network ID, key and container ID.
+    pub(crate) owners: BTreeSet<(String, String, String)>,
     /// Reverse lookup names, keyed by network ID and address.
     pub(crate) addresses: BTreeMap<String, BTreeMap<IpAddr, String>>,
     /// Containers, keyed by each of their addresses.
@@ -44,8 +48,16 @@ pub(crate) struct ContainerEndpoints {
 /// The DNS names and servers visible to one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DnsView {
-    /// The container's networks, as ID and name.
+    /// The container's networks, as ID and name, in the order of lookups.
     pub(crate) networks: Vec<(String, String)>,
+    /// The container's addresses, each with its network's ID.
+    pub(crate) addresses: Vec<(String, IpAddr)>,
+    /// Its stack or Compose project.
+    pub(crate) project: Option<String>,
+    /// The lower-case names of Compose services that its project defines, even if they have no container.
+    pub(crate) neighbours: BTreeSet<String>,
+    /// For a task, its service's ID.
+    pub(crate) service: Option<String>,
     /// Aliases visible only to this container.
     pub(crate) aliases: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The overlay ID and target name of each link alias whose target does not run on this host.
@@ -60,6 +72,8 @@ pub(crate) struct ContainerDnsEntry {
     pub(crate) endpoints: Arc<ContainerEndpoints>,
     /// The container's names, per network ID.
     pub(crate) names: Vec<(String, BTreeSet<String>)>,
+    /// Its entries in [`NameTable::owners`].
+    pub(crate) owners: Vec<(String, String, String)>,
     /// The name returned by reverse lookups.
     pub(crate) ptr_name: String,
     /// The DNS names and servers visible to this container; `None` if it is on no existing network.
@@ -80,6 +94,7 @@ impl ContainerDnsEntry {
 impl NameTable {
     /// Adds a container's names and addresses.
     pub(crate) fn insert(&mut self, entry: &ContainerDnsEntry) {
+        self.owners.extend(entry.owners.iter().cloned());
         for (network, names, address) in entry.named_addresses() {
             let ptr_names = self.addresses.entry(network.clone()).or_default();
             ptr_names.insert(address, entry.ptr_name.clone());
@@ -97,6 +112,9 @@ impl NameTable {
 
     /// Removes a container's entries, except for addresses already reassigned to another container.
     pub(crate) fn remove(&mut self, entry: &ContainerDnsEntry) {
+        for owner in &entry.owners {
+            self.owners.remove(owner);
+        }
         for (network, names, address) in entry.named_addresses() {
             let remove_ptr = |ptr_names: &mut BTreeMap<IpAddr, String>| {
                 if ptr_names.get(&address) == Some(&entry.ptr_name) {
@@ -152,18 +170,7 @@ impl NameTable {
                     .collect(),
             );
         }
-        let mut found = BTreeSet::new();
-        for (id, network) in &view.networks {
-            let names = self.names.get(id);
-            let suffix = format!(".{}", network.to_lowercase());
-            let short = name.strip_suffix(&suffix);
-            for spelling in std::iter::once(name.as_str()).chain(short) {
-                let local = names.and_then(|names| names.get(spelling)).into_iter().flatten();
-                found.extend(local.filter(|address| !self.is_in_conflict(**address)));
-                found.extend(self.remote_addresses(id, spelling));
-            }
-        }
-        Some(found).filter(|found| !found.is_empty())
+        self.find_in_networks(view, &name)
     }
 
     /// Whether a local container has this address, but packets to it reach another owner.

@@ -177,7 +177,7 @@ impl Networks {
             network: overlay.id.clone(),
             container: container.id.clone(),
             address: attachment.ipv4,
-            names: container.dns_names(&attachment.aliases),
+            names: container.claimed_names(overlay, &attachment.aliases),
         })
     }
 
@@ -202,11 +202,12 @@ impl Networks {
     pub(crate) fn local_attachments(&self, container: &Container, running: bool) -> Vec<LocalAttachment> {
         let local = container.attachments.iter().filter_map(|attachment| {
             let address = attachment.claimed?;
-            self.get(&attachment.network)?.is_overlay().then(|| LocalAttachment {
+            let network = self.get(&attachment.network)?;
+            network.is_overlay().then(|| LocalAttachment {
                 network: attachment.network.clone(),
                 container: container.id.clone(),
                 address,
-                names: container.dns_names(&attachment.aliases),
+                names: container.claimed_names(network, &attachment.aliases),
                 running,
             })
         });

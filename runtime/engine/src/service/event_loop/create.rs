@@ -90,7 +90,8 @@ impl EventLoop {
         random: [u8; 32],
         claimed: Option<&ClaimedAddresses>,
     ) -> Result<Attempt<CreatedContainer>, Failure> {
-        let (mut container, warnings) = self.resolve_container(spec, random)?;
+        let (mut container, mut warnings) = self.resolve_container(spec, random)?;
+        warnings.extend(self.ambiguous_aliases(&container));
         let (id, name) = (container.id.clone(), container.name.clone());
         let requests = self.networks.missing_claims(&container);
         if let Some(claimed) = claimed {

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use berth_wire::access::KEYS_HOST;
+use berth_wire::labels::{ALIAS_LABEL, NEIGHBOURS_LABEL};
+use berth_wire::network::owner::{ambiguity_warning, project_of};
 
 use super::{ContainerTable, EventLoop};
 use crate::host::dns::{ContainerDnsEntry, ContainerEndpoints, DnsView, NameTable};
@@ -33,6 +35,7 @@ pub(crate) struct DnsState {
 #[derive(Debug)]
 struct PublishedNames {
     source: Weak<Container>,
+    is_live: bool,
     entry: ContainerDnsEntry,
 }
 
@@ -54,6 +57,25 @@ struct DnsTableChanges {
 }
 
 impl EventLoop {
+    /// A warning for each alias of a new container that another project has in the same network.
+    pub(super) fn ambiguous_aliases(&self, container: &Container) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for attachment in &container.attachments {
+            let Some(network) = self.networks.get(&attachment.network) else {
+                continue;
+            };
+            let own = container.project_in(network).unwrap_or_default();
+            for alias in &attachment.aliases {
+                let projects = self.actions.shared.resolvers.projects_with(&network.id, alias);
+                if let Some(other) = projects.iter().find(|other| !other.eq_ignore_ascii_case(own)) {
+                    let other = format!("project {other:?}");
+                    warnings.push(ambiguity_warning(alias, &network.name, &other, &container.name));
+                }
+            }
+        }
+        warnings
+    }
+
     /// Brings the resolvers' name table up to date.
     pub(super) fn update_dns_table(&mut self) {
         let shared = &self.actions.shared;
@@ -95,32 +117,38 @@ impl DnsState {
             dirty.extend(sources.containers.keys().cloned());
         }
         for id in dirty {
-            let present = sources
-                .containers
-                .get(&id)
-                .filter(|entry| is_enabled && should_have_dns_entry(entry));
-            let placed = present.and_then(|entry| Some((&entry.container, entry.container.run.place.as_ref()?)));
-            let Some((container, network_state)) = placed else {
+            let Some(present) = sources.containers.get(&id).filter(|_| is_enabled) else {
                 self.linked.remove(&id);
                 changes
                     .removed
                     .extend(self.published.remove(&id).map(|previous| previous.entry));
                 continue;
             };
+            let container = &present.container;
+            let network_state = container.run.place.as_ref().filter(|_| should_have_dns_entry(present));
+            let is_live = network_state.is_some();
             if !changes.networks
                 && self
                     .published
                     .get(&id)
-                    .is_some_and(|previous| previous.is_current(container))
+                    .is_some_and(|previous| previous.is_live == is_live && previous.is_current(container))
             {
                 continue;
             }
-            if has_links(container) {
+            if is_live && has_links(container) {
                 self.linked.insert(id.clone());
+            } else {
+                self.linked.remove(&id);
             }
-            let entry = sources.dns_names(container, network_state);
+            let entry = ContainerDnsEntry {
+                owners: sources.owners(container),
+                ..network_state
+                    .map(|state| sources.dns_names(container, state))
+                    .unwrap_or_default()
+            };
             let now = PublishedNames {
                 source: Arc::downgrade(container),
+                is_live,
                 entry: entry.clone(),
             };
             let previous = self.published.insert(id, now).map(|previous| previous.entry);
@@ -142,14 +170,48 @@ impl PublishedNames {
 }
 
 impl DnsSources<'_> {
-    /// Builds a container's entry in the DNS name table.
+    /// A container's entries in [`NameTable::owners`].
+    fn owners(&self, container: &Container) -> Vec<(String, String, String)> {
+        let mut owners = Vec::new();
+        for attachment in &container.attachments {
+            if let Some(network) = self
+                .networks
+                .get(&attachment.network)
+                .filter(|one| !one.is_default_bridge())
+            {
+                let keys = container.owner_keys(network, &attachment.aliases).into_iter();
+                owners.extend(keys.map(|key| (network.id.clone(), key, container.id.clone())));
+            }
+        }
+        owners
+    }
+
+    /// Builds a running container's entry in the DNS name table, except for its owner keys.
     fn dns_names(&self, container: &Container, network_state: &NetworkState) -> ContainerDnsEntry {
-        let mut view = DnsView::default();
+        let (labels, endpoints) = (&container.config.labels, container_endpoints(container, network_state));
+        let (project, neighbours) = (project_of(labels), labels.get(NEIGHBOURS_LABEL).into_iter());
+        let is_task = labels.get("com.docker.swarm.task.name") == Some(&container.name);
+        let mut view = DnsView {
+            addresses: endpoints.addresses.clone(),
+            project: project.map(str::to_owned),
+            neighbours: neighbours
+                .flat_map(|list| list.split(','))
+                .map(str::to_lowercase)
+                .collect(),
+            service: labels.get("com.docker.swarm.service.id").filter(|_| is_task).cloned(),
+            ..DnsView::default()
+        };
+        let mut joined: Vec<_> = network_state
+            .addresses()
+            .filter_map(|address| Some((self.networks.get(&address.network)?, address)))
+            .collect();
+        // After the project's own networks, the order is Docker's.
+        joined.sort_by_key(|&(network, _)| {
+            let is_own = project.is_some() && project_of(&network.labels) == project;
+            (!is_own, network.internal, &network.name)
+        });
         let mut named = Vec::new();
-        for address in network_state.addresses() {
-            let Some(network) = self.networks.get(&address.network) else {
-                continue;
-            };
+        for (network, address) in joined {
             if !network.internal {
                 view.servers = Some(container.spec.dns.servers.clone());
             }
@@ -159,13 +221,19 @@ impl DnsSources<'_> {
             }
             named.push((network.id.clone(), names_on_network(container, &network.id)));
             self.add_links(&mut view, container, &network.id);
+            for name in replica_names(container).filter(|_| is_task) {
+                view.aliases
+                    .entry(name)
+                    .or_insert_with(|| address.ip_addresses().collect());
+            }
         }
         if let Some(address) = self.keys.address_for(container) {
             view.aliases.insert(KEYS_HOST.to_owned(), [address.into()].into());
         }
         ContainerDnsEntry {
-            endpoints: Arc::new(container_endpoints(container, network_state)),
+            endpoints: Arc::new(endpoints),
             names: named,
+            owners: Vec::new(),
             ptr_name: container.name.clone(),
             view: Some(view).filter(|view| !view.networks.is_empty()),
         }
@@ -211,6 +279,13 @@ fn set_subnets<'a>(table: &mut NameTable, networks: impl Iterator<Item = &'a Net
         let subnet6 = network.ipv6.as_ref().map(|ipv6| ipv6.subnet);
         table.subnets6.extend(subnet6);
     }
+}
+
+/// The names of a task's slot. To the task they mean itself, also while its predecessor still serves.
+fn replica_names(task: &Container) -> impl Iterator<Item = String> {
+    let alias = task.config.labels.get(ALIAS_LABEL).map(String::as_str);
+    let slot = task.name.rsplit_once('.').map(|(slot, _)| slot);
+    alias.into_iter().chain(slot).map(str::to_lowercase)
 }
 
 fn has_links(container: &Container) -> bool {

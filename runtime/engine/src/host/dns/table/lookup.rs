@@ -1,0 +1,213 @@
+//! What a name means to a container. An answer comes from one network. If the container's project has the name in
+//! any of the container's networks, only that project's addresses count, even if none of them is live.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use berth_wire::network::owner::{NameOwner, is_owner_key};
+
+use super::{DnsView, NameTable};
+
+/// A name in one network.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    network: &'a str,
+    name: &'a str,
+}
+
+impl Candidate<'_> {
+    /// The owner keys that cover the name: `tasks.api` has the owner of `api`.
+    fn keys(self, owner: NameOwner<'_>) -> Vec<String> {
+        let names = std::iter::once(self.name).chain(self.name.strip_prefix("tasks."));
+        names.map(|name| owner.key(name)).collect()
+    }
+}
+
+impl NameTable {
+    /// Resolves a lower-case name, which may end with that of a network.
+    pub(super) fn find_in_networks(&self, view: &DnsView, name: &str) -> Option<BTreeSet<IpAddr>> {
+        if is_owner_key(name) {
+            return None;
+        }
+        let mut candidates = Vec::new();
+        for (network, network_name) in &view.networks {
+            let short = name.strip_suffix(&format!(".{}", network_name.to_lowercase()));
+            candidates.extend(
+                std::iter::once(name)
+                    .chain(short)
+                    .map(|name| Candidate { network, name }),
+            );
+        }
+        let project = view.project.as_deref().filter(|project| {
+            candidates
+                .iter()
+                .any(|one| self.has_owner(*one, NameOwner::Project(project)))
+        });
+        candidates.iter().find_map(|&candidate| {
+            let mut found = self.live_addresses(candidate);
+            if let Some(project) = project {
+                found = self.of_project(&found, candidate, project);
+            } else if view.neighbours.contains(name) {
+                for other in self.projects_with(candidate.network, name) {
+                    found = &found - &self.of_project(&found, candidate, &other);
+                }
+            }
+            if view
+                .service
+                .as_deref()
+                .is_some_and(|id| self.has_owner(candidate, NameOwner::Service(id)))
+            {
+                self.add_own_address(view, candidate.network, &mut found);
+            }
+            Some(found).filter(|found| !found.is_empty())
+        })
+    }
+
+    /// The lower-case names of the projects that have a name in a network.
+    pub(crate) fn projects_with(&self, network: &str, name: &str) -> BTreeSet<String> {
+        let prefix = NameOwner::Project("").key(name);
+        let project = |key: &String| key.strip_prefix(&prefix).map(str::to_owned);
+        let local = self.owners.range((network.to_owned(), prefix.clone(), String::new())..);
+        let local = local.map_while(|(id, key, _)| project(key).filter(|_| id == network));
+        let names = self.cluster.as_ref().and_then(|cluster| cluster.names.get(network));
+        let remote = names.into_iter().flat_map(|names| names.range(prefix.clone()..));
+        local.chain(remote.map_while(|(key, _)| project(key))).collect()
+    }
+
+    fn live_addresses(&self, Candidate { network, name }: Candidate<'_>) -> BTreeSet<IpAddr> {
+        let local = self.names.get(network).and_then(|names| names.get(name));
+        let local = local
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(|address| !self.is_in_conflict(*address));
+        local.chain(self.remote_addresses(network, name)).collect()
+    }
+
+    fn has_owner(&self, candidate: Candidate<'_>, owner: NameOwner<'_>) -> bool {
+        let network = candidate.network;
+        candidate.keys(owner).iter().any(|key| {
+            let next = self
+                .owners
+                .range((network.to_owned(), key.clone(), String::new())..)
+                .next();
+            next.is_some_and(|(id, found, _)| id == network && found == key)
+                || self.remote_addresses(network, key).next().is_some()
+        })
+    }
+
+    /// Those of a name's addresses that belong to a project.
+    fn of_project(&self, addresses: &BTreeSet<IpAddr>, candidate: Candidate<'_>, project: &str) -> BTreeSet<IpAddr> {
+        let (network, keys) = (candidate.network, candidate.keys(NameOwner::Project(project)));
+        let listed: BTreeSet<_> = keys
+            .iter()
+            .flat_map(|key| self.remote_addresses(network, key))
+            .collect();
+        let is_member = |id: &str| {
+            self.views
+                .get(id)
+                .is_some_and(|view| view.project.as_deref() == Some(project))
+                || keys
+                    .iter()
+                    .any(|key| self.owners.contains(&(network.to_owned(), key.clone(), id.to_owned())))
+        };
+        let is_own = |address: &IpAddr| listed.contains(address) || self.container_at(*address).is_some_and(is_member);
+        addresses.iter().copied().filter(is_own).collect()
+    }
+
+    /// A task may need its service's name to become healthy. So it finds itself, unless a virtual address has targets.
+    fn add_own_address(&self, view: &DnsView, network: &str, found: &mut BTreeSet<IpAddr>) {
+        let has_targets = |address: &IpAddr| {
+            let IpAddr::V4(address) = address else { return None };
+            Some(!self.cluster.as_ref()?.virtual_addresses.get(address)?.is_empty())
+        };
+        found.retain(|address| has_targets(address) != Some(false));
+        if found.iter().all(|address| has_targets(address).is_none()) {
+            let own = view
+                .addresses
+                .iter()
+                .filter(|(id, address)| id == network && !self.is_in_conflict(*address));
+            found.extend(own.map(|(_, address)| *address));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::model::networks::cluster::tests::sample_cluster;
+
+    /// A network, a name or owner key, and the last bytes of its addresses.
+    type Entry<'a> = (&'a str, &'a str, &'a [u8]);
+
+    fn address(last: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 58, 0, last)
+    }
+
+    /// Checks what a task of the project `live` finds. Its address in `r` is 99. Of the virtual addresses 20 and 21,
+    /// only the second has a target.
+    #[track_caller]
+    fn assert_finds(entries: &[Entry<'_>], name: &str, expected: &[u8]) {
+        let mut cluster = sample_cluster();
+        let network = Arc::make_mut(&mut cluster);
+        network.virtual_addresses = [(address(20), [].into()), (address(21), [address(5)].into())].into();
+        for &(id, name, all) in entries {
+            let addresses = all.iter().copied().map(address).collect();
+            network
+                .names
+                .modify(id.to_owned(), |names| names.set(name.to_owned(), Some(addresses)));
+        }
+        let view = DnsView {
+            networks: ["r", "s"].map(|id| (id.to_owned(), id.to_owned())).into(),
+            addresses: vec![("r".to_owned(), address(99).into())],
+            project: Some("live".to_owned()),
+            neighbours: ["cache".to_owned()].into(),
+            service: Some("1".to_owned()),
+            ..DnsView::default()
+        };
+        let table = NameTable {
+            cluster: Some(cluster),
+            ..NameTable::default()
+        };
+        let expected: BTreeSet<_> = expected.iter().map(|last| IpAddr::V4(address(*last))).collect();
+        assert_eq!(table.find_in_networks(&view, name).unwrap_or_default(), expected);
+    }
+
+    #[test]
+    fn name_resolves_in_one_network_and_the_own_project_comes_first() {
+        let both: [Entry<'_>; 3] = [
+            ("r", "api", &[2]),
+            ("s", "api", &[3, 4]),
+            ("s", "api project live", &[4]),
+        ];
+        assert_finds(&both[..2], "api", &[2]);
+        assert_finds(&both[..2], "api.s", &[3, 4]);
+        assert_finds(&both, "api", &[4]);
+        assert_finds(&both, "api.s", &[4]);
+        assert_finds(&both, "api.r", &[2]);
+        assert_finds(&both, "api project live", &[]);
+    }
+
+    #[test]
+    fn own_name_without_a_live_address_never_leads_to_another_project() {
+        for name in ["api", "tasks.api"] {
+            assert_finds(&[("r", name, &[2]), ("s", "api project live", &[1])], name, &[]);
+        }
+        assert_finds(&[("r", "cache", &[2]), ("r", "cache project test", &[2])], "cache", &[]);
+        // The claims of an older host have no owner keys.
+        assert_finds(&[("r", "cache", &[2])], "cache", &[2]);
+    }
+
+    #[test]
+    fn task_finds_its_own_service_before_it_is_healthy() {
+        let own: Entry<'_> = ("r", "web service 1", &[1]);
+        assert_finds(&[own], "web", &[99]);
+        assert_finds(&[own, ("r", "web", &[20])], "web", &[99]);
+        assert_finds(&[own, ("r", "web", &[21])], "web", &[21]);
+        assert_finds(&[own, ("r", "tasks.web", &[5])], "tasks.web", &[5, 99]);
+        assert_finds(&[("r", "web", &[20])], "web", &[20]);
+    }
+}

@@ -1,0 +1,28 @@
+//! The names of a task's slot.
+
+use berth_wire::labels::ALIAS_LABEL;
+
+use super::{Service, Task};
+use crate::model::State;
+
+/// Stands for the slot in an alias.
+pub(crate) const SLOT_PLACEHOLDER: char = '#';
+
+pub(crate) fn slot_name(state: &State, service: &Service, task: &Task) -> String {
+    format!("{}.{}", service.name, state.host_name(&task.slot_name()))
+}
+
+pub(crate) fn alias_pattern(service: &Service) -> Option<&str> {
+    service.container().labels.get(ALIAS_LABEL).map(String::as_str)
+}
+
+pub(crate) fn expand_alias(state: &State, pattern: &str, task: &Task) -> String {
+    pattern.replace(SLOT_PLACEHOLDER, &number_or_host(state, task))
+}
+
+fn number_or_host(state: &State, task: &Task) -> String {
+    match task.slot {
+        0 => state.host_name(&task.home).to_owned(),
+        number => number.to_string(),
+    }
+}
