@@ -1,6 +1,7 @@
 //! Builds container create requests from a service.
 
 use berth_wire::docker::{CreateRequest, EndpointSettings, NetworkingConfig};
+use berth_wire::labels::NEIGHBOURS_LABEL;
 use sha2::{Digest as _, Sha256};
 
 use crate::names;
@@ -178,6 +179,22 @@ impl Project {
         ] {
             labels.insert(name.to_owned(), value);
         }
+        let neighbours = self.neighbours(service);
+        if !neighbours.is_empty() {
+            labels.insert(NEIGHBOURS_LABEL.to_owned(), neighbours.join(","));
+        }
         request
+    }
+
+    /// The other services in those of a service's networks that are not private to the project.
+    fn neighbours(&self, service: &Service) -> Vec<&str> {
+        let is_shared = |key: &String| {
+            let network = self.networks.get(key);
+            service.networks.iter().any(|(own, _)| own == key)
+                && network.is_some_and(|network| network.create.name != format!("{}_{key}", self.name))
+        };
+        let others = self.services.values().filter(|other| other.name != service.name);
+        let neighbours = others.filter(|other| other.networks.iter().any(|(key, _)| is_shared(key)));
+        neighbours.map(|other| other.name.as_str()).collect()
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
+use berth_wire::labels::NEIGHBOURS_LABEL;
 
 use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::existing::service_dependency_graph;
@@ -324,6 +325,9 @@ impl UpPlanner<'_> {
         let image = self.existing.images.get(&service.image);
         let image_changed =
             image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE_LABEL));
-        label(names::CONFIG_HASH_LABEL) != hash || image_changed
+        // The container could not find a service that has moved to another project.
+        let is_gone = |name: &str| !self.project.defines(name);
+        let has_lost_neighbour = label(NEIGHBOURS_LABEL).split_terminator(',').any(is_gone);
+        label(names::CONFIG_HASH_LABEL) != hash || image_changed || has_lost_neighbour
     }
 }
