@@ -53,7 +53,8 @@ pub(super) fn add(layout: &mut Layout, device: &str, default_bridge: &str, netwo
     for chain in &mut layout.chains {
         let first = match chain.name.as_str() {
             "raw" => builder.zones(),
-            "incoming" | "outgoing" => balance(),
+            "incoming" => balance(Some(NotIn(vec![Field::In], Set::Internal))),
+            "outgoing" => balance(None),
             "leaving" => builder.leaving(),
             "forward" => builder.forward(),
             _ => continue,
@@ -258,10 +259,14 @@ impl RuleBuilder<'_> {
     }
 }
 
-fn balance() -> Rules {
+/// `mesh_clients` limits who may use ingress ports, which an internal network would reach at its gateway.
+fn balance(mesh_clients: Option<Expression>) -> Rules {
     vec![
         rule![Ipv4, Dispatch(Set::AddressBalancers)],
-        rule![Ipv4, ToHost, Dispatch(Set::PortBalancers)],
+        mesh_clients
+            .into_iter()
+            .chain(rule![Ipv4, ToHost, Dispatch(Set::PortBalancers)])
+            .collect(),
     ]
 }
 
