@@ -275,6 +275,9 @@ pub struct HostNetwork {
     pub host_addresses: BTreeSet<IpAddr>,
     /// All overlays, by ID.
     pub overlays: BTreeMap<String, Overlay>,
+    /// By container ID: local tasks that are in the default network only to serve these published ports.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub confined: BTreeMap<String, BTreeSet<(u16, Transport)>>,
     /// Overlay addresses on other hosts, with the host's number.
     pub routes: SharedMap<Ipv4Addr, u8>,
     /// Overlay addresses on this host.

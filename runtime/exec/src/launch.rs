@@ -16,6 +16,7 @@
 
 pub(crate) mod cgroups;
 mod cluster_rules;
+mod confinement;
 mod connection;
 mod failures;
 pub(crate) mod keeper_process;
@@ -54,6 +55,7 @@ use crate::root::RootfsMount;
 use crate::service_sockets::ServiceSocket;
 use crate::{nft, reexec, rollback};
 use cluster_rules::ClusterResources;
+use confinement::Confinement;
 use connection::Connection;
 use failures::launch_error;
 use keeper_process::KeeperProcess;
@@ -184,6 +186,7 @@ pub struct Launcher {
     guards: Mutex<nft::ForwardingFilterTables>,
     /// The DNS sockets of each newly started container, held until the engine takes them.
     dns_sockets: Mutex<BTreeMap<String, DnsSockets>>,
+    confinement: Mutex<Confinement>,
     /// The keys socket of each newly started container, held until the engine takes it.
     keys_sockets: Mutex<BTreeMap<String, TcpListener>>,
     /// Proxy sockets for each newly started container's links to remote services, held until the engine takes them.
@@ -261,6 +264,7 @@ impl Launcher {
             bridges,
             endpoints: EndpointRegistry::default(),
             dns_sockets: Mutex::new(BTreeMap::new()),
+            confinement: Mutex::default(),
             keys_sockets: Mutex::default(),
             services: Mutex::new(BTreeMap::new()),
             released_addresses: if is_first {
@@ -342,7 +346,8 @@ impl Launcher {
             services,
         } = self.prepare_host(plan, network)?;
         self.flush_stale_flows(rollback::container_addresses(&plan.host));
-        let started = self.send_to_keeper(plan, Some(&root), network.as_mut(), deadline);
+        let confined = self.confine_new(plan, network.as_ref());
+        let started = confined.and_then(|()| self.send_to_keeper(plan, Some(&root), network.as_mut(), deadline));
         // If both failed, report the network setup error. It has the cause, whereas the start error only says
         // that the interface never became ready.
         let started = wait_for_network(network.as_mut(), plan).and(started);

@@ -2,6 +2,7 @@
 //! elements, not rules, and usually so does a new network.
 
 mod cluster;
+mod confinement;
 mod expression;
 mod forwarding;
 mod layout;
@@ -18,6 +19,7 @@ use std::net::IpAddr;
 
 pub use cluster::ClusterRules;
 pub(crate) use cluster::{ClusterState, flush_outdated_flows};
+pub(crate) use confinement::{OpenPorts, confine};
 pub(crate) use forwarding::ForwardingFilterTables;
 pub use forwarding::forwarding_obstacle;
 use layout::Layout;

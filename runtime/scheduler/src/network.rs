@@ -13,6 +13,7 @@
 mod address_tables;
 mod claims;
 mod cleanup;
+mod confinement;
 mod host_network;
 mod mtu_search;
 mod overlay_request;

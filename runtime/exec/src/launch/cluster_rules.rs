@@ -117,6 +117,7 @@ impl Launcher {
         if networks.is_empty() {
             return Ok(());
         }
+        self.set_confinement(&rules);
         self.apply_cluster_rules(&networks, &mut lock(&self.cluster), rules)
     }
 

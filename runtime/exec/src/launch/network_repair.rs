@@ -97,6 +97,7 @@ impl Launcher {
             let connected = self.repair_bridges_and_veths(&networks);
             last.warn_once("containers are cut off from their networks", connected);
         }
+        last.warn_once("cannot isolate a task", self.confine_running());
         last.warn_once("cannot open an ingress port", self.retry_ingress_ports(&networks));
         if nft::read_ruleset_generation().ok() != last.ruleset_generation {
             let restored = self.restore_rules(&networks).map_err(ExecError::from);

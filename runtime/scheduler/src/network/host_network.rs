@@ -7,6 +7,7 @@ use berth_wire::network::{Cidr, HostNetwork, MAX_HOST_NUMBER, MeshPort, Mode, Ov
 
 use super::address_tables::{AddressTables, Inputs, Layout, ServiceNames};
 use super::claims::is_owner;
+use super::confinement::confined_tasks;
 use super::mtu_search::MIN_MTU;
 use super::service_names::with_owners_and_replicas;
 use super::{Attachments, Balancer, BalancerTask, TunnelDocument};
@@ -159,6 +160,7 @@ fn without_tables(
         overlays: overlays
             .map(|(id, overlay)| (id.clone(), Overlay::clone(overlay)))
             .collect(),
+        confined: confined_tasks(state, local),
         routes: SharedMap::default(),
         local_addresses: BTreeSet::new(),
         virtual_addresses: BTreeMap::new(),

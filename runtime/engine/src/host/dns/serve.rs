@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::resolve::{LocalResolution, resolve_local};
 use super::round_robin::RoundRobin;
 use super::table::NameTable;
-use crate::model::attachments::BRIDGE_NETWORK_NAME;
+use crate::model::attachments::BRIDGE_NETWORK_ID;
 
 /// In-flight UDP queries per container. Excess queries are dropped; the client retries.
 const MAX_CONCURRENT_QUERIES: usize = 1024;
@@ -162,12 +162,7 @@ impl Resolver {
 
     async fn resolve_service(&self, container: &str, query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
         let names = self.names.as_ref()?;
-        let is_on_default_network = self
-            .table
-            .borrow()
-            .views
-            .get(container)
-            .is_some_and(|view| view.networks.iter().any(|(_, name)| name == BRIDGE_NETWORK_NAME));
+        let is_on_default_network = self.table.borrow().is_member(container, BRIDGE_NETWORK_ID);
         let client = QueryingContainer {
             id: container,
             is_on_default_network,

@@ -226,7 +226,24 @@ impl NameTable {
 
     /// A container's upstream DNS servers.
     pub(crate) fn servers(&self, container: &str) -> Option<&[IpAddr]> {
-        self.views.get(container)?.servers.as_deref()
+        self.views
+            .get(container)?
+            .servers
+            .as_deref()
+            .filter(|_| !self.is_confined(container))
+    }
+
+    fn is_confined(&self, container: &str) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.confined.contains_key(container))
+    }
+
+    /// Whether a container is in a network, and not only to serve its published ports.
+    pub(crate) fn is_member(&self, container: &str, network: &str) -> bool {
+        let view = self.views.get(container);
+        view.is_some_and(|view| view.networks.iter().any(|(id, _)| id == network))
+            && !(network == BRIDGE_NETWORK_ID && self.is_confined(container))
     }
 
     /// Whether an address is in a container subnet.
@@ -252,22 +269,22 @@ impl NameTable {
     /// shared network or through a published port. External addresses are unchanged, but unreachable from an
     /// internal network.
     pub(crate) fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
-        let view = self.views.get(container)?;
-        let has_egress = view.servers.is_some();
+        let has_egress = self.servers(container).is_some();
+        let is_member = |network: &str| self.is_member(container, network);
         let on_host = |port| Some(SocketAddr::new(self.host.filter(|_| has_egress)?, port));
         if target.ip().is_loopback() {
             return on_host(target.port());
         }
         let Some(other) = self.by_address.get(&target.ip()) else {
-            let is_member = |network| view.networks.iter().any(|(id, _)| id == network);
             return self
                 .cluster_network_at(target.ip())
                 .map_or(has_egress, is_member)
                 .then_some(target);
         };
-        let shared = other.addresses.iter().filter(|(network, address)| {
-            address.is_ipv4() == target.is_ipv4() && view.networks.iter().any(|(id, _)| id == network)
-        });
+        let shared = other
+            .addresses
+            .iter()
+            .filter(|(network, address)| address.is_ipv4() == target.is_ipv4() && is_member(network));
         let shared: Vec<IpAddr> = shared.map(|(_, address)| *address).collect();
         if let Some(address) = shared
             .iter()

@@ -32,6 +32,7 @@ pub(crate) fn sample_cluster() -> Arc<HostNetwork> {
         peers: [].into(),
         host_addresses: [].into(),
         overlays: [("r".to_owned(), red)].into(),
+        confined: [].into(),
         routes: [(db, 2)].into(),
         local_addresses: [].into(),
         virtual_addresses: [].into(),

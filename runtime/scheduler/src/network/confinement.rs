@@ -1,0 +1,52 @@
+//! Finds the tasks that have only internal networks, and joined the default network because they publish ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::HostConfig;
+use berth_wire::labels::OPTIONS_LABEL;
+use berth_wire::network::{Transport, parse_port_key};
+
+use super::Attachments;
+use crate::model::State;
+
+const DEFAULT_NETWORK: &str = "bridge";
+
+type Ports = BTreeSet<(u16, Transport)>;
+
+/// The targets of the published ports of each such local task, by container ID.
+pub(super) fn confined_tasks(state: &State, local: &Attachments) -> BTreeMap<String, Ports> {
+    local
+        .keys()
+        .filter_map(|id| Some((id.clone(), open_ports(state, id)?)))
+        .collect()
+}
+
+fn open_ports(state: &State, container: &str) -> Option<Ports> {
+    let task = state.services.tasks.get(container)?;
+    let spec = &state.services.revision(&task.revision)?.spec;
+    // The revision is the same whether or not the user has named the default network.
+    let current = &state.services.all.get(&task.service)?.current;
+    let is_named = current
+        .spec
+        .task_template
+        .networks
+        .iter()
+        .any(|one| one.target == DEFAULT_NETWORK);
+    if spec.network_mode != DEFAULT_NETWORK || spec.overlays.is_empty() || is_named {
+        return None;
+    }
+    let is_internal = |id: &String| state.network.overlays.get(id).is_none_or(|overlay| overlay.internal);
+    let mut ports = spec.ingress_targets.clone();
+    ports.extend(
+        spec.host_ports
+            .iter()
+            .chain(&current.settings.ingress)
+            .map(|port| (port.target, port.protocol)),
+    );
+    let options = spec.template.container_spec.labels.get(OPTIONS_LABEL);
+    if let Some(options) = options.and_then(|text| serde_json::from_str::<HostConfig>(text).ok()) {
+        let keys = options.port_bindings.keys();
+        ports.extend(keys.filter_map(|key| parse_port_key(key).or_else(|| Some((key.parse().ok()?, Transport::Tcp)))));
+    }
+    (!ports.is_empty() && spec.overlays.keys().all(is_internal)).then_some(ports)
+}
