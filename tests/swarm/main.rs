@@ -41,6 +41,7 @@ mod singletons;
 mod sites;
 mod socket;
 mod status;
+mod surplus;
 mod view;
 mod volumes;
 

@@ -11,3 +11,4 @@ pub(crate) mod protection;
 pub(crate) mod roles;
 pub(crate) mod rotation;
 pub(crate) mod store_flags;
+pub(crate) mod surplus;

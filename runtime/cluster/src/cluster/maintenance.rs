@@ -148,6 +148,7 @@ impl Cluster {
             return Ok(());
         };
         self.demote_if_needed(joined).await?;
+        self.remove_surplus_member(joined).await?;
         self.replace_lost_member(joined).await?;
         self.promote_if_needed(joined).await
     }

@@ -18,9 +18,11 @@ use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, ClusterDir, HOST_PE
 use crate::membership::join::{CA_KEY_PATH as GET_AUTHORITY_KEY, PemResponse};
 use crate::membership::roles::{
     FailedPromotion, MemberSettings, StoreRole, missing_member_count, replaceable_members, should_be_member,
+    vacancy_count,
 };
+use crate::membership::surplus::{has_surplus, surplus_member};
 use crate::state::commit::write_host;
-use crate::state::view::host_port;
+use crate::state::view::{QuorumView, host_port};
 use crate::transport::http::post_json;
 use crate::transport::relay::{Relay, Upstreams};
 use crate::transport::tls::{CONNECT_TIMEOUT, PeerService};
@@ -82,6 +84,24 @@ pub(super) async fn remove_incomplete_members(
     Ok(())
 }
 
+/// Adds this host to the member list, and returns whether it stays there. Gateways with different views may take the
+/// last vacancy at once. At least the later one sees that here, before it has interrupted its clients.
+async fn add_member_if_vacant(joined: &JoinedHost, url: &String) -> Result<bool, ClusterError> {
+    let client = &joined.store.client;
+    client
+        .add_member(std::slice::from_ref(url))
+        .await
+        .map_err(membership_error)?;
+    let members = client.members().await.map_err(membership_error)?;
+    if let Some(own) = members.iter().find(|member| member.peer_urls.contains(url))
+        && missing_member_count(&joined.store.snapshot(), members.len() - 1) == 0
+    {
+        client.remove_member(&own.id).await.map_err(membership_error)?;
+        return Ok(false);
+    }
+    Ok(true)
+}
+
 /// Checks that an existing member's Raft peer port is reachable. Done before promoting this host, because
 /// promotion stops its store proxy.
 async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), ClusterError> {
@@ -101,6 +121,16 @@ async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), Clust
         "it does not reach {}",
         addresses.join(" or ")
     )))
+}
+
+/// Corrects the record of a lost host whose member was removed.
+async fn record_as_gateway(joined: &JoinedHost, host: &HostDocument) -> Result<(), ClusterError> {
+    let document = HostDocument {
+        is_member: false,
+        ..host.clone()
+    };
+    let written = write_host(&joined.store.client, &document, false).await;
+    written.map_err(|error| ClusterError::unavailable(error.chain()))
 }
 
 fn build_member_settings(
@@ -147,6 +177,10 @@ impl Cluster {
     pub(super) async fn promote_if_needed(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
         let own = joined.identity.local_config();
         let is_wanted = !own.is_member && should_be_member(&joined.store.view.borrow(), &own.id);
+        if !own.is_member && !is_wanted && vacancy_count(&joined.store.snapshot()) > 0 {
+            // An entry from an interrupted promotion would keep the chosen gateway from filling the vacancy.
+            drop(remove_incomplete_members(joined, &[&joined.identity.host_record()]).await);
+        }
         let last = *joined.promotion.borrow();
         if !is_wanted || last.is_some_and(FailedPromotion::is_recent) {
             return Ok(());
@@ -210,13 +244,8 @@ impl Cluster {
                     .map_err(membership_error)?;
             }
         }
-        if !is_added {
-            joined
-                .store
-                .client
-                .add_member(std::slice::from_ref(&url))
-                .await
-                .map_err(membership_error)?;
+        if !is_added && !add_member_if_vacant(joined, &url).await? {
+            return Ok(Ok(()));
         }
         others.push(format!("{}={url}", own.name));
         let settings = self.member_settings(own, Some(others.join(",")));
@@ -256,14 +285,41 @@ impl Cluster {
             return Ok(());
         };
         self.remove_member(joined, &lost.name).await?;
-        let document = HostDocument {
-            is_member: false,
-            ..lost.clone()
-        };
-        let written = write_host(&joined.store.client, &document, false).await;
-        written.map_err(|error| ClusterError::unavailable(error.chain()))?;
+        record_as_gateway(joined, lost).await?;
         tracing::warn!(host = lost.name, "this host replaces an unresponsive store member");
         Ok(())
+    }
+
+    /// Removes a member that the cluster does not need, if that is up to this host.
+    pub(super) async fn remove_surplus_member(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
+        let (view, client) = (joined.store.snapshot(), &joined.store.client);
+        if !joined.identity.local_config().is_member || !has_surplus(&view) {
+            return Ok(());
+        }
+        let standings = client.standings().await.map_err(membership_error)?;
+        let chosen = surplus_member(
+            &view,
+            &standings,
+            &joined.identity.id,
+            self.settings.replace_member_after,
+        );
+        let Some(host) = chosen else { return Ok(()) };
+        let confirmed = QuorumView::read(client)
+            .await
+            .map_err(|error| ClusterError::unavailable(error.chain()))?;
+        let is_current = confirmed.hosts == view.hosts && confirmed.leases.keys().eq(view.leases.keys());
+        if !is_current || client.standings().await.map_err(membership_error)? != standings {
+            return Ok(());
+        }
+        tracing::info!(
+            host = host.name,
+            "removing a store member that the cluster does not need"
+        );
+        self.remove_member(joined, &host.name).await?;
+        if host.id == joined.identity.id {
+            return self.demote_to_proxy(joined).await;
+        }
+        record_as_gateway(joined, host).await
     }
 
     /// Demotes this host to gateway (store proxy) if its Raft member was replaced or has lost its data.

@@ -141,7 +141,7 @@ pub struct MemberSettings {
 
 /// Target member count: three tolerate one failure, five tolerate two. With two hosts, the second is a
 /// non-voting learner.
-fn target_member_count(hosts: usize) -> usize {
+pub(super) fn target_member_count(hosts: usize) -> usize {
     match hosts {
         0..=2 => hosts,
         3..=6 => 3,
@@ -152,6 +152,11 @@ fn target_member_count(hosts: usize) -> usize {
 /// How many more members the cluster needs, given the current count.
 pub(crate) fn missing_member_count(view: &View, members: usize) -> usize {
     target_member_count(view.hosts.len()).saturating_sub(members)
+}
+
+/// How many more members the cluster needs, according to the hosts' records.
+pub(crate) fn vacancy_count(view: &View) -> usize {
+    missing_member_count(view, view.hosts.values().filter(|host| host.is_member).count())
 }
 
 /// A failed attempt to promote this host from store proxy (gateway) to Raft member.
@@ -184,8 +189,7 @@ fn has_failed_promotion(view: &View, host: &str) -> bool {
 /// Whether this non-member host should become a store member. The hosts that joined first are preferred.
 /// Hosts whose promotion failed before retry only if there are too few other candidates.
 pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
-    let members = view.hosts.values().filter(|host| host.is_member).count();
-    let vacancies = missing_member_count(view, members);
+    let vacancies = vacancy_count(view);
     let mut next: Vec<_> = view
         .hosts
         .values()

@@ -1,0 +1,133 @@
+//! Chooses the member to remove when the store has more than the hosts need, as after simultaneous joins or when
+//! hosts have left. A surplus learner is never promoted, and its host is no gateway that could replace a lost member.
+
+use std::time::Duration;
+
+use berth_wire::cluster::HostDocument;
+use berth_wire::etcd::Standing;
+
+use super::roles::target_member_count;
+use crate::state::view::View;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Up,
+    Down,
+    /// Down for longer than `--replace-member-after`.
+    Lost,
+}
+
+/// Whether the hosts' records show more members than are needed.
+pub(crate) fn has_surplus(view: &View) -> bool {
+    view.hosts.values().filter(|host| host.is_member).count() > target_member_count(view.hosts.len())
+}
+
+/// The member that the host `own` should remove now: itself, or as the leader a lost one. Members that are not
+/// hosts are left alone.
+pub(crate) fn surplus_member<'a>(
+    view: &'a View,
+    standings: &[Standing],
+    own: &str,
+    replace_after: Duration,
+) -> Option<&'a HostDocument> {
+    let (mut hosts, mut members, mut is_leader) = (Vec::new(), Vec::new(), false);
+    for host in view.hosts.values().filter(|host| host.is_member) {
+        let Some(standing) = standings.iter().find(|one| one.member.name == host.name) else {
+            continue;
+        };
+        let health = if view.is_host_ready(&host.id) {
+            Health::Up
+        } else if view.is_host_lost(&host.id) && view.down_for(&host.id) >= Some(replace_after) {
+            Health::Lost
+        } else {
+            Health::Down
+        };
+        is_leader |= host.id == own && standing.is_leader;
+        hosts.push(&**host);
+        members.push((standing.clone(), health));
+    }
+    let index = choose(&members, target_member_count(view.hosts.len()))?;
+    let is_responsible = if members[index].1 == Health::Lost {
+        is_leader
+    } else {
+        hosts[index].id == own
+    };
+    is_responsible.then_some(hosts[index])
+}
+
+/// The index of the member to remove next. An odd number of voters stays, since they tolerate more failures.
+fn choose(members: &[(Standing, Health)], target: usize) -> Option<usize> {
+    if members.len() <= target {
+        return None;
+    }
+    let voters = members.iter().filter(|(one, _)| !one.is_learner).count();
+    let lost = members.iter().position(|(_, health)| *health == Health::Lost);
+    if lost.is_some() || voters < target {
+        return lost;
+    }
+    if voters % 2 == 1 {
+        return members
+            .iter()
+            .position(|(one, health)| one.is_learner && *health == Health::Up);
+    }
+    // The store itself promotes a learner to make the number odd.
+    let is_settled = members
+        .iter()
+        .all(|(one, health)| !one.is_learner && *health == Health::Up);
+    members.iter().position(|(one, _)| is_settled && !one.is_leader)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `V` is a voter and `L` a learner; in lower case they have the health `other`. The first one leads.
+    fn members(letters: &str, other: Health) -> Vec<(Standing, Health)> {
+        let member = |(index, letter): (usize, char)| {
+            let standing = Standing {
+                is_leader: index == 0,
+                is_learner: "Ll".contains(letter),
+                ..Standing::default()
+            };
+            (standing, if letter.is_uppercase() { Health::Up } else { other })
+        };
+        letters.char_indices().map(member).collect()
+    }
+
+    #[test]
+    fn no_voter_goes_while_a_member_may_return() {
+        for (letters, expected) in [("VVVv", None), ("VVVVl", None), ("VLLL", None), ("VVvL", Some(3))] {
+            assert_eq!(choose(&members(letters, Health::Down), 3), expected, "{letters}");
+        }
+    }
+
+    #[test]
+    fn every_membership_converges_to_an_odd_number_of_live_voters() {
+        let sizes = [(3, 4), (3, 5), (3, 6), (5, 6), (5, 7)];
+        for (target, size) in sizes {
+            for code in 0..1_usize << (2 * (size - 1)) {
+                let others = (0..size - 1).map(|place| ['V', 'L', 'v', 'l'][(code >> (2 * place)) & 3]);
+                let start: String = std::iter::once('V').chain(others).collect();
+                if start.matches(['V', 'L']).count() < target {
+                    continue;
+                }
+                let mut letters = start.clone();
+                loop {
+                    let (voters, learners) = (letters.matches(['V', 'v']).count(), letters.matches('L').count());
+                    if let Some(index) = choose(&members(&letters, Health::Lost), target) {
+                        letters.remove(index);
+                    } else if learners > voters % 2 {
+                        letters = letters.replacen('L', "V", 1);
+                    } else {
+                        break;
+                    }
+                }
+                let count = letters.len();
+                assert!(
+                    letters == "V".repeat(count) && count % 2 == 1 && count >= target,
+                    "{start}: {letters}"
+                );
+            }
+        }
+    }
+}
