@@ -8,6 +8,10 @@ use std::sync::{Arc, OnceLock};
 use berth_node::{LogLevel, LogLevelCallback};
 use berth_wire::failure::explained;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+
+use crate::terminal::escape_as_single_line;
 
 /// Environment variable that sets the log level or filter.
 const LOG_ENV_VAR: &str = "BERTH_LOG";
@@ -87,6 +91,7 @@ fn init(level: Level, outputs: Vec<Output>) {
         },
     };
     let log = tracing_subscriber::fmt()
+        .fmt_fields(EscapedFields)
         .with_env_filter(with_audit(filter))
         .with_ansi(matches!(outputs[..], [Output::Stderr]) && io::stderr().is_terminal())
         .with_target(false)
@@ -110,6 +115,17 @@ fn with_audit(filter: EnvFilter) -> EnvFilter {
     match "audit=info".parse() {
         Ok(audit) if !filter.to_string().contains("audit") => filter.add_directive(audit),
         Ok(_) | Err(_) => filter,
+    }
+}
+
+/// Escapes control characters in messages and fields, since any of them may quote a client's text.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(escape_as_single_line(text.trim_end()).trim_end())
     }
 }
 
