@@ -112,20 +112,22 @@ fn is_syslog_address(address: &str) -> bool {
     address.is_empty() || SYSLOG_SCHEMES.iter().any(|scheme| address.starts_with(scheme))
 }
 
-/// Parses a log size as Docker does, with decimal units (1k = 1000).
+/// Parses a log size like Docker's `FromHumanSize`, for which `1k`, `1kB` and `1KiB` are all 1000.
 fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
-    let text = text.strip_suffix('b').unwrap_or(&text);
-    let digits = text.trim_end_matches(['k', 'm', 'g', 't']);
-    let factor = match text.get(digits.len()..)? {
-        "" => 1,
-        "k" => 1_000,
-        "m" => 1_000_000,
-        "g" => 1_000_000_000,
-        "t" => 1_000_000_000_000,
+    let number = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let factor = match text.get(number.len()..)? {
+        "" | "b" => 1.0,
+        "k" | "kb" | "kib" => 1e3,
+        "m" | "mb" | "mib" => 1e6,
+        "g" | "gb" | "gib" => 1e9,
+        "t" | "tb" | "tib" => 1e12,
+        "p" | "pb" | "pib" => 1e15,
         _ => return None,
     };
-    digits.trim().parse::<u64>().ok()?.checked_mul(factor)
+    let bytes = number.trim().parse::<f64>().ok()? * factor;
+    // Unlike a cast, this fails if the size is negative or too large.
+    bytes.trunc().to_string().parse().ok()
 }
 
 #[cfg(test)]
@@ -182,7 +184,24 @@ mod tests {
         ] {
             assert_eq!(describe_log_config(request), expected, "{request}");
         }
-        for size in ["x", "", "0", "1q", "99999999999999999999g", "1mm"] {
+        for size in ["1.5m", "1.5MiB", "1500 kB", ".0015G", "1.5e6", "+1500000.9b"] {
+            assert_eq!(parse_size(size), Some(1_500_000), "{size}");
+        }
+        assert_eq!(parse_size("2PiB"), Some(2_000_000_000_000_000));
+        for size in [
+            "-2m",
+            "0.5",
+            "1ib",
+            "1mi",
+            "inf m",
+            "1.2.3",
+            "x",
+            "",
+            "0",
+            "1q",
+            "99999999999999999999g",
+            "1mm",
+        ] {
             let request = format!(r#"{{"Config":{{"max-size":"{size}"}}}}"#);
             assert!(describe_log_config(&request).contains("not a size"), "{size}");
         }
