@@ -6,6 +6,7 @@ mod services;
 pub(crate) mod view;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use berth_discovery::follow::index_from_not_found_error;
@@ -38,6 +39,8 @@ pub(crate) struct ClusterStore {
     /// A keep-alive client with a short timeout, for frequent small writes.
     pub(crate) writer: EtcdClient,
     pub(crate) view: watch::Receiver<Arc<View>>,
+    /// Whether the store could not take the last transaction.
+    refuses_writes: AtomicBool,
 }
 
 impl ClusterStore {
@@ -46,7 +49,13 @@ impl ClusterStore {
         let (views, view) = watch::channel(Arc::default());
         let watch_task = view::watch_cluster(client.clone().keeping_connections(), views);
         let writer = client.clone().keeping_connections().with_limit(WRITE_TIMEOUT);
-        (Self { client, writer, view }, watch_task)
+        let store = Self {
+            client,
+            writer,
+            view,
+            refuses_writes: AtomicBool::default(),
+        };
+        (store, watch_task)
     }
 
     /// The current view of the cluster state.

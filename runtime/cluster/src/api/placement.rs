@@ -118,7 +118,7 @@ impl ClusterStore {
                 conditions: Vec::new(),
                 writes: vec![write],
             };
-            match self.write_for_client(&transaction).await {
+            match self.write_for_client(&transaction).await? {
                 CommitOutcome::Applied => return Ok(()),
                 CommitOutcome::Rejected => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
                 CommitOutcome::Unknown => return Err(unconfirmed_write_error()),
@@ -212,7 +212,7 @@ pub(super) async fn request_move(InCluster(joined): InCluster, body: Bytes) -> A
     match joined
         .store
         .write_for_client(&submit_move_order(&id, container, &to))
-        .await
+        .await?
     {
         CommitOutcome::Applied => json_response(&()),
         CommitOutcome::Rejected => Err(change_rejected_error()),

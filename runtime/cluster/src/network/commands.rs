@@ -39,16 +39,18 @@ impl NetworkAgent {
     /// Commits a decision, and repeats it after a conflict. `decide` must recognize its own earlier write,
     /// whose response may have been lost.
     async fn commit<T>(&self, decide: impl Fn(&State) -> Decision<T>) -> Result<T, ClusterError> {
-        let mut may_be_written = false;
+        let (mut may_be_written, mut last_error) = (false, None);
         let attempts = async {
             // Only a write is checked by the store. Any other outcome needs a quorum read.
             let mut decision = decide(&self.store.snapshot()).ok().filter(|(_, write)| write.is_some());
             loop {
                 if let Some((result, write)) = decision.take() {
                     let Some(write) = write else { return Ok(result) };
-                    may_be_written = true;
-                    if self.store.write(&write).await == CommitOutcome::Applied {
-                        return Ok(result);
+                    let before = std::mem::replace(&mut may_be_written, true);
+                    match self.store.try_write(&write).await {
+                        Ok(CommitOutcome::Applied) => return Ok(result),
+                        Ok(CommitOutcome::Rejected | CommitOutcome::Unknown) => {}
+                        Err(error) => (may_be_written, last_error) = (before, Some(error)),
                     }
                     sleep(RETRY_INTERVAL).await;
                 }
@@ -59,10 +61,11 @@ impl NetworkAgent {
             }
         };
         let outcome = timeout(QUORUM_TIMEOUT, attempts).await;
-        match outcome {
-            Ok(result) => result,
-            Err(_) if may_be_written => Err(unconfirmed_write_error()),
-            Err(_) => Err(ClusterError::unavailable(
+        match (outcome, last_error) {
+            (Ok(result), _) => result,
+            (Err(_), _) if may_be_written => Err(unconfirmed_write_error()),
+            (Err(_), Some(error)) => Err(error),
+            (Err(_), None) => Err(ClusterError::unavailable(
                 "this host does not reach a majority of the cluster's store: berth hosts shows which hosts are silent",
             )),
         }

@@ -214,7 +214,7 @@ impl Router {
             .and_then(|entry| entry.plan.clone());
         // Try to cancel the create request. The store rejects this if a host is already creating the container.
         let withdrawn = self.store.write_for_client(&withdraw_request(id)).await;
-        if withdrawn == CommitOutcome::Rejected
+        if withdrawn == Ok(CommitOutcome::Rejected)
             && let Some(outcome) = self.store.wait_for_cached_state(CREATE_TIMEOUT, outcome).await
         {
             return outcome;

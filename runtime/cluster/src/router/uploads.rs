@@ -75,8 +75,8 @@ impl Router {
             .write_for_client(&save_uploaded_archive(id, &container, files))
             .await
         {
-            CommitOutcome::Applied => Ok(Route::Respond(StatusCode::OK, Value::Null)),
-            CommitOutcome::Rejected | CommitOutcome::Unknown => Err(ClusterError::unavailable(
+            Ok(CommitOutcome::Applied) => Ok(Route::Respond(StatusCode::OK, Value::Null)),
+            Ok(CommitOutcome::Rejected | CommitOutcome::Unknown) | Err(_) => Err(ClusterError::unavailable(
                 "the files were copied, but the cluster's store has not recorded them, so a move would lose them: repeat the command",
             )),
         }

@@ -1,5 +1,6 @@
 //! Commits writes to the cluster state.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
@@ -39,9 +40,23 @@ pub(crate) fn unconfirmed_write_error() -> ClusterError {
     )
 }
 
+/// Why the store cannot take a write now, such as a full disk. It never applies that write.
+fn unavailability_cause(error: &SdkError) -> Option<&str> {
+    if let SdkError::Store { status: 503, cause, .. } = error {
+        Some(cause)
+    } else {
+        None
+    }
+}
+
 /// The error for a client whose write has failed.
 pub(crate) fn write_error(error: &SdkError) -> ClusterError {
-    if error.is_store_refusal() {
+    if let Some(cause) = unavailability_cause(error) {
+        ClusterError::unavailable(format!(
+            "the cluster's store has not made the change ({cause}). It needs a majority of members that can write: see \
+             berth hosts"
+        ))
+    } else if error.is_store_refusal() {
         ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
     } else {
         ClusterError::unavailable(format!("{} ({})", unconfirmed_write_error(), error.chain()))
@@ -51,28 +66,48 @@ pub(crate) fn write_error(error: &SdkError) -> ClusterError {
 impl ClusterStore {
     /// Commits a transaction and waits until it appears in the cached cluster state.
     pub(crate) async fn write(&self, transaction: &Transaction) -> CommitOutcome {
+        self.try_write(transaction).await.unwrap_or(CommitOutcome::Unknown)
+    }
+
+    /// Like `write`, but fails with the cause if the store cannot take the write now.
+    pub(crate) async fn try_write(&self, transaction: &Transaction) -> Result<CommitOutcome, ClusterError> {
         self.write_with(&self.writer, transaction).await
     }
 
-    /// Like `write`, with a longer timeout: an API client would rather wait than retry.
-    pub(crate) async fn write_for_client(&self, transaction: &Transaction) -> CommitOutcome {
+    /// Like `try_write`, with a longer timeout: an API client would rather wait than retry.
+    pub(crate) async fn write_for_client(&self, transaction: &Transaction) -> Result<CommitOutcome, ClusterError> {
         self.write_with(&self.client, transaction).await
     }
 
-    async fn write_with(&self, store: &EtcdClient, transaction: &Transaction) -> CommitOutcome {
-        match store.transaction(transaction).await {
+    /// Whether the store could not take this host's last transaction. With full disks it still has quorum.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.refuses_writes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the store has quorum and takes writes.
+    pub(crate) async fn is_writable_now(&self) -> bool {
+        !self.refuses_writes() && self.has_majority_now().await
+    }
+
+    async fn write_with(&self, store: &EtcdClient, transaction: &Transaction) -> Result<CommitOutcome, ClusterError> {
+        let result = store.transaction(transaction).await;
+        let is_refused = result.as_ref().err().and_then(unavailability_cause).is_some();
+        self.refuses_writes.store(is_refused, Ordering::Relaxed);
+        match result {
             Ok(response) => {
                 let visible = self
                     .wait_for_cached_state(CACHE_SYNC_TIMEOUT, |view| (view.index >= response.index).then_some(()))
                     .await;
-                visible.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied)
+                Ok(visible.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied))
             }
             Err(error) => {
                 tracing::debug!(error = error.chain(), "cannot write container state");
-                if error.is_store_refusal() {
-                    CommitOutcome::Rejected
+                if is_refused {
+                    Err(write_error(&error))
+                } else if error.is_store_refusal() {
+                    Ok(CommitOutcome::Rejected)
                 } else {
-                    CommitOutcome::Unknown
+                    Ok(CommitOutcome::Unknown)
                 }
             }
         }

@@ -55,7 +55,7 @@ impl ClusterStore {
         while Instant::now() < deadline {
             let view = self.services_view().await?;
             let transaction = decide(&view.state)?;
-            match self.write_for_client(&transaction).await {
+            match self.write_for_client(&transaction).await? {
                 CommitOutcome::Applied => return Ok(()),
                 CommitOutcome::Rejected => sleep(CONFLICT_RETRY_INTERVAL).await,
                 CommitOutcome::Unknown => return Err(unconfirmed_write_error()),
