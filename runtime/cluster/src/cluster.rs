@@ -131,7 +131,7 @@ pub(crate) struct JoinedHost {
     pub(crate) secret_keys: Arc<SecretKeys>,
     pub(crate) cached_hosts: tokio::sync::Mutex<Option<ProbedHosts>>,
     pub(crate) access: watch::Sender<access::AccessStatus>,
-    agent: Arc<AgentState>,
+    pub(crate) agent: Arc<AgentState>,
     pub(crate) router: Arc<Router>,
     rotation: Arc<Rotation>,
     upstreams: Arc<Upstreams>,

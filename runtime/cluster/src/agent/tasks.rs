@@ -8,6 +8,7 @@ mod offline;
 mod records;
 mod registration;
 mod steps;
+mod unreported;
 
 use std::collections::{BTreeSet, HashMap};
 use std::mem::{Discriminant, discriminant};

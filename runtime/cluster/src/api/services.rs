@@ -49,7 +49,7 @@ struct ReadQuery {
 }
 
 async fn list(InCluster(joined): InCluster, Query(query): Query<ReadQuery>) -> ApiResult {
-    let view = joined.store.services_view().await?;
+    let view = joined.agent.with_refused_reports(joined.store.services_view().await?);
     json_response(&docker::list_services(
         &view,
         &parse_filters(&query.filters)?,
@@ -83,7 +83,7 @@ async fn inspect(
 }
 
 async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>, headers: HeaderMap) -> ApiResult {
-    let view = joined.store.services_view().await?;
+    let view = joined.agent.with_refused_reports(joined.store.services_view().await?);
     let client = headers.get(header::USER_AGENT);
     let is_docker_cli = client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"));
     let filters = parse_filters(&query.filters)?;
@@ -96,7 +96,7 @@ async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>
 }
 
 async fn inspect_task(InCluster(joined): InCluster, Path(reference): Path<String>) -> ApiResult {
-    let view = view_for_lookup(&joined, "task", &reference).await?;
+    let view = joined.agent.with_refused_reports(joined.store.services_view().await?);
     let task = docker::task_document(&view, docker::find_task(&view, &reference)?);
     json_response(&with_time_of_loss(&view, task))
 }

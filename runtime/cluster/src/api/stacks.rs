@@ -45,11 +45,15 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     // A plain project at a host's own socket must not wait for the store.
     let view = if query.quorum.0 {
         joined.store.confirmed_services_view().await?
-    } else if query.is_cluster_socket.0 || Feature::Services.is_used(&joined.store.snapshot()) {
+    } else if query.is_cluster_socket.0
+        || Feature::Services.is_used(&joined.store.snapshot())
+        || joined.agent.knows_stack(stack)
+    {
         joined.store.services_view().await?
     } else {
         joined.store.snapshot()
     };
+    let view = joined.agent.with_refused_reports(view);
     let unsupported = Feature::ServicesV2.check(&view, "a Compose stack").err();
     json_response(&json!({
         "host_id": joined.identity.id,

@@ -104,7 +104,10 @@ impl OfflineRestarts {
             tracing::warn!(task = id, reason = %error, "cannot restart a task without quorum");
             return;
         }
-        tracing::info!(task = id, "restarted a task in place, since this host has no quorum");
+        tracing::info!(
+            task = id,
+            "restarted a task in place, since this host has no quorum for writes"
+        );
         agent.tasks.records.update(id, |local| {
             let was_interrupted = std::mem::take(&mut local.was_interrupted) | std::mem::take(&mut local.was_stopped);
             if let Some(attempts) = self.attempts.get_mut(id) {
@@ -115,7 +118,7 @@ impl OfflineRestarts {
     }
 }
 
-/// Returns the task's ID once its delay has passed, it is ready to start, and this host has no quorum.
+/// Returns the task's ID once its delay has passed, it is ready to start, and this host cannot write to the store.
 async fn wait_until_due(agent: Arc<AgentState>, task: Task, delay: Duration) -> String {
     sleep(delay.saturating_sub(REPORT_TIMEOUT)).await;
     loop {
@@ -123,7 +126,7 @@ async fn wait_until_due(agent: Arc<AgentState>, task: Task, delay: Duration) -> 
         agent.wait_for_aborted_moves().await;
         if let Err(error) = write_saved_files(&agent, &task).await {
             tracing::warn!(task = task.id, reason = %error, "cannot restart a task without quorum");
-        } else if !agent.store.has_majority_now().await {
+        } else if !agent.store.is_writable_now().await {
             return task.id;
         }
     }
