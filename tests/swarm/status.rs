@@ -37,6 +37,22 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
             .run(&command)
             .assert_fails("has not reached a majority");
     }
+    assert_unloaded_state_is_unavailable(&hosts);
+}
+
+fn assert_unloaded_state_is_unavailable(hosts: &Hosts) {
+    let paths = "/services /services/x /services/x/logs /tasks /tasks/x /secrets /secrets/x /configs /configs/x \
+        /containers/x/json /images/x/json /exec/x/json /networks/x /volumes /volumes/x /system/df /berth/stacks \
+        /berth/placements /berth/moves /berth/network /berth/drains/x /nodes/x";
+    let socket = &hosts.path(0, "cluster.sock");
+    let get = |path: &str| berth_harness::request_unix(socket, "GET", path, &[], b"").unwrap();
+    std::thread::scope(|scope| {
+        for path in paths.split_whitespace() {
+            scope.spawn(move || assert_eq!(get(path).status, 503, "{path}"));
+        }
+    });
+    assert_eq!(get("/images/app/json").status, 200);
+    assert_ne!(get("/info").json()["Swarm"]["Error"], "");
 }
 
 #[test]

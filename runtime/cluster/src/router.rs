@@ -53,6 +53,7 @@ mod request;
 mod request_head;
 mod short_ids;
 mod stacks;
+mod unloaded;
 mod uploads;
 mod volumes;
 
@@ -207,6 +208,7 @@ impl Router {
                 let body = head.read_body(client).await?;
                 self.change_network_membership(&head, network, &body).await
             }
+            _ if !self.store.snapshot().is_synced => Box::pin(self.route_while_unloaded(&head, &segments)).await,
             _ => self.route(&head, &segments).await,
         };
         self.dispatch(&head, client, outcome).await

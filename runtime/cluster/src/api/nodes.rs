@@ -35,7 +35,8 @@ pub(super) struct ListQuery {
 
 pub(super) async fn list(InCluster(joined): InCluster, Query(query): Query<ListQuery>) -> ApiResult {
     let mut rows = joined.host_rows_with_voter_status().await;
-    let view = joined.store.snapshot();
+    let view = joined.last_known_view().await;
+    let view = view.ok_or_else(|| ClusterError::unavailable("no member of the cluster's store responds"))?;
     node_filters::apply(&mut rows, &view, &parse_filters(&query.filters)?)?;
     json_response(&Value::Array(
         rows.iter().map(|row| to_docker_node(row, &view)).collect(),

@@ -165,10 +165,7 @@ async fn inspect(
     Path(reference): Path<String>,
     Query(data): Query<DataQuery>,
 ) -> ApiResult {
-    // `docker inspect` tries every kind of object, and gives up at any other error.
-    let view = joined.store.services_view().await;
-    let view =
-        view.map_err(|error| ClusterError::NotFound(format!("{} {reference} not found: {error}", kind.as_str())))?;
+    let view = joined.store.services_view().await?;
     let secret = &*view.services.find_secret(kind, &reference)?.value;
     let mut found = document(secret);
     if kind == SecretKind::Config && !data.is_omitted.0 {

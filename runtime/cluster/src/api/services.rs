@@ -62,7 +62,7 @@ async fn inspect(
     Path(reference): Path<String>,
     Query(query): Query<ReadQuery>,
 ) -> ApiResult {
-    let view = view_for_lookup(&joined, "service", &reference).await?;
+    let view = joined.store.services_view().await?;
     let service = view.services.find(&reference)?;
     let mut document = docker::service_document(&view, service, query.insert_defaults.0);
     // Clients compare networks by their IDs, as in `service update --network-rm host`.
@@ -111,12 +111,6 @@ fn with_time_of_loss(view: &View, mut task: Value) -> Value {
         task["Status"]["Timestamp"] = berth_wire::clock::render(time).into();
     }
     task
-}
-
-/// Fails with 404, because `docker inspect NAME` tries each object type and aborts on any other error.
-async fn view_for_lookup(joined: &JoinedHost, kind: &str, reference: &str) -> Result<Arc<View>, ClusterError> {
-    let view = joined.store.services_view().await;
-    view.map_err(|error| ClusterError::NotFound(format!("{kind} {reference} not found: {error}")))
 }
 
 async fn create(

@@ -28,10 +28,11 @@ impl Cluster {
         let managers: Vec<Value> = managers
             .map(|host| json!({ "NodeID": host.id, "Addr": host_port(&host.address, host.port) }))
             .collect();
+        let error = joined.store.require_synced().err().map(|error| error.to_string());
         Some(json!({
             "NodeID": joined.identity.id, "NodeAddr": joined.identity.local_config().address,
             // A demoted host still serves the whole API.
-            "LocalNodeState": "active", "ControlAvailable": true, "Error": "",
+            "LocalNodeState": "active", "ControlAvailable": true, "Error": error.unwrap_or_default(),
             "Nodes": view.hosts.len(), "Managers": managers.len(), "RemoteManagers": managers,
             "Cluster": cluster_document(), "Warnings": store_flags::conflicts(&view),
         }))

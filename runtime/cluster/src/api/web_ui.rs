@@ -48,7 +48,7 @@ impl Cluster {
         };
         match parts[..] {
             [] => {
-                let view = joined.store.snapshot();
+                let view = joined.last_known_view().await?;
                 let rows = view.host_table_rows(&joined.identity.id).into_iter().map(|row| {
                     let containers = view.containers_remaining_on(&row.host.id);
                     // Omit commands and labels, which may contain secrets.
