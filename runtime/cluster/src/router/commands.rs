@@ -137,10 +137,11 @@ impl Router {
         if !self.may_be_cluster_managed(&host, &id) {
             return Ok(Route::Forward(host, target));
         }
-        let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None);
+        let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None::<Instant>);
         // If the container is moving between hosts, it may start on the new host after the old one reported
         // it stopped. In that case, stop it again there.
         loop {
+            let sent = Instant::now();
             let response = self
                 .engines
                 .send(&host, (Method::POST, &target), &Value::Null, ENGINE_TIMEOUT)
@@ -161,8 +162,10 @@ impl Router {
             {
                 return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
             }
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + STORE_UPDATE_TIMEOUT);
-            if timeout_at(deadline, self.sync_cache_for_reference(reference, &id))
+            // The time that the container takes to stop does not count against the store.
+            let limit = deadline.unwrap_or(sent + STORE_UPDATE_TIMEOUT) + sent.elapsed();
+            deadline = Some(limit);
+            if timeout(STORE_UPDATE_TIMEOUT, self.sync_cache_for_reference(reference, &id))
                 .await
                 .is_err()
             {
@@ -185,7 +188,7 @@ impl Router {
                 // Pass on the engine's 404: the container was removed, not moved to another host.
                 Ok(()) if has_left && !status.is_success() => return Ok(pass_through_response(&response)),
                 Ok(()) => return Ok(Route::Respond(status, Value::Null)),
-                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(error) if Instant::now() >= limit => return Err(error),
                 Err(_) => sleep(5 * RETRY_INTERVAL).await,
             }
             let moved = self
