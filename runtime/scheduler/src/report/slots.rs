@@ -10,7 +10,7 @@ use berth_wire::reasons::{Failover, Pin, Stay, Wait};
 
 use crate::model::{State, Stored};
 use crate::services::constraints::restart::{exit_reason, has_given_up, run_time_ms};
-use crate::services::constraints::{SlotId, awaited_move, sort_by_slot, task_volumes};
+use crate::services::constraints::{SlotId, awaited_move, meets_constraints, sort_by_slot, task_volumes};
 use crate::services::jobs::cron_of;
 use crate::services::waiting::{bound_volume, wait_reason};
 use crate::services::{Desired, Service, Task, TaskRef, TaskState};
@@ -44,7 +44,7 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
     let (mut hosts, mut reasons, mut is_settled) = (BTreeSet::new(), Vec::new(), true);
     for slot in &slots {
         if let Some(row) = slot.row(obstacle.as_ref()) {
-            reasons.push(summarize(&row));
+            reasons.push(summarize(&row) + &slot.running_task_note().unwrap_or_default());
             is_settled &= row.is_settled;
             hosts.insert(row.host);
         } else if let Some(reason) = slot.outcome() {
@@ -140,6 +140,22 @@ impl<'a> SlotView<'a> {
 
     fn is_job(&self) -> bool {
         self.service.current.settings.job.is_some()
+    }
+
+    /// Points out a task that goes on serving although it should be replaced.
+    fn running_task_note(&self) -> Option<String> {
+        let one = self
+            .active()
+            .next()
+            .filter(|one| one.is_serving() && !one.is_on_lost_host(self.state))?;
+        let host = self.state.host_name(&one.task.host);
+        if meets_constraints(self.state, self.service, &one.task.host) {
+            (self.active().count() > 1).then(|| format!("; its old task still runs on {host}"))
+        } else {
+            Some(format!(
+                "; its task still runs on {host}, which no longer meets the constraints"
+            ))
+        }
     }
 
     /// How a slot has ended for good.
