@@ -187,7 +187,12 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         initial_cluster,
         skip_hash_check: args.skip_hash_check,
         bump_revision: args.bump_revision,
-        cluster_writes: berth_cluster::writes_after_restore,
+        cluster_writes: |records| {
+            for warning in berth_cluster::restore_warnings(records) {
+                eprint_line(&warning);
+            }
+            berth_cluster::writes_after_restore(records)
+        },
     };
     let next = next_step(&options, is_host_data_dir);
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;

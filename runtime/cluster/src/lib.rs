@@ -50,7 +50,7 @@ pub use api::{Api, check_label};
 pub use berth_scheduler::Feature;
 pub use berth_scheduler::grants;
 pub use berth_scheduler::volumes::mover::Mark;
-pub use berth_scheduler::writes_after_restore;
+pub use berth_scheduler::{restore_warnings, writes_after_restore};
 pub use berth_volumes::VolumeSettings;
 pub use cluster::{Cluster, ClusterSettings, is_cloned_host, startup_store_role};
 pub use error::ClusterError;

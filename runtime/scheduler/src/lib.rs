@@ -61,5 +61,5 @@ pub use model::{
     StoredHostSettings, StoredStatus, UploadedArchive, keys, peer_port,
 };
 pub use placement::reservations_by_host;
-pub use restore::writes_after_restore;
+pub use restore::{restore_warnings, writes_after_restore};
 pub use scheduler::Scheduler;

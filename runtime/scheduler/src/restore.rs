@@ -8,15 +8,14 @@ use berth_wire::transaction::Write;
 
 use crate::model::{State, StoredHostSettings, TransactionBuilder, keys};
 use crate::network::correct_restored_claims;
+use crate::services::jobs::cron_of;
+use crate::services::{self, Phase, Service, ServiceStatus};
 
 /// Returns the store writes to apply after restoring `backup`. They delete each host's lease and mark the
 /// host as restored, so that the scheduler ignores its containers until the host has corrected their records.
 #[must_use]
 pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
-    let mut state = State::default();
-    for (key, value) in backup {
-        state.apply(key, Some(value), 0);
-    }
+    let state = read_state(backup);
     let mut writes = TransactionBuilder::default();
     // Delete the join token, which may have been revoked since the backup. `berth up` creates a new one.
     let token = keys::document_key("tokens", "join");
@@ -62,6 +61,53 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
             writes.revert_placement(id, container, &plan);
         }
     }
+    mark_schedules(&state, &mut writes);
     correct_restored_claims(&state, &mut writes);
     writes.build().writes
+}
+
+fn read_state(backup: &BTreeMap<String, String>) -> State {
+    let mut state = State::default();
+    for (key, value) in backup {
+        state.apply(key, Some(value), 0);
+    }
+    state
+}
+
+/// Has the scheduler skip the runs since the backup. All members must restore the same data, so no clock is read here.
+fn mark_schedules(state: &State, writes: &mut TransactionBuilder) {
+    for service in state.services.live().filter(|service| cron_of(service).is_some()) {
+        let stored = state.services.statuses.get(&service.id);
+        let mut status = stored.map(|stored| ServiceStatus::clone(stored)).unwrap_or_default();
+        status.is_restored = true;
+        writes.set(services::keys::status(&service.id), &status);
+    }
+}
+
+/// Names the services that the restore of `backup` may start again, and the jobs whose runs it skips.
+#[must_use]
+pub fn restore_warnings(backup: &BTreeMap<String, String>) -> Vec<String> {
+    let state = read_state(backup);
+    let warning = |text: &str, applies: &dyn Fn(&Service) -> bool| {
+        let affected = state.services.live().filter(|service| applies(service));
+        let mut names: Vec<&str> = affected.map(|service| service.name.as_str()).collect();
+        names.sort_unstable();
+        (!names.is_empty()).then(|| format!("{text}: {}", names.join(", ")))
+    };
+    let starts = |service: &Service| {
+        let is_single_run = service.current.settings.job.is_some() && cron_of(service).is_none();
+        let is_done = is_single_run
+            && state
+                .services
+                .status(service)
+                .is_some_and(|status| status.phase == Phase::Completed);
+        service.current.settings.replicas != Some(0) && !is_done
+    };
+    let restarted = "these services will run again, even if they were removed or scaled to 0 since the backup";
+    let skipped = "these jobs will not make up the runs that were due since the backup";
+    let warnings = [
+        warning(restarted, &starts),
+        warning(skipped, &|service| cron_of(service).is_some()),
+    ];
+    warnings.into_iter().flatten().collect()
 }

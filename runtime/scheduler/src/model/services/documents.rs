@@ -140,6 +140,12 @@ pub struct ServiceStatus {
     /// The last Unix minute in which a run began or was skipped. The next generation inherits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cron_cursor: Option<u64>,
+    /// The last Unix minute in which a due run was dropped. The next generation inherits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron_missed: Option<u64>,
+    /// Whether this status comes from a backup, so that the runs that seem due may have happened.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 /// How far a deploy is.

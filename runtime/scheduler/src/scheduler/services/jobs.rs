@@ -23,7 +23,7 @@ impl<'a> Rollout<'a> {
     /// Updates a job's status. Returns the slots that get their first task of the run now.
     pub(super) fn advance_job(&mut self, slots: &[Slot<'a>], timers: &mut Timers) -> BTreeSet<SlotId<'a>> {
         if self.state.services.status(self.service).is_none() {
-            self.adopt_schedule();
+            self.adopt_schedule(slots);
         }
         match cron_of(self.service).map(Schedule::parse) {
             Some(Ok(schedule)) => self.follow_schedule(&schedule, slots, timers),
@@ -35,7 +35,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Begins the status of a generation, so that the deploy of a schedule starts nothing.
-    fn adopt_schedule(&mut self) {
+    fn adopt_schedule(&mut self, slots: &[Slot<'a>]) {
         let service = self.service;
         let Some(cron) = cron_of(service) else {
             self.status.cron_run = None;
@@ -43,6 +43,10 @@ impl<'a> Rollout<'a> {
         };
         let earlier = self.state.services.statuses.get(&service.id);
         self.status.has_finished_tasks = earlier.is_some_and(|earlier| is_run_over(service, earlier));
+        self.status.cron_missed = earlier.and_then(|earlier| earlier.cron_missed);
+        // Only a job that its hosts have written back has tasks before it has a status.
+        let has_tasks = slots.iter().any(|slot| !slot.tasks.is_empty());
+        self.status.is_restored = earlier.map_or(has_tasks, |earlier| earlier.is_restored);
         let previous = service.previous.as_ref().and_then(|one| one.settings.job.as_ref());
         if previous.is_some_and(|job| job.cron.as_deref() != Some(cron)) && !service.is_repeat {
             // A new schedule has missed no run.
@@ -53,6 +57,10 @@ impl<'a> Rollout<'a> {
     }
 
     fn follow_schedule(&mut self, schedule: &Schedule, slots: &[Slot<'a>], timers: &mut Timers) {
+        let is_restored = std::mem::take(&mut self.status.is_restored);
+        if is_restored {
+            self.adopt_restored_run(slots);
+        }
         // A slot that finds no host or keeps failing must not block all further runs.
         let retries = self
             .unfinished_tasks(slots)
@@ -62,15 +70,32 @@ impl<'a> Rollout<'a> {
         let now_ms = unix_millis(self.wall_clock);
         let (now, deployed) = (now_ms / MINUTE_MS, unix_millis(self.service.updated) / MINUTE_MS);
         let due = schedule.next_after(self.status.cron_cursor.unwrap_or(deployed));
-        if due.is_some_and(|due| due <= now) {
+        if let Some(due) = due.filter(|due| *due <= now) {
             self.status.cron_cursor = Some(now);
-            if !lasts {
+            let is_skipped = lasts || is_restored;
+            if is_skipped || schedule.next_after(due).is_some_and(|next| next <= now) {
+                self.status.cron_missed = Some(now);
+            }
+            if !is_skipped {
                 self.status.cron_run = Some(now);
                 self.status.has_finished_tasks = false;
             }
         }
         // Each minute, since the wall clock can jump.
         timers.wake_after(MINUTE_MS - now_ms % MINUTE_MS);
+    }
+
+    /// Lets the tasks of the latest known run finish. Its other slots do not start, as they may have done so before.
+    fn adopt_restored_run(&mut self, slots: &[Slot<'a>]) {
+        let active = slots
+            .iter()
+            .flat_map(|slot| &slot.tasks)
+            .filter(|task| !task.is_retired());
+        // The iteration of a task from before the schedule is its generation.
+        let runs = active.filter_map(|task| task.iteration.filter(|run| *run != task.generation));
+        self.status.cron_run = self.status.cron_run.max(runs.max());
+        self.status.cron_cursor = self.status.cron_cursor.max(self.status.cron_run);
+        self.status.has_finished_tasks = self.status.cron_run.is_some();
     }
 
     /// Completes or fails the deploy of a job without a schedule. A failed one may still complete.
