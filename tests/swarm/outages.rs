@@ -38,6 +38,7 @@ fn a_host_that_the_others_cannot_reach_gets_no_container() {
         planned.ok().contains("host1") && !planned.ok().contains("host2"),
         "{planned:?}"
     );
+    assert!(planned.stderr.contains("skipped host host2"), "{planned:?}");
     for name in ["1", "2", "3", "4"].map(|number| format!("web{number}")) {
         run_sleep_container(&docker, &name, "").ok();
         assert_ne!(container_host_index(&docker, &name), 2);

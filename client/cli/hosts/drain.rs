@@ -251,7 +251,12 @@ impl MoveStatusPrinter {
 
 pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Outcome {
     let engine = engine_client(global)?;
-    let moves = engine.moves().await?;
+    let plan = engine.get_value("/berth/moves?skipped=1").await?;
+    // An older host responds with the moves alone.
+    let moves: Vec<MoveRow> = serde_json::from_value(plan.get("moves").unwrap_or(&plan).clone())?;
+    for skipped in plan["skipped"].as_array().into_iter().flatten() {
+        eprint_line(&format!("skipped {}", skipped.as_str().unwrap_or_default()));
+    }
     let rows = engine.placements(None).await?;
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&moves)?)?;

@@ -3,9 +3,11 @@
 mod containers;
 mod deploy;
 pub mod docker;
+mod rebalance;
 mod slots;
 pub mod stacks;
 
 pub use containers::{explain_placement, explain_placements, explain_rejection};
 pub use deploy::plan_deploy;
+pub use rebalance::skipped_by_rebalance;
 pub use slots::{explain_service, explain_slots};

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use axum::extract::{Path, State};
-use berth_scheduler::report::{explain_placements, explain_rejection, explain_service, explain_slots};
+use axum::extract::{Path, Query, State};
+use berth_scheduler::report::{
+    explain_placements, explain_rejection, explain_service, explain_slots, skipped_by_rebalance,
+};
 use berth_scheduler::services::rebalance::{order_move, propose_moves};
 use berth_scheduler::volumes::commands::check_drainable;
 use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_order};
@@ -13,11 +15,12 @@ use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::reasons::Failover;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{ApiResult, InCluster, json_response, parse};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::identity::ca::labelled_access_names;
@@ -179,9 +182,16 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     voters().count() == 0 || 2 * left > voters().count()
 }
 
+#[derive(Debug, Deserialize)]
+pub(super) struct MovesQuery {
+    /// Whether to respond with an object that also says what is left out.
+    #[serde(default)]
+    skipped: BoolQueryParam,
+}
+
 /// Computes which containers and slots a rebalance would move, excluding unreachable hosts. Probes every host directly,
 /// because a host reports a peer as unreachable only after trying to contact it.
-pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
+pub(super) async fn plan_moves(InCluster(joined): InCluster, Query(query): Query<MovesQuery>) -> ApiResult {
     let mut state = joined.store.wait_for_synced_state().await?.state.clone();
     let mut probes = JoinSet::new();
     for host in state.leases.keys().cloned() {
@@ -196,6 +206,9 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     }
     let mut moves = propose_rebalance(&state);
     moves.extend(propose_moves(&state));
+    if query.skipped.0 {
+        return json_response(&json!({ "moves": moves, "skipped": skipped_by_rebalance(&state) }));
+    }
     json_response(&moves)
 }
 

@@ -26,12 +26,7 @@ pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
         .collect();
     let mut movable: BTreeMap<&str, Vec<ColocationGroup<'_>>> = BTreeMap::new();
     for group in colocation_groups(state.containers.iter()) {
-        if group.is_created_on_one_host()
-            && group.fails_over()
-            && group.auto_remove_member().is_none()
-            && group.pin_reason().is_none()
-            && state.is_host_ready(group.current_host())
-        {
+        if reason_to_stay(state, &group).is_none() {
             movable.entry(group.current_host()).or_default().push(group);
         }
     }
@@ -72,6 +67,31 @@ pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
         });
     }
     moves
+}
+
+fn reason_to_stay(state: &State, group: &ColocationGroup<'_>) -> Option<String> {
+    let reason = if !group.is_created_on_one_host() {
+        "it is moving"
+    } else if !state.is_host_ready(group.current_host()) {
+        "its host does not respond"
+    } else if group.fails_over() {
+        return group.pin_reason().or_else(|| group.auto_remove_reason());
+    } else {
+        "it would not fail over"
+    };
+    Some(reason.to_owned())
+}
+
+/// The name of each running container that no rebalance can move now, with the reason.
+pub(crate) fn unmovable_containers(state: &State) -> Vec<(String, String)> {
+    let mut containers = Vec::new();
+    for group in colocation_groups(state.containers.iter()) {
+        if let Some(reason) = reason_to_stay(state, &group) {
+            let running = group.members.iter().filter(|member| member.is_running());
+            containers.extend(running.map(|member| (member.observed.name.clone(), reason.clone())));
+        }
+    }
+    containers
 }
 
 /// Selects the host that a rebalance moves `group` to. Since the move is optional, hosts that would otherwise

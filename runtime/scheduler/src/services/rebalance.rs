@@ -53,6 +53,26 @@ pub fn propose_moves(state: &State) -> Vec<MoveRow> {
     moves
 }
 
+/// The name of each replica that no rebalance can move now, with the reason.
+pub(crate) fn unmovable_slots(state: &State) -> Vec<(String, String)> {
+    let unsupported = Feature::ServicesV2.check(state, FEATURE).err();
+    let mut slots = Vec::new();
+    for (id, mut tasks) in state.services.tasks_by_service() {
+        let Some(service) = state.services.all.get(id) else {
+            continue;
+        };
+        tasks.retain(|one| !one.task.is_retired() && one.task.slot != 0 && one.task.iteration.is_none());
+        sort_by_slot(&mut tasks);
+        for slot in tasks.chunk_by(|one, next| one.task.slot == next.task.slot) {
+            let reason = movable_task(state, service, slot).err();
+            if let Some(reason) = reason.or(unsupported.as_ref().map(|error| error.message.as_str())) {
+                slots.push((format!("{}.{}", service.name, slot[0].task.slot), reason.to_owned()));
+            }
+        }
+    }
+    slots
+}
+
 /// Orders the task of the slot `SERVICE_ID.SLOT` to be replaced on the host with the ID `to`.
 ///
 /// # Errors
