@@ -73,10 +73,7 @@ impl Subject {
                 .tasks_where(|task| task.service == *id && task.desired != Desired::Remove),
             Self::Task(id) => state.services.task(id).into_iter().collect(),
         };
-        tasks.retain(|one| {
-            (TaskState::Starting..TaskState::Rejected).contains(&one.state())
-                && state.hosts.contains_key(&one.task.host)
-        });
+        tasks.retain(|one| (TaskState::Starting..TaskState::Rejected).contains(&one.state()));
         tasks.sort_by_key(|one| one.task.created);
         tasks
     }

@@ -83,6 +83,13 @@ impl LineConverter {
         batch
     }
 
+    /// A line of Berth's own on the task's standard error. Unlike an error frame, it does not end the stream.
+    pub(super) fn notice(&self, time: i64, text: &str) -> Vec<u8> {
+        let (line, mut batch) = (format!("{}  berth: {text}\n", clock::render(time)), Vec::new());
+        Self::new(self.format, self.attributes.clone(), false).convert(Stream::Stderr, line.as_bytes(), &mut batch);
+        batch
+    }
+
     /// Prepares for a new stream, which repeats the line that the last one broke off in.
     pub(super) fn discard_partial_line(&mut self) {
         self.frames = FrameDecoder::new();

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::services::{Task, swarm_id};
+use berth_scheduler::services::{Desired, Task, swarm_id};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty};
@@ -55,6 +55,8 @@ pub(super) struct TaskReader {
     task: Arc<Task>,
     tail: Option<u64>,
     lines: LineConverter,
+    /// Whether the client knows that lines are missing since the last stream.
+    has_reported_gap: bool,
 }
 
 impl TaskReader {
@@ -70,12 +72,17 @@ impl TaskReader {
             task: Arc::clone(task),
             tail,
             lines: LineConverter::new(session.format, attributes, has_tty),
+            has_reported_gap: false,
         }
     }
 
     /// Copies the log to its end. The error is a message for the client, which names the host.
     pub(super) async fn run(mut self) -> Result<(), String> {
-        let mut result = self.copy().await;
+        if !self.session.store.snapshot().hosts.contains_key(&self.task.host) {
+            self.report_gap("its host has left the cluster").await;
+            return Ok(());
+        }
+        let mut result = self.copy_or_report().await;
         // A task outlives a partition or a restart of its engine, which both end the stream.
         while self.session.follows
             && !result
@@ -83,10 +90,39 @@ impl TaskReader {
                 .is_err_and(|error| error.kind() == io::ErrorKind::Unsupported)
             && !self.ends_soon().await
         {
-            result = self.copy().await;
+            result = self.copy_or_report().await;
         }
         let view = self.session.store.snapshot();
         result.map_err(|error| format!("host {}: {error}", view.host_name(&self.task.host)))
+    }
+
+    /// A client that follows the log would get the error only when the service is removed.
+    async fn copy_or_report(&mut self) -> io::Result<()> {
+        let result = self.copy().await;
+        if self.session.follows
+            && let Err(error) = &result
+        {
+            let cause = format!(
+                "host {}: {error}",
+                self.session.store.snapshot().host_name(&self.task.host)
+            );
+            self.report_gap(&cause).await;
+        }
+        result
+    }
+
+    async fn report_gap(&mut self, cause: &str) {
+        let view = self.session.store.snapshot();
+        // Docker's client aborts at a line of a task that is being removed.
+        let is_listed = view
+            .services
+            .tasks
+            .get(&self.task.id)
+            .is_some_and(|task| task.desired != Desired::Remove);
+        if is_listed && self.session.stderr && !std::mem::replace(&mut self.has_reported_gap, true) {
+            let text = format!("cannot read this task's log: {cause}");
+            self.session.send(self.lines.notice(now_nanos(), &text)).await;
+        }
     }
 
     /// Waits for one retry interval, unless the task ends or is replaced on a lost host.
@@ -107,6 +143,7 @@ impl TaskReader {
     async fn copy(&mut self) -> io::Result<()> {
         let response = self.open().await?;
         if response.status() == StatusCode::NOT_FOUND {
+            self.report_gap("its container was removed").await;
             return Ok(());
         }
         if !response.status().is_success() {
@@ -120,6 +157,7 @@ impl TaskReader {
         }
         let mut body = response.into_body();
         self.lines.discard_partial_line();
+        self.has_reported_gap = false;
         loop {
             let frame = match timeout(IDLE_TIMEOUT, body.frame()).await {
                 Ok(Some(frame)) => frame.map_err(io::Error::other)?,
