@@ -266,6 +266,13 @@ impl Router {
             .map(|(host, info)| (*host, info.as_ref().map_err(Clone::clone)))
             .collect();
         sum["SystemStatus"] = merge::system_status(&self.store.view.borrow(), &hosts);
+        let skipped = self.skipped_hosts(&responses);
+        if !skipped.is_empty() {
+            let own = sum["Warnings"].as_array().into_iter().flatten().cloned();
+            let all = own.chain(skipped.iter().map(|text| json!(format!("WARNING: {text}"))));
+            sum["Warnings"] = all.collect();
+            sum["BerthSkipped"] = json!(skipped);
+        }
         // The engine makes the same exception to spare docker-compose 1 its warning, but has not seen this header.
         if head
             .header("user-agent")
@@ -276,11 +283,26 @@ impl Router {
         Route::json(&sum)
     }
 
+    /// A warning for each host that a merged response lacks.
+    fn skipped_hosts(&self, responses: &HostResponses) -> Vec<String> {
+        let causes = responses.iter().filter_map(|(host, response)| match response {
+            Ok(response) if response.status.is_success() => None,
+            Ok(response) => Some(format!("{} responds with {}", host.name, response.status)),
+            Err(_) => Some(self.engines.unreachable_message(host)),
+        });
+        let unloaded = self.store.require_synced().err().map(|error| error.to_string());
+        causes
+            .chain(unloaded)
+            .map(|cause| format!("lists and totals are incomplete: {cause}"))
+            .collect()
+    }
+
+    /// Returns the list of each host that responds, and warnings about the others.
     async fn list_on_all_hosts<T>(
         self: &Arc<Self>,
         head: &RequestHead,
         list: impl Fn(&BufferedResponse) -> Vec<T>,
-    ) -> Result<Vec<Vec<T>>, Route> {
+    ) -> Result<(Vec<Vec<T>>, Vec<String>), Route> {
         let responses = self.query_all_hosts(&head.target).await;
         if let Some(error) = local_engine_error(&responses) {
             return Err(error);
@@ -288,12 +310,12 @@ impl Router {
         let lists = responses
             .iter()
             .filter_map(|(_, response)| response.as_ref().ok().map(&list));
-        Ok(lists.collect())
+        Ok((lists.collect(), self.skipped_hosts(&responses)))
     }
 
     pub(super) async fn list_images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut images = match self.list_on_all_hosts(head, parse_list_entries).await {
-            Ok(images) => merge::merge_images(images),
+            Ok((images, _)) => merge::merge_images(images),
             Err(error) => return Ok(error),
         };
         if parse_filters(head).contains_key("dangling") {
@@ -323,7 +345,7 @@ impl Router {
             .list_on_all_hosts(head, parse_list_entries::<Verbatim<NetworkResource>>)
             .await
         {
-            Ok(mut networks) => {
+            Ok((mut networks, _)) => {
                 // Another host may still list an overlay that was just removed.
                 let view = self.store.snapshot();
                 for others in networks.iter_mut().skip(1) {
@@ -344,7 +366,7 @@ impl Router {
     pub(super) async fn list_volumes(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let list = |response: &BufferedResponse| response.json::<VolumeList>().unwrap_or_default().volumes;
         match self.list_on_all_hosts(head, list).await {
-            Ok(mut volumes) => {
+            Ok((mut volumes, skipped)) => {
                 if !parse_filters(head).is_empty() {
                     // In a filtered list, hide remote volumes that share a name with a local one. Passing
                     // that name to `volume rm` would remove the local volume, which may not match the
@@ -356,7 +378,7 @@ impl Router {
                     }
                 }
                 let volumes = merge::dedup_by_field(volumes, |volume| volume.mountpoint.clone());
-                Route::json(&json!({ "Volumes": volumes, "Warnings": null }))
+                Route::json(&json!({ "Volumes": volumes, "Warnings": (!skipped.is_empty()).then_some(&skipped) }))
             }
             Err(error) => Ok(error),
         }
