@@ -16,6 +16,7 @@ mod service_logs;
 mod services;
 mod stacks;
 mod swarm;
+mod swarm_options;
 mod volumes;
 mod web_ui;
 
@@ -55,6 +56,8 @@ impl Api {
             .route("/swarm/join", post(swarm::join))
             .route("/swarm/leave", post(swarm::leave))
             .route("/swarm/update", post(swarm::update))
+            .route("/swarm/unlock", post(swarm::unlock))
+            .route("/swarm/unlockkey", get(swarm::unlock_key))
             .route("/nodes", get(nodes::list))
             .route("/nodes/{host}", get(nodes::inspect).delete(nodes::remove))
             .route("/nodes/{host}/update", post(nodes::update))

@@ -32,7 +32,7 @@ pub use host_network::{desired, keep_used_overlays, max_mtu, stale_overlays};
 pub use overlays::{check_overlays_allowed, create_overlay, is_being_released, remove_overlay};
 pub use prober::Prober;
 pub use service_names::ambiguous_names;
-pub use setting::{change_setting, publish_tunnel};
+pub use setting::{RANGE_PREFIX_LENGTHS, change_setting, publish_tunnel};
 
 const BAD_REQUEST: u16 = 400;
 const FORBIDDEN: u16 = 403;

@@ -106,6 +106,12 @@ pub(super) async fn update(
         .map_err(|_| ClusterError::bad_request("availability must be active, pause or drain"))?;
     let labels = serde_json::from_value::<Option<_>>(spec["Labels"].clone())
         .map_err(|_| ClusterError::bad_request("label names and values must be strings"))?;
+    if spec["Name"]
+        .as_str()
+        .is_some_and(|name| !name.is_empty() && name != row.host.name)
+    {
+        super::swarm::warn_about_ignored(&joined, &["Name of a node"]);
+    }
     let wanted = HostSettings {
         availability,
         labels: labels.unwrap_or_default(),

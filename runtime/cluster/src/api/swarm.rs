@@ -12,9 +12,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::node_filters::{MANAGER, role};
+use super::swarm_options::{address_pool, check_host, check_spec, unsupported};
 use super::{ApiResult, BoolQueryParam, ForceQuery, InCluster, json_response, parse};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::identity::local_host::CA_CERT_FILE;
 use crate::membership::store_flags;
 use crate::state::view::host_port;
 
@@ -29,13 +31,27 @@ impl Cluster {
             .map(|host| json!({ "NodeID": host.id, "Addr": host_port(&host.address, host.port) }))
             .collect();
         let error = joined.store.require_synced().err().map(|error| error.to_string());
+        let mut warnings = store_flags::conflicts(&view);
+        warnings.extend_from_slice(&joined.monitor.ignored_options.borrow());
         Some(json!({
             "NodeID": joined.identity.id, "NodeAddr": joined.identity.local_config().address,
             // A demoted host still serves the whole API.
             "LocalNodeState": "active", "ControlAvailable": true, "Error": error.unwrap_or_default(),
             "Nodes": view.hosts.len(), "Managers": managers.len(), "RemoteManagers": managers,
-            "Cluster": cluster_document(), "Warnings": store_flags::conflicts(&view),
+            "Cluster": cluster_document(), "Warnings": warnings,
         }))
+    }
+}
+
+/// Warns in the log and in `docker info`, since Docker's client prints nothing of these routes' responses.
+pub(super) fn warn_about_ignored(joined: &JoinedHost, options: &[&'static str]) {
+    for option in options {
+        let warning = format!("the swarm option {option} has no effect in Berth");
+        tracing::warn!("{warning}");
+        joined.monitor.ignored_options.send_modify(|all| {
+            all.retain(|known| *known != warning);
+            all.push(warning);
+        });
     }
 }
 
@@ -51,19 +67,26 @@ fn cluster_document() -> Value {
 pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
     let request: Value = parse(&body)?;
     let text = |name: &str| request[name].as_str().unwrap_or_default();
-    if request["AutoLockManagers"] == true {
-        return Err(ClusterError::bad_request("--autolock is not supported"));
+    if request["ForceNewCluster"] == true && cluster.joined().is_some() {
+        let reason = "without a majority, use berth backup --stale and berth restore";
+        return Err(unsupported("--force-new-cluster", reason));
     }
+    check_host(&request)?;
+    let (ignored, pool) = (check_spec(&request["Spec"])?, address_pool(&request)?);
     let network = Option::<NetworkSetting>::deserialize(&request["BerthNetwork"])
         .map_err(|error| ClusterError::bad_request(format!("invalid BerthNetwork: {error}")))?;
     let id = cluster
-        .create_cluster(text("ListenAddr"), text("AdvertiseAddr"), network.as_ref())
+        .create_cluster(text("ListenAddr"), text("AdvertiseAddr"), network.or(pool).as_ref())
         .await?;
+    if let Some(joined) = cluster.joined() {
+        warn_about_ignored(&joined, &ignored);
+    }
     set_availability(&cluster, &request).await?;
     json_response(&id)
 }
 
 pub(super) async fn join(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
+    check_host(&parse(&body)?)?;
     let response = notes_response(Vec::new(), &cluster.join(&parse(&body)?).await?);
     set_availability(&cluster, &parse(&body)?).await?;
     response
@@ -109,9 +132,10 @@ fn notes_response(mut notes: Vec<String>, warnings: &[String]) -> ApiResult {
     json_response(&json!({ "Notes": notes }))
 }
 
-pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
+pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, InCluster(joined): InCluster) -> ApiResult {
     let token = cluster.issue_join_token(false).await?;
     let mut document = cluster_document();
+    document["TLSInfo"] = json!({ "TrustRoot": joined.identity.dir.read(CA_CERT_FILE)? });
     // Every host joins as a manager.
     document["JoinTokens"] = json!({ "Worker": token, "Manager": token });
     json_response(&document)
@@ -122,25 +146,36 @@ pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -
 pub(super) struct UpdateQuery {
     rotate_worker_token: BoolQueryParam,
     rotate_manager_token: BoolQueryParam,
+    #[serde(rename = "rotateManagerUnlockKey")]
+    new_unlock_key: BoolQueryParam,
 }
 
 /// Handles a swarm update. Only join token rotation has an effect.
 pub(super) async fn update(
     State(cluster): State<Arc<Cluster>>,
-    _: InCluster,
+    InCluster(joined): InCluster,
     Query(query): Query<UpdateQuery>,
     body: Bytes,
 ) -> ApiResult {
-    let spec: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let ca = &spec["CAConfig"];
-    if ca["ForceRotate"].as_u64() > Some(0) || ca["SigningCACert"].as_str().is_some_and(|pem| !pem.is_empty()) {
-        let message = "to replace the cluster's CA, run berth up --new-authority on a host";
-        return Err(ClusterError::NotImplemented(message.to_owned()));
+    if query.new_unlock_key.0 {
+        return Err(unsupported("unlock-key --rotate", "a cluster is never locked"));
+    }
+    if !body.is_empty() {
+        warn_about_ignored(&joined, &check_spec(&parse(&body)?)?);
     }
     if query.rotate_worker_token.0 || query.rotate_manager_token.0 {
         cluster.issue_join_token(true).await?;
     }
     json_response(&())
+}
+
+pub(super) async fn unlock(_: InCluster) -> ApiResult {
+    Err(ClusterError::Conflict("swarm is not locked".to_owned()))
+}
+
+/// Responds like a swarm without `--autolock`.
+pub(super) async fn unlock_key(_: InCluster) -> ApiResult {
+    json_response(&json!({ "UnlockKey": "" }))
 }
 
 pub(super) async fn rotate_ca(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {

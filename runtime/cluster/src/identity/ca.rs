@@ -20,7 +20,7 @@ pub(crate) const TLS_SERVER_NAME: &str = "host.berth.internal";
 /// Certificates are backdated by this much to tolerate clock skew.
 const CERT_BACKDATE: Duration = Duration::from_secs(3600);
 /// Validity of a host certificate, and how long before expiry it is renewed.
-const HOST_CERT_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
+pub(crate) const HOST_CERT_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
 pub(crate) const HOST_CERT_RENEW_BEFORE: Duration = Duration::from_secs(10 * 86_400);
 /// Validity of the CA certificate, and how long before expiry it is renewed.
 const CA_CERT_VALIDITY: Duration = Duration::from_secs(3650 * 86_400);

@@ -58,6 +58,8 @@ pub(crate) struct Monitor {
     pub(crate) durations: watch::Sender<[MoveDurations; 2]>,
     /// Since when the store rejects this host's status. With full disks it still renews leases.
     pub(crate) rejected_since: watch::Sender<Option<Instant>>,
+    /// Warnings about the options that this process has ignored, for `docker info`.
+    pub(crate) ignored_options: watch::Sender<Vec<String>>,
     /// The latest moves to this host.
     moves: watch::Sender<Vec<CompletedMove>>,
 }
@@ -125,6 +127,7 @@ impl Monitor {
             metrics_address,
             durations: watch::Sender::default(),
             moves: watch::Sender::default(),
+            ignored_options: watch::Sender::default(),
             rejected_since: watch::Sender::default(),
         }
     }

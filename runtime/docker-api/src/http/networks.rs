@@ -47,11 +47,43 @@ pub(crate) async fn route(
 async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     let id = super::create::assigned_id(params)?;
     let request: NetworkCreate = body::read_json(request).await?;
+    // A network that moves between hosts has an ID, and must not fail for an option that it already has.
+    let warning = if id.is_none() {
+        check_ignored_options(&request)?
+    } else {
+        String::new()
+    };
     let created = NetworkCreated {
         id: api.engine.networks().create_with_id(id, request).await?,
-        warning: String::new(),
+        warning,
     };
     json(StatusCode::CREATED, &created)
+}
+
+/// Refuses Docker's options that would change addresses, and returns a warning about others that no driver reads.
+fn check_ignored_options(request: &NetworkCreate) -> Result<String, Failure> {
+    let source_addresses = ["com.docker.network.host_ipv4", "com.docker.network.host_ipv6"];
+    if let Some(option) = source_addresses
+        .into_iter()
+        .find(|name| request.options.contains_key(*name))
+    {
+        return Err(Failure::Unsupported(option));
+    }
+    let is_ignored = |name: &&str| match name.strip_prefix("com.docker.network.") {
+        Some(rest) => rest != "driver.mtu" && !rest.starts_with("bridge."),
+        None => *name == "dsr" || *name == "encrypted" && request.driver != "overlay",
+    };
+    let ignored: Vec<&str> = request.options.keys().map(String::as_str).filter(is_ignored).collect();
+    if ignored.is_empty() {
+        return Ok(String::new());
+    }
+    let warning = format!(
+        "network {:?}: these options have no effect: {}",
+        request.name,
+        ignored.join(", ")
+    );
+    tracing::warn!("{warning}");
+    Ok(warning)
 }
 
 async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {

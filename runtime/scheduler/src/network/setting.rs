@@ -13,7 +13,7 @@ use crate::model::services::error;
 use crate::model::{State, TransactionBuilder, keys};
 
 /// Prefix lengths of a range. A /16 still gives each host a /25; longer ones are refused.
-const RANGE_PREFIX_LENGTHS: RangeInclusive<u8> = 8..=16;
+pub const RANGE_PREFIX_LENGTHS: RangeInclusive<u8> = 8..=16;
 /// Shorter routes, such as a VPN's 0.0.0.0/1, stand in for the default route and occupy nothing.
 const MIN_ROUTE_PREFIX_LEN: u8 = 8;
 

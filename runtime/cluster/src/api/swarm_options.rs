@@ -1,0 +1,141 @@
+//! The options of `docker swarm init`, `join`, `update` and `ca`. One that Berth lacks is refused if it concerns
+//! security, addresses or ports, and otherwise gets a warning.
+
+use std::time::Duration;
+
+use berth_scheduler::network::RANGE_PREFIX_LENGTHS;
+use berth_wire::cluster::Availability;
+use berth_wire::network::{Cidr, NEW_CLUSTER_MODE, NetworkSetting};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::error::ClusterError;
+use crate::identity::ca::HOST_CERT_VALIDITY;
+use crate::membership::join::DEFAULT_CLUSTER_PORT;
+
+const NO_AUTOLOCK: &str = "a host keeps its keys on its disk, so encrypt that";
+const OWN_CA: &str = "the cluster has its own CA; to replace it, run berth up --new-authority on a host";
+
+/// The path in a spec, the option's name, and why it is refused.
+const REFUSED: [(&str, &str, &str); 5] = [
+    ("/EncryptionConfig/AutoLockManagers", "--autolock", NO_AUTOLOCK),
+    ("/CAConfig/ExternalCAs", "--external-ca", OWN_CA),
+    ("/CAConfig/SigningCACert", "--ca-cert", OWN_CA),
+    ("/CAConfig/SigningCAKey", "--ca-key", OWN_CA),
+    // A rotation locks out the hosts that are down, and Docker's client could not name them.
+    ("/CAConfig/ForceRotate", "ca --rotate", OWN_CA),
+];
+
+/// The path in a spec, the option's name, and Swarm's default, which clients may send unasked.
+const IGNORED: [(&str, &str, u64); 10] = [
+    ("/Orchestration/TaskHistoryRetentionLimit", "--task-history-limit", 5),
+    ("/Dispatcher/HeartbeatPeriod", "--dispatcher-heartbeat", 5_000_000_000),
+    ("/CAConfig/NodeCertExpiry", "--cert-expiry", 90 * 86_400_000_000_000),
+    ("/Raft/SnapshotInterval", "--snapshot-interval", 10_000),
+    ("/Raft/KeepOldSnapshots", "--max-snapshots", 0),
+    ("/Raft/LogEntriesForSlowFollowers", "LogEntriesForSlowFollowers", 500),
+    ("/Raft/ElectionTick", "ElectionTick", 10),
+    ("/Raft/HeartbeatTick", "HeartbeatTick", 1),
+    ("/TaskDefaults/LogDriver", "TaskDefaults.LogDriver", 0),
+    ("/Labels", "Labels", 0),
+];
+
+pub(super) fn unsupported(option: &str, reason: &str) -> ClusterError {
+    ClusterError::NotImplemented(format!("{option} is not supported: {reason}"))
+}
+
+/// Whether a value differs from the zero value that Go sends for an unused option.
+fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Bool(flag) => *flag,
+        Value::Number(number) => number.as_u64() != Some(0),
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+    }
+}
+
+/// Checks a swarm's spec, and returns the names of the options that have no effect.
+pub(super) fn check_spec(spec: &Value) -> Result<Vec<&'static str>, ClusterError> {
+    let get = |path: &str| spec.pointer(path).filter(|value| is_set(value));
+    if let Some((_, option, reason)) = REFUSED.iter().find(|(path, ..)| get(path).is_some()) {
+        return Err(unsupported(option, reason));
+    }
+    let expiry = get("/CAConfig/NodeCertExpiry").and_then(Value::as_u64);
+    if expiry.is_some_and(|nanos| Duration::from_nanos(nanos) < HOST_CERT_VALIDITY) {
+        let option = format!("--cert-expiry below {}h", HOST_CERT_VALIDITY.as_secs() / 3600);
+        return Err(unsupported(&option, "host certificates are valid for that long"));
+    }
+    let ignored = IGNORED
+        .iter()
+        .filter(|(path, _, default)| get(path).is_some_and(|value| *value != *default));
+    let mut names: Vec<_> = ignored.map(|(_, name, _)| *name).collect();
+    names.extend(get("/Name").filter(|name| **name != "default").map(|_| "Name"));
+    // Only here does 0 differ from no value.
+    names.extend((spec["Orchestration"]["TaskHistoryRetentionLimit"] == 0).then_some("--task-history-limit"));
+    Ok(names)
+}
+
+/// Splits `HOST[:PORT]`. An IPv6 address has a port only in brackets.
+fn split_port(address: &str) -> (&str, Option<u16>) {
+    let split = address
+        .rsplit_once(':')
+        .filter(|(host, _)| !host.contains(':') || host.ends_with(']'));
+    let (host, port) = split.unwrap_or((address, ""));
+    (host.trim_matches(['[', ']']), port.parse().ok())
+}
+
+/// Checks the options of `init` or `join` that concern the host itself.
+pub(super) fn check_host(request: &Value) -> Result<(), ClusterError> {
+    if is_set(&request["AutoLockManagers"]) {
+        return Err(ClusterError::bad_request(format!(
+            "--autolock is not supported: {NO_AUTOLOCK}"
+        )));
+    }
+    if is_set(&request["Availability"]) && Availability::deserialize(&request["Availability"]).is_err() {
+        return Err(ClusterError::bad_request("availability must be active, pause or drain"));
+    }
+    let [listen, advertised] =
+        ["ListenAddr", "AdvertiseAddr"].map(|name| split_port(request[name].as_str().unwrap_or_default()));
+    let address = if advertised.0.is_empty() {
+        listen.0
+    } else {
+        advertised.0
+    };
+    if is_set(&request["DataPathAddr"]) && request["DataPathAddr"] != address {
+        return Err(unsupported(
+            "--data-path-addr",
+            "all traffic between hosts uses --advertise-addr",
+        ));
+    }
+    let port = advertised.1.or(listen.1).unwrap_or(DEFAULT_CLUSTER_PORT);
+    if is_set(&request["DataPathPort"]) && request["DataPathPort"] != port {
+        let reason = format!("the cluster network uses the port of --listen-addr, here {port}/udp");
+        return Err(unsupported("--data-path-port", &reason));
+    }
+    Ok(())
+}
+
+/// The cluster network that `--default-addr-pool` asks for.
+pub(super) fn address_pool(request: &Value) -> Result<Option<NetworkSetting>, ClusterError> {
+    // Docker's client sends 24 unasked.
+    if !matches!(request["SubnetSize"].as_u64(), None | Some(0 | 22 | 24)) {
+        let reason = "an overlay gets a /22, unless it is created with --subnet";
+        return Err(unsupported("--default-addr-pool-mask-length", reason));
+    }
+    let pools = &request["DefaultAddrPool"];
+    if !is_set(pools) {
+        return Ok(None);
+    }
+    let range = pools[0].as_str().and_then(|text| text.parse::<Cidr>().ok());
+    let range = range.filter(|range| pools[1].is_null() && RANGE_PREFIX_LENGTHS.contains(&range.prefix_len));
+    if range.is_none() {
+        let reason = "it must be one IPv4 range with a prefix length from 8 to 16";
+        return Err(unsupported(&format!("--default-addr-pool {pools}"), reason));
+    }
+    Ok(Some(NetworkSetting {
+        mode: NEW_CLUSTER_MODE,
+        range,
+    }))
+}
