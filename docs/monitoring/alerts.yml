@@ -74,6 +74,59 @@ groups:
         annotations:
           summary: 'Container {{ $labels.name }} on {{ $labels.instance }} keeps restarting.'
 
+      - alert: BerthServiceReplicasMissing
+        expr: >-
+          max by (job, service) (berth_service_replicas_missing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Service {{ $labels.service }} lacks replicas: {{ $value }}. See berth why {{ $labels.service }}.'
+
+      - alert: BerthServiceDown
+        expr: >-
+          max by (job, service) (berth_service_replicas_missing) > 0
+          and max by (job, service) (berth_service_replicas_running) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Service {{ $labels.service }} has no healthy replica. See berth why {{ $labels.service }}.'
+
+      - alert: BerthServiceCrashLooping
+        expr: >-
+          max by (job, service) (berth_service_recent_failures) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: 'Tasks of {{ $labels.service }} keep failing. See docker service ps --no-trunc {{ $labels.service }}.'
+
+      - alert: BerthDeployFailed
+        expr: >-
+          max by (job, service) (berth_service_deploy_failed) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'The last deploy of {{ $labels.service }} has failed. See docker service ps --no-trunc {{ $labels.service }}.'
+
+      - alert: BerthJobFailed
+        expr: >-
+          max by (job, service) (berth_job_failed) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'Job {{ $labels.service }} has failed. See docker service logs {{ $labels.service }}.'
+
+      - alert: BerthJobWaiting
+        expr: >-
+          max by (job, service) (berth_job_tasks_waiting) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Job {{ $labels.service }} cannot start. See berth why {{ $labels.service }}.'
+
+      - alert: BerthJobMissed
+        expr: >-
+          time() - (max by (job, service) (berth_job_last_missed_seconds) > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: 'Job {{ $labels.service }} has skipped a scheduled run within the last hour.'
+
       - alert: BerthDiskFull
         expr: >-
           berth:disk_free_bytes < clamp_min(berth:disk_size_bytes / 20, 256 * 2^20)

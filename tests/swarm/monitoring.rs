@@ -6,6 +6,7 @@ use std::process::Command;
 use berth_harness::{Hosts, Process, Scratch, eventually, need_root, request};
 use serde_json::Value;
 
+use crate::services::fixture::run_line;
 use crate::{
     TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_berth_why_contains, expect_voters,
     run_sleep_container, schedule_only_on, store_request,
@@ -63,6 +64,28 @@ fn expect_series_of_dashboard_and_rules(hosts: &Hosts) {
     }
 }
 
+/// Creates a service and a job, which have their metrics without running a task.
+fn create_idle_services(hosts: &Hosts) {
+    for flags in [
+        "idle --replicas 0",
+        "rare --mode replicated-job -l 'berth.cron=0 0 29 feb *'",
+    ] {
+        let line = format!("service create -d --no-resolve-image --name {flags} app true");
+        run_line(&cluster_docker_cli(hosts, 0), &line).ok();
+    }
+}
+
+#[test]
+fn rules_alert_on_problems_of_services_and_jobs() {
+    let scratch = Scratch::new();
+    std::fs::write(scratch.join("alerts.yml"), RULES).unwrap();
+    std::fs::write(scratch.join("test.yml"), include_str!("service_alerts.yml")).unwrap();
+    let mut command = Command::new("promtool");
+    command.current_dir(scratch.path()).args(["test", "rules", "test.yml"]);
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
 #[test]
 fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
     need_root();
@@ -71,6 +94,7 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
     hosts.join_all();
     let _prometheus = start_prometheus(&hosts, &scratch);
     expect_voters(&hosts, 3);
+    create_idle_services(&hosts);
     let (docker, lost) = (cluster_docker_cli(&hosts, 0), 1);
     let id = schedule_only_on(&hosts, lost, || {
         run_sleep_container(

@@ -9,7 +9,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use berth_scheduler::services::constraints::count_slots;
+use berth_scheduler::report::metrics::gauges_by_service;
 use berth_wire::cluster::Availability;
 use berth_wire::prometheus::{CONTENT_TYPE, Page};
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use super::overview::{HostOverview, Overview};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::local_host::CA_CERT_FILE;
+use crate::identity::machine::now_nanos;
 use crate::membership::monitor::{FIRST_BUCKET_MICROS, disk_space};
 use crate::state::view::{View, host_port};
 use crate::transport::http::send_request;
@@ -223,29 +224,17 @@ fn write_containers(overview: &Overview, page: &mut Page) {
 }
 
 fn write_services(view: &View, page: &mut Page) {
-    let mut tasks = view.services.tasks_by_service();
-    let mut counts = Vec::new();
-    // A job that has finished would seem to lack its replicas.
-    for service in view
-        .services
-        .live()
-        .filter(|service| service.current.settings.job.is_none())
-    {
-        let tasks = tasks.remove(service.id.as_str()).unwrap_or_default();
-        counts.push(([("service", service.name.as_str())], count_slots(view, service, &tasks)));
+    let mut families = BTreeMap::<_, Vec<_>>::new();
+    for (service, gauges) in gauges_by_service(view, now_nanos()) {
+        for (name, help, value) in gauges {
+            families.entry((name, help)).or_default().push((service, value));
+        }
     }
-    if counts.is_empty() {
-        return;
-    }
-    let name = "berth_service_replicas_desired";
-    page.head("gauge", name, "Replicas that a service should have.");
-    for (labels, slots) in &counts {
-        page.sample(name, labels, slots.desired);
-    }
-    let name = "berth_service_replicas_running";
-    page.head("gauge", name, "Replicas of a service that run and are healthy.");
-    for (labels, slots) in &counts {
-        page.sample(name, labels, slots.running);
+    for ((name, help), samples) in families {
+        page.head("gauge", name, help);
+        for (service, value) in samples {
+            page.sample(name, &[("service", service)], value);
+        }
     }
 }
 

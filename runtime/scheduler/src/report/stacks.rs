@@ -141,7 +141,7 @@ fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>
 }
 
 /// The slots whose task of the current revision has succeeded and gets no restart.
-fn count_finished_slots(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> usize {
+pub(super) fn count_finished_slots(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> usize {
     let current = tasks
         .iter()
         .filter(|one| !one.task.is_retired() && one.task.revision == service.current.revision);

@@ -1,0 +1,109 @@
+//! The gauges of services and jobs, on which the alert rules rest.
+
+use super::docker::{failure_message, job_failure};
+use super::stacks::count_finished_slots;
+use crate::model::{State, Stored};
+use crate::services::constraints::{SlotId, count_slots, sort_by_slot};
+use crate::services::jobs::job_progress;
+use crate::services::waiting::wait_reason;
+use crate::services::{Service, TaskRef, TaskState};
+
+/// Older failures are no sign of a crash loop. This covers several of the longest restart delays.
+const FAILURE_WINDOW_NANOS: i64 = 600_000_000_000;
+/// A job counts as failed while a slot needs more retries, since its policy may never give up.
+const MAX_TOLERATED_RETRIES: u64 = 2;
+
+/// A gauge's name, help text and value.
+pub type Gauge = (&'static str, &'static str, u64);
+
+/// The gauges of each service and job, with its name. `now` is in Unix nanoseconds.
+#[must_use]
+pub fn gauges_by_service(state: &State, now: i64) -> Vec<(&str, Vec<Gauge>)> {
+    let mut by_service = state.services.tasks_by_service();
+    let all = state.services.live().map(|service| {
+        let mut tasks = by_service.remove(service.id.as_str()).unwrap_or_default();
+        sort_by_slot(&mut tasks);
+        let mut gauges = match service.current.settings.job {
+            Some(_) => job_gauges(state, service, &tasks),
+            None => replica_gauges(state, service, &tasks),
+        };
+        let help = "The most tasks of one slot that have failed within ten minutes.";
+        gauges.push(("berth_service_recent_failures", help, recent_failures(&tasks, now)));
+        (service.name.as_str(), gauges)
+    });
+    all.collect()
+}
+
+/// `tasks` must be sorted by slot.
+fn recent_failures(tasks: &[TaskRef<'_>], now: i64) -> u64 {
+    let slots = tasks.chunk_by(|one, next| SlotId::of(one.task) == SlotId::of(next.task));
+    let counts = slots.map(|slot| {
+        let failed = slot
+            .iter()
+            .filter_map(|one| one.report)
+            .filter(|report| report.state >= TaskState::Failed);
+        failed
+            .filter(|report| now.saturating_sub(report.time) < FAILURE_WINDOW_NANOS)
+            .count()
+    });
+    counts.max().unwrap_or(0) as u64
+}
+
+fn replica_gauges(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Vec<Gauge> {
+    let slots = count_slots(state, service, tasks);
+    let missing = slots
+        .desired
+        .saturating_sub(slots.running + count_finished_slots(state, service, tasks));
+    let has_failed = failure_message(service, state.services.status(service)).is_some();
+    vec![
+        (
+            "berth_service_replicas_desired",
+            "Replicas that a service should have.",
+            slots.desired as u64,
+        ),
+        (
+            "berth_service_replicas_running",
+            "Replicas of a service that run and are healthy.",
+            slots.running as u64,
+        ),
+        (
+            "berth_service_replicas_missing",
+            "Replicas that neither run nor have finished with success.",
+            missing as u64,
+        ),
+        (
+            "berth_service_deploy_failed",
+            "Whether the last deploy has failed or was rolled back automatically.",
+            u64::from(has_failed),
+        ),
+    ]
+}
+
+fn job_gauges(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> Vec<Gauge> {
+    let unfinished = || {
+        tasks
+            .iter()
+            .filter(|one| !one.task.is_retired() && one.state() != TaskState::Complete)
+    };
+    let has_failed = job_failure(state, service, &job_progress(state, service, tasks)).is_some()
+        || unfinished().any(|one| one.task.attempts > MAX_TOLERATED_RETRIES);
+    let waiting = unfinished().filter(|one| !wait_reason(state, **one).is_empty()).count();
+    let missed = state
+        .services
+        .statuses
+        .get(&service.id)
+        .and_then(|status| status.cron_missed);
+    vec![
+        (
+            "berth_job_failed",
+            "Whether the last run has failed or keeps failing.",
+            u64::from(has_failed),
+        ),
+        ("berth_job_tasks_waiting", "Tasks that wait for a host.", waiting as u64),
+        (
+            "berth_job_last_missed_seconds",
+            "When a scheduled run was last dropped, in Unix seconds; 0 if never.",
+            missed.unwrap_or(0).saturating_mul(60),
+        ),
+    ]
+}

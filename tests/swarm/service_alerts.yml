@@ -1,0 +1,35 @@
+# Input for `promtool test rules`: the alerts of services fire once for a lasting problem, and end with it.
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'berth_service_replicas_missing{instance="a", service="short"}', values: 1x9 0x70}
+      - {series: 'berth_service_replicas_running{instance="a", service="short"}', values: 2x80}
+      - {series: 'berth_service_replicas_missing{instance="a", service="down"}', values: 1x9 0x70}
+      - {series: 'berth_service_replicas_running{instance="a", service="down"}', values: 0x9 1x70}
+      - {series: 'berth_service_replicas_missing{instance="a", service="updated"}', values: 0x6 1 1 0x70}
+      - {series: 'berth_service_replicas_missing{instance="a", service="idle"}', values: 0x80}
+      - {series: 'berth_service_replicas_running{instance="a", service="idle"}', values: 0x80}
+      - {series: 'berth_service_recent_failures{instance="a", service="loop"}', values: 0 1 2 3x6 0x70}
+      - {series: 'berth_service_recent_failures{instance="a", service="updated"}', values: 2x80}
+      - {series: 'berth_service_deploy_failed{instance="a", service="bad"}', values: 0 1x8 0x70}
+      - {series: 'berth_job_failed{instance="a", service="broken"}', values: 0 1x8 0x70}
+      - {series: 'berth_job_tasks_waiting{instance="a", service="stuck"}', values: 1x9 0x70}
+      - {series: 'berth_job_last_missed_seconds{instance="a", service="slow"}', values: 0 60x80}
+      - {series: 'berth_job_last_missed_seconds{instance="a", service="punctual"}', values: 0x80}
+      - {series: 'berth_service_replicas_missing{instance="b", service="short"}', values: 1x9 0x70}
+    promql_expr_test:
+      - expr: count by (alertname, service) (ALERTS{alertstate="firing", service!=""})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="BerthServiceReplicasMissing", service="down"}', value: 1}
+          - {labels: '{alertname="BerthServiceReplicasMissing", service="short"}', value: 1}
+          - {labels: '{alertname="BerthServiceDown", service="down"}', value: 1}
+          - {labels: '{alertname="BerthServiceCrashLooping", service="loop"}', value: 1}
+          - {labels: '{alertname="BerthDeployFailed", service="bad"}', value: 1}
+          - {labels: '{alertname="BerthJobFailed", service="broken"}', value: 1}
+          - {labels: '{alertname="BerthJobWaiting", service="stuck"}', value: 1}
+          - {labels: '{alertname="BerthJobMissed", service="slow"}', value: 1}
+      - expr: count by (alertname, service) (ALERTS{alertstate="firing", service!=""})
+        eval_time: 65m
+        exp_samples: []
