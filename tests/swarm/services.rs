@@ -11,6 +11,7 @@ mod names;
 mod placement;
 mod secrets;
 mod stacks;
+mod status;
 pub(crate) mod updates;
 mod versions;
 mod writers;

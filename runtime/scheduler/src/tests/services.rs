@@ -6,6 +6,7 @@ mod offline;
 mod placement;
 mod rebalance;
 mod redeploys;
+mod status;
 mod volume_moves;
 mod volumes;
 mod writers;
