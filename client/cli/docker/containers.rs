@@ -45,6 +45,19 @@ pub(crate) fn engine_client(global: &GlobalFlags) -> Result<EngineClient, Failur
     Ok(EngineClient::new(endpoint).with_tls(tls))
 }
 
+/// Names the hosts that a list from the cluster socket lacks. Most of Docker's lists have no field for that.
+pub(super) async fn warn_about_skipped_hosts(global: &GlobalFlags) -> Result<(), Failure> {
+    let engine = engine_client(global)?;
+    if matches!(engine.endpoint(), Endpoint::Unix(path) if !path.ends_with(berth_wire::cluster::SOCKET)) {
+        return Ok(());
+    }
+    let info = engine.get_value("/info").await.unwrap_or_default();
+    for warning in info["BerthSkipped"].as_array().into_iter().flatten() {
+        crate::terminal::eprint_line(warning.as_str().unwrap_or_default());
+    }
+    Ok(())
+}
+
 pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
     let options = ListOptions {
         all: args.all,

@@ -222,6 +222,7 @@ async fn create_volume(global: &GlobalFlags, args: VolumeCreateArgs) -> Outcome 
 
 async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
     let mut rows = engine_client(global)?.volumes(&parse_filters(&args.filter)?).await?;
+    super::containers::warn_about_skipped_hosts(global).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     if let Some(template) = &args.template {
         let fields = rows
@@ -266,6 +267,7 @@ async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcom
 
 async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
     let mut rows = engine_client(global)?.networks(&parse_filters(&args.filter)?).await?;
+    super::containers::warn_about_skipped_hosts(global).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     let width = column_width_mode(args.no_trunc);
     if let Some(template) = &args.template {
@@ -303,6 +305,7 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
 
 async fn disk_usage(global: &GlobalFlags) -> Outcome {
     let usage = engine_client(global)?.disk_usage().await?;
+    super::containers::warn_about_skipped_hosts(global).await?;
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&usage)?)?;
         return Ok(0);

@@ -21,6 +21,7 @@ pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
     let mut filters = crate::docker::containers::parse_filters(&args.filter)?;
     filters.extend(args.reference.map(|reference| ("reference".to_owned(), reference)));
     let rows = engine_client(global)?.images(&filters).await?;
+    super::containers::warn_about_skipped_hosts(global).await?;
     let width = column_width_mode(args.no_trunc);
     if let Some(format) = &args.template {
         let shown = rows

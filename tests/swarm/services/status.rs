@@ -123,4 +123,13 @@ fn logs_lists_and_restores_name_what_they_skip_or_start() {
         |text| text.contains("cannot read this task's log: host host2"),
     );
     assert_prints(&docker.run(&["info"]), 0, &["incomplete: host2"]);
+    let listed = cluster
+        .hosts()
+        .command(0, "cluster.sock", &["volume", "ls"])
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&listed.stderr).contains("incomplete: host2"),
+        "{listed:?}"
+    );
 }
