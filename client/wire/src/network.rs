@@ -481,6 +481,8 @@ pub trait ClusterNetwork: Debug + Send + Sync {
     fn refresh(&self) -> NetworkFuture<'_, ()>;
     /// Returns the container's address in an overlay, and allocates one if it has none.
     fn claim(&self, request: ClaimRequest) -> NetworkFuture<'_, Ipv4Addr>;
+    /// The addresses at which hosts may still expect a task of this host, each with its container ID.
+    fn held_addresses(&self) -> SharedMap<Ipv4Addr, String>;
     /// Replaces a container's attachments, without blocking. An empty list gives them all up.
     fn set_attachments(&self, container: &str, attachments: Vec<LocalAttachment>);
     /// Waits up to 500 ms until the container's attachments are stored and that view is applied.

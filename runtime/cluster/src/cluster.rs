@@ -406,6 +406,9 @@ impl Cluster {
             Arc::clone(&joined.transport),
         ));
         agents.spawn(Arc::clone(&joined.network).run());
+        agents.spawn(agent::tasks::endpoints::expire_held_addresses(Arc::clone(
+            &joined.agent,
+        )));
         agents.spawn(network::watch_removal(Arc::clone(joined)));
         agents.spawn(ca_rotation::watch_ca_mismatch(Arc::clone(joined)));
         agents.spawn(maintenance::run(self.this.clone(), Arc::clone(joined)));
@@ -535,6 +538,7 @@ impl Cluster {
                 Arc::clone(&identity),
                 Arc::clone(&store),
                 Arc::clone(&self.local_network),
+                agent.tasks.endpoints.subscribe(),
             )),
             cached_hosts: tokio::sync::Mutex::default(),
             access: watch::Sender::default(),

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::network::TunnelDocument;
+use berth_scheduler::services::own_endpoints::OwnEndpoints;
 use berth_scheduler::{Feature, State};
 use berth_wire::network::{HostNetwork, Mode};
 use berth_wire::prometheus::Page;
@@ -53,6 +54,7 @@ pub(crate) struct NetworkAgent {
     identity: Arc<Identity>,
     store: Arc<ClusterStore>,
     local: Arc<LocalNetwork>,
+    endpoints: watch::Receiver<OwnEndpoints>,
     /// Counts the requests for a pass of the apply loop.
     requests: watch::Sender<u64>,
     applied: watch::Sender<Applied>,
@@ -76,11 +78,17 @@ fn lists_as_reachable(state: &State, from: &str, to: &str) -> bool {
 }
 
 impl NetworkAgent {
-    pub(crate) fn new(identity: Arc<Identity>, store: Arc<ClusterStore>, local: Arc<LocalNetwork>) -> Self {
+    pub(crate) fn new(
+        identity: Arc<Identity>,
+        store: Arc<ClusterStore>,
+        local: Arc<LocalNetwork>,
+        endpoints: watch::Receiver<OwnEndpoints>,
+    ) -> Self {
         Self {
             identity,
             store,
             local,
+            endpoints,
             requests: watch::Sender::default(),
             applied: watch::Sender::default(),
             health: watch::Sender::default(),

@@ -71,6 +71,16 @@ impl Pool {
         Some(Ipv4Addr::from(found))
     }
 
+    /// Like [`Self::allocate`], but takes an address that `is_avoided` only if no other is free.
+    pub fn allocate_avoiding(&mut self, is_avoided: impl Fn(Ipv4Addr) -> bool) -> Option<Ipv4Addr> {
+        let (first, last) = self.dynamic_range?;
+        let preferred = (self.next.max(first)..=last)
+            .chain(first..=last)
+            .find(|address| !self.taken.contains(address) && !is_avoided(Ipv4Addr::from(*address)));
+        self.next = preferred.unwrap_or(self.next);
+        self.allocate()
+    }
+
     /// Reserves a specific address, for example that of a container already running. Returns whether it was free.
     pub fn reserve(&mut self, address: Ipv4Addr) -> bool {
         let address = u32::from(address);

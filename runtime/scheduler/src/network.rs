@@ -25,7 +25,7 @@ mod setting;
 pub use crate::model::network::{Attachments, Balancer, BalancerTask, Claim, NetworkState, TunnelDocument};
 pub use address_tables::AddressTables;
 pub(crate) use claims::claim_virtual_address;
-pub use claims::{claim, is_settled, reconcile_claims};
+pub use claims::{claim, claim_avoiding, is_settled, reconcile_claims};
 pub(crate) use cleanup::{correct_restored_claims, delete_orphans};
 pub(crate) use host_network::usable_tunnels;
 pub use host_network::{desired, keep_used_overlays, max_mtu, stale_overlays};

@@ -17,6 +17,7 @@ pub mod guard;
 pub mod jobs;
 pub mod names;
 pub mod offline;
+pub mod own_endpoints;
 pub mod parse;
 pub mod rebalance;
 pub mod render;

@@ -3,6 +3,7 @@
 
 mod commands;
 mod drain;
+pub(crate) mod endpoints;
 mod observer;
 mod offline;
 mod records;
@@ -36,6 +37,7 @@ use registration::AwaitedRegistrations;
 pub(crate) struct Tasks {
     records: TaskRecords,
     services: ServiceRecords,
+    pub(crate) endpoints: endpoints::EndpointRecords,
     files: TaskFiles,
     /// [`View::reloads`] of the last pass, if that found nothing to write back or report; otherwise 0.
     written_back_at: AtomicU64,
@@ -46,6 +48,7 @@ impl Tasks {
         Ok(Self {
             records: TaskRecords::open(dir)?,
             services: ServiceRecords::open(dir)?,
+            endpoints: endpoints::EndpointRecords::open(dir),
             files,
             written_back_at: AtomicU64::default(),
         })
@@ -141,6 +144,7 @@ async fn reconcile(
             return false;
         }
     };
+    agent.tasks.endpoints.observe(view, &local).await;
     offline.track(agent, view, &local);
     awaited.hold_back(view, &mut local);
     let (own, tasks) = (agent.identity.as_agent(), &agent.tasks);

@@ -8,6 +8,7 @@ use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::docker::NetworkCreate;
 use berth_wire::network::{
     ClaimRequest, ClusterNetwork, EngineNetwork, LocalAttachment, NEW_CLUSTER_MODE, NetworkFuture, NetworkSetting,
+    SharedMap,
 };
 use tokio::time::timeout;
 
@@ -143,6 +144,12 @@ impl ClusterNetwork for Cluster {
 
     fn claim(&self, request: ClaimRequest) -> NetworkFuture<'_, Ipv4Addr> {
         Box::pin(async move { Ok(self.network_agent()?.claim(&request).await?) })
+    }
+
+    fn held_addresses(&self) -> SharedMap<Ipv4Addr, String> {
+        self.joined()
+            .map(|joined| joined.agent.tasks.endpoints.holders())
+            .unwrap_or_default()
     }
 
     fn set_attachments(&self, container: &str, attachments: Vec<LocalAttachment>) {

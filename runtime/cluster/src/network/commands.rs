@@ -152,7 +152,8 @@ impl NetworkAgent {
     pub(crate) async fn claim(&self, request: &ClaimRequest) -> Result<Ipv4Addr, ClusterError> {
         let claims = &self.local.claims;
         claims.send_modify(|claims| claims.set_pending(request, None, Instant::now()));
-        let decide = |state: &State| network::claim(state, &self.identity.id, request);
+        let held = self.endpoints.borrow().holders.clone();
+        let decide = |state: &State| network::claim_avoiding(state, &self.identity.id, request, &held);
         // A moving container has its address already. A quorum read for each would slow a fail-over down.
         let cached = decide(&self.store.snapshot());
         let result = match cached {

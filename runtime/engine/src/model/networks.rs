@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use berth_plan::ipam::{Pool, overlap};
 use berth_plan::{Endpoint, Ipv6Endpoint};
-use berth_wire::network::{Cidr, HostNetwork};
+use berth_wire::network::{Cidr, HostNetwork, SharedMap};
 use serde::{Deserialize, Serialize};
 
 use crate::model::address_pool::{AddressPool, TakenSubnets};
@@ -180,6 +180,8 @@ pub(crate) struct Networks {
     pools: Vec<AddressPool>,
     changes: u64,
     cluster: Option<Arc<HostNetwork>>,
+    /// The addresses that are held for tasks, each with its container ID.
+    pub(crate) held: SharedMap<Ipv4Addr, String>,
 }
 
 impl NetworkEntry {
@@ -317,6 +319,7 @@ impl Networks {
             pools: DEFAULT_POOLS.to_vec(),
             changes: 0,
             cluster: None,
+            held: SharedMap::default(),
         };
         for network in std::iter::once(default_bridge).chain(recorded) {
             networks.insert(network, NetworkPhase::Ready);
@@ -467,7 +470,10 @@ impl Networks {
             .get_mut(&attachment.network)
             .filter(|entry| entry.phase == NetworkPhase::Ready)
             .ok_or_else(|| NetworkFailure::NotFound(attachment.name.clone()))?;
-        let address = entry.allocate_ipv4(attachment, container)?;
+        let address = match entry.allocate_in_block(container, &self.held, self.cluster.as_deref()) {
+            Some(address) => address,
+            None => entry.allocate_ipv4(attachment, container)?,
+        };
         let (subnet, gateway) = entry.allocation_subnet();
         let network = &entry.network;
         let is_free = |candidate: Ipv6Addr| entry.is_free(candidate.into(), container);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use berth_wire::network::{ClaimRequest, HostNetwork, LocalAttachment, NetworkRejection, Overlay};
+use berth_wire::network::{ClaimRequest, HostNetwork, LocalAttachment, NetworkRejection, Overlay, SharedMap};
 use berth_wire::transaction::Transaction;
 
 use super::overlay_request::{address_count, is_assignable, not_in_subnet};
@@ -25,6 +25,20 @@ pub fn claim(
     host: &str,
     request: &ClaimRequest,
 ) -> Result<(Ipv4Addr, Option<Transaction>), NetworkRejection> {
+    claim_avoiding(state, host, request, &SharedMap::default())
+}
+
+/// Like [`claim`], but chooses one of the addresses that the host holds for its tasks only if no other is free.
+///
+/// # Errors
+///
+/// As for [`claim`].
+pub fn claim_avoiding(
+    state: &State,
+    host: &str,
+    request: &ClaimRequest,
+    held: &SharedMap<Ipv4Addr, String>,
+) -> Result<(Ipv4Addr, Option<Transaction>), NetworkRejection> {
     let overlay = require_overlay(state, &request.network)?;
     if state.network.number_of(host).is_none() {
         let message = format!(
@@ -40,7 +54,7 @@ pub fn claim(
     if let Some((address, _)) = existing.max_by_key(|(_, claim)| (claim.running, claim.index)) {
         return Ok((*address, None));
     }
-    let address = free_address(state, overlay, &request.container, request.address)?;
+    let address = free_address(state, overlay, &request.container, request.address, held)?;
     let claim = Claim {
         network: request.network.clone(),
         container: request.container.clone(),
@@ -60,7 +74,7 @@ pub(crate) fn claim_virtual_address(
     claim: &Claim,
 ) -> Option<Transaction> {
     let overlay = state.network.overlays.get(&claim.network)?;
-    let address = free_address(state, overlay, &claim.service, None).ok()?;
+    let address = free_address(state, overlay, &claim.service, None, &SharedMap::default()).ok()?;
     Some(build_new_claim(state, writes, address, claim))
 }
 
@@ -69,6 +83,7 @@ fn free_address(
     overlay: &Overlay,
     owner: &str,
     fixed: Option<Ipv4Addr>,
+    held: &SharedMap<Ipv4Addr, String>,
 ) -> Result<Ipv4Addr, NetworkRejection> {
     let Overlay { name, id, subnet, .. } = overlay;
     let is_free = |address: &Ipv4Addr| {
@@ -77,6 +92,10 @@ fn free_address(
             && !overlay.auxiliary.values().any(|reserved| reserved == address)
     };
     let pool = overlay.ip_range.unwrap_or(*subnet);
+    let free = || {
+        let all = offsets_from_hash(owner, address_count(pool)).map(|offset| pool.nth(offset));
+        all.filter(|address| is_assignable(*subnet, *address) && is_free(address))
+    };
     match fixed {
         Some(address) if !is_assignable(*subnet, address) => Err(not_in_subnet(address)),
         Some(address) if is_free(&address) => Ok(address),
@@ -84,9 +103,9 @@ fn free_address(
             CONFLICT,
             format!("Address already in use: {address} in network {name}"),
         )),
-        None => offsets_from_hash(owner, address_count(pool))
-            .map(|offset| pool.nth(offset))
-            .find(|address| is_assignable(*subnet, *address) && is_free(address))
+        None => free()
+            .find(|address| !held.contains_key(address))
+            .or_else(|| free().next())
             .ok_or_else(|| {
                 let message = format!("no available IPv4 addresses on this network's address pools: {name} ({id})");
                 error(CONFLICT, message)

@@ -1,6 +1,7 @@
 //! The cluster network on the test cluster.
 
 mod addresses;
+mod held;
 mod incremental;
 mod paths;
 mod probes;

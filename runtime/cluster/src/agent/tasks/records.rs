@@ -33,7 +33,7 @@ fn read_documents<T: DeserializeOwned>(dir: &ClusterDir) -> Result<BTreeMap<Stri
 }
 
 /// Writes `ID.json`, or deletes it if there is no document.
-async fn write_document<T: Serialize + Send + 'static>(
+pub(super) async fn write_document<T: Serialize + Send + 'static>(
     dir: &ClusterDir,
     id: &str,
     document: Option<T>,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use berth_plan::ClusterRoute;
 use berth_plan::ipam::Pool;
-use berth_wire::network::{Cidr, ClaimRequest, HostNetwork, LocalAttachment, Overlay};
+use berth_wire::network::{Cidr, ClaimRequest, HostNetwork, LocalAttachment, Overlay, SharedMap};
 use serde::{Deserialize, Serialize};
 
 use super::{Network, NetworkEntry, Networks};
@@ -82,6 +82,32 @@ impl NetworkEntry {
             Some((block, pool)) if block.contains(address) => pool,
             Some(_) | None => &mut self.pool,
         }
+    }
+
+    /// Gives a task the address that is held for it, and any other container one to which no host sends a service's
+    /// traffic. `None` if the network has no block, or that is full.
+    pub(super) fn allocate_in_block(
+        &mut self,
+        container: &str,
+        held: &SharedMap<Ipv4Addr, String>,
+        cluster: Option<&HostNetwork>,
+    ) -> Option<Ipv4Addr> {
+        let block = self.block.as_ref()?.0;
+        let own = held.keys().copied().find(|address| {
+            block.contains(*address)
+                && held.get(address).is_some_and(|id| id == container)
+                && self.is_free((*address).into(), container)
+        });
+        let (_, pool) = self.block.as_mut()?;
+        if let Some(address) = own {
+            pool.reserve(address);
+            return own;
+        }
+        // An earlier version has saved its mesh, but held no addresses.
+        let mesh = cluster.map(|cluster| cluster.mesh.as_slice()).unwrap_or_default();
+        pool.allocate_avoiding(|address| {
+            held.contains_key(&address) || mesh.iter().any(|port| port.served.contains(&address))
+        })
     }
 
     /// The subnet and gateway of new endpoints.

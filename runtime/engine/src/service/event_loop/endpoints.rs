@@ -15,6 +15,7 @@ impl EventLoop {
         let linked = self.link_targets().resolve_links(container)?;
         let mut endpoints = Vec::new();
         if self.actions.needs_bridge_address(&container.spec) {
+            self.refresh_held_addresses();
             endpoints = self
                 .networks
                 .allocate_endpoints(container, new_id)
@@ -29,6 +30,13 @@ impl EventLoop {
             services: linked.services,
             link_env: linked.variables,
         })
+    }
+
+    /// Call this before an address is allocated.
+    pub(super) fn refresh_held_addresses(&mut self) {
+        if let Some(control) = &self.actions.shared.cluster.control {
+            self.networks.held = control.held_addresses();
+        }
     }
 
     /// Persists an endpoint's ports before they are published.

@@ -361,6 +361,7 @@ impl EventLoop {
                 let used: BTreeSet<&str> = container.interfaces().collect();
                 let mut names = (0..=MAX_NETWORKS_PER_CONTAINER).map(|number| format!("eth{number}"));
                 let interface = names.find(|name| !used.contains(name.as_str())).unwrap_or_default();
+                self.refresh_held_addresses();
                 let mut address = self.networks.allocate_endpoint(&attachment, &id, interface, new_id())?;
                 if let Some(endpoint) = &mut address.endpoint {
                     endpoint.routed = !network.internal && !container.has_default_route();

@@ -165,3 +165,16 @@ fn local_network_wins_its_name_and_subnet() {
     };
     assert_eq!(without_overlapping(&sample_cluster(), &[returning]), sample_cluster());
 }
+
+#[test]
+fn held_address_goes_to_its_task_and_to_no_other_container() {
+    let at = |last| Ipv4Addr::new(10, 56, 4, last);
+    for (holder, expected) in [("c", at(3)), ("task", at(4))] {
+        let mut networks = joined(false);
+        networks.held = [(at(2), "ended".to_owned()), (at(3), holder.to_owned())].into();
+        assert_eq!(
+            allocate(&mut networks, BRIDGE_NETWORK_ID, None).unwrap().address,
+            expected
+        );
+    }
+}

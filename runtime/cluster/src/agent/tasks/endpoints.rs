@@ -1,0 +1,74 @@
+//! Keeps the [`OwnEndpoints`] of this host current and on disk.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use berth_scheduler::State;
+use berth_scheduler::services::agent::LocalTasks;
+use berth_scheduler::services::own_endpoints::{EXPIRY_INTERVAL, OwnEndpoints};
+use berth_wire::network::SharedMap;
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
+
+use super::records::write_document;
+use crate::agent::AgentState;
+use crate::identity::local_host::ClusterDir;
+
+const DOCUMENT: &str = "held-addresses";
+
+#[derive(Debug)]
+pub(crate) struct EndpointRecords {
+    dir: ClusterDir,
+    /// Notifies only when an endpoint is withdrawn or restored.
+    current: watch::Sender<OwnEndpoints>,
+    saved: Mutex<SharedMap<Ipv4Addr, String>>,
+}
+
+impl EndpointRecords {
+    /// Without a readable file, the addresses of the running tasks are held again once they are observed.
+    pub(super) fn open(dir: &ClusterDir) -> Self {
+        let text = dir.read(&format!("{DOCUMENT}.json")).unwrap_or_default();
+        let saved: SharedMap<Ipv4Addr, String> = serde_json::from_str(&text).unwrap_or_default();
+        Self {
+            dir: dir.clone(),
+            current: watch::Sender::new(OwnEndpoints::new(saved.clone())),
+            saved: Mutex::new(saved),
+        }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<OwnEndpoints> {
+        self.current.subscribe()
+    }
+
+    pub(crate) fn holders(&self) -> SharedMap<Ipv4Addr, String> {
+        self.current.borrow().holders.clone()
+    }
+
+    /// Call this before the tasks are reported. A failed write is repeated by the next call.
+    pub(super) async fn observe(&self, state: &State, local: &LocalTasks) {
+        self.current.send_if_modified(|own| own.observe(state, local));
+        let mut saved = self.saved.lock().await;
+        let holders = self.holders();
+        if *saved != holders {
+            match write_document(&self.dir, DOCUMENT, Some(holders.clone())).await {
+                Ok(()) => *saved = holders,
+                // A full disk is reported elsewhere, and this repeats with every pass.
+                Err(error) => tracing::debug!(reason = %error, "cannot save the addresses of tasks"),
+            }
+        }
+    }
+}
+
+/// Releases held addresses until the host leaves or the daemon exits.
+pub(crate) async fn expire_held_addresses(agent: Arc<AgentState>) {
+    loop {
+        sleep(EXPIRY_INTERVAL).await;
+        let view = agent.store.snapshot();
+        let state = (view.is_synced && agent.fencing.rules_out_failover(&view)).then_some(&view.state);
+        let local = agent.tasks.records.lock();
+        agent.tasks.endpoints.current.send_if_modified(|own| {
+            own.expire(state, &local);
+            false
+        });
+    }
+}

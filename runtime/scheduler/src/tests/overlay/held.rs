@@ -1,0 +1,88 @@
+//! Host a holds the address of its task.
+
+use std::net::Ipv4Addr;
+
+use berth_wire::network::{ClaimRequest, SharedMap};
+
+use crate::RunState;
+use crate::network::claim_avoiding;
+use crate::services::agent::{LocalTasks, Observed};
+use crate::services::own_endpoints::OwnEndpoints;
+use crate::tests::cluster::Cluster;
+
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 4, 2);
+
+fn task(run_state: RunState, is_starting: bool, problem: &str) -> LocalTasks {
+    let mut local = LocalTasks::new();
+    local.entry("t".to_owned()).or_default().container = Some(Observed {
+        run_state,
+        is_starting,
+        problem: problem.to_owned(),
+        mesh_address: Some(ADDRESS),
+        ..Observed::default()
+    });
+    local
+}
+
+#[test]
+fn endpoint_is_withdrawn_from_a_failure_until_it_is_healthy_again() {
+    let (state, mut own) = (crate::State::default(), OwnEndpoints::default());
+    for (local, is_withdrawn) in [
+        (task(RunState::Running, false, ""), false),
+        (task(RunState::Running, true, ""), false),
+        (task(RunState::Running, false, "unhealthy container"), true),
+        (task(RunState::Ended, false, ""), true),
+        (task(RunState::Running, true, ""), true),
+        (task(RunState::Running, false, ""), false),
+        (LocalTasks::new(), true),
+    ] {
+        own.observe(&state, &local);
+        assert_eq!(
+            own.withdrawn.as_ref().unwrap().contains(&ADDRESS),
+            is_withdrawn,
+            "{local:?}"
+        );
+    }
+}
+
+#[test]
+fn address_is_held_while_a_host_that_knew_it_is_away() {
+    let (mut cluster, mut own) = (Cluster::with_network(&[]), OwnEndpoints::default());
+    let (running, removed) = (task(RunState::Running, false, ""), LocalTasks::new());
+    let is_held = |own: &mut OwnEndpoints, state: Option<&crate::State>, local: &LocalTasks| {
+        for _ in 0..100 {
+            own.expire(state, local);
+        }
+        own.holders.contains_key(&ADDRESS)
+    };
+    cluster.lose_hosts(&["d"]);
+    own.observe(&cluster.state, &running);
+    assert!(is_held(&mut own, Some(&cluster.state), &running));
+    cluster.lose_hosts(&["c"]);
+    assert!(is_held(&mut own, Some(&cluster.state), &removed));
+    cluster.revive("c");
+    assert!(!is_held(&mut own, Some(&cluster.state), &removed), "d never knew it");
+    own.observe(&cluster.state, &running);
+    assert!(is_held(&mut own, None, &removed));
+    assert!(
+        is_held(&mut own, Some(&cluster.state), &removed),
+        "d may have been back meanwhile"
+    );
+}
+
+#[test]
+fn held_overlay_address_is_claimed_last() {
+    let state = Cluster::with_network(&[]).state;
+    let request = ClaimRequest {
+        network: "red".to_owned(),
+        container: "other".to_owned(),
+        ..ClaimRequest::default()
+    };
+    let (subnet, mut held) = (state.network.overlays["red"].subnet, SharedMap::default());
+    for offset in 0..1024 {
+        held.insert(subnet.nth(offset), "t".to_owned());
+    }
+    assert_ne!(claim_avoiding(&state, "a", &request, &held).unwrap().0, subnet.nth(7));
+    held.remove(&subnet.nth(7));
+    assert_eq!(claim_avoiding(&state, "a", &request, &held).unwrap().0, subnet.nth(7));
+}
