@@ -1,6 +1,7 @@
 //! Data of the cluster network that the engine, the cluster, discovery and clients share. Hidden items are
 //! internal, and may change in any version.
 
+mod liveness;
 #[doc(hidden)]
 pub mod owner;
 mod shared_map;
@@ -15,6 +16,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::docker::NetworkCreate;
+#[doc(hidden)]
+pub use liveness::Liveness;
 #[doc(hidden)]
 pub use shared_map::SharedMap;
 
@@ -245,7 +248,7 @@ pub struct IngressPort {
 pub struct MeshPort {
     /// The port.
     pub port: IngressPort,
-    /// Targets of new connections, which are refused if there is none.
+    /// The store's endpoints. New connections go to the [live](HostNetwork::live) ones, or are refused.
     pub endpoints: BTreeSet<Ipv4Addr>,
     /// This host's tasks, including draining ones.
     pub served: BTreeSet<Ipv4Addr>,
@@ -286,6 +289,12 @@ pub struct HostNetwork {
     pub virtual_addresses: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>,
     /// Ingress ports, sorted.
     pub mesh: Vec<MeshPort>,
+    /// The addresses of balanced tasks, including draining ones, each with the number of its host.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub task_hosts: BTreeMap<Ipv4Addr, u8>,
+    /// What is known against those tasks.
+    #[serde(default)]
+    pub liveness: Liveness,
     /// By overlay ID and lower-case name: services, running containers of other hosts, and [`owner`] keys.
     pub names: SharedMap<String, OverlayNames>,
     /// The primary name of each address in `names`.

@@ -210,8 +210,9 @@ impl World {
         let machine = &self.hosts[host];
         let mut tasks = view.network.balancers.values().flat_map(|balancer| &balancer.tasks);
         let has_endpoint = tasks.any(|task| task.is_endpoint && is_in_network(view, &task.host));
-        let mut ports = machine.network.kernel.iter().flat_map(|kernel| &kernel.mesh);
-        let is_empty = is_in_network(view, &machine.document.id) && ports.any(|port| port.endpoints.is_empty());
+        let mut kernels = machine.network.kernel.iter();
+        let is_empty = is_in_network(view, &machine.document.id)
+            && kernels.any(|kernel| kernel.mesh.iter().any(|port| kernel.live(&port.endpoints).is_empty()));
         check_invariant(!has_endpoint || !is_empty, 16, || {
             format!("probes empty a map of h{host}")
         })

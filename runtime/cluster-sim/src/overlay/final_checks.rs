@@ -153,7 +153,11 @@ fn check_maps(state: &State, kernel: &HostNetwork, down: &BTreeSet<u8>) -> Check
         endpoints.retain(|task| is_up(&task.host));
     }
     let expected: BTreeSet<_> = endpoints.iter().filter_map(|task| task.mesh_address).collect();
-    let found: BTreeSet<_> = kernel.mesh.iter().flat_map(|port| &port.endpoints).copied().collect();
+    let found: BTreeSet<_> = kernel
+        .mesh
+        .iter()
+        .flat_map(|port| kernel.live(&port.endpoints))
+        .collect();
     check_invariant(found == expected, 16, || {
         format!("a map has {found:?} instead of {expected:?}")
     })

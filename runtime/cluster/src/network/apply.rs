@@ -1,10 +1,12 @@
 //! The loop that gives the engine and discovery the desired network.
 
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use berth_discovery::network::set_reach;
 use berth_scheduler::network::{AddressTables, keep_used_overlays};
-use berth_wire::network::{Mode, Reach};
+use berth_wire::network::{HostNetwork, Mode, Reach};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -29,16 +31,24 @@ impl LastPass {
     }
 }
 
+/// Adds what a host knows without the store.
+fn add_observations(network: &mut HostNetwork, silent: BTreeSet<u8>, mut withdrawn: BTreeSet<Ipv4Addr>) {
+    // A task of another host may have such an overlay address by now.
+    withdrawn.retain(|address| network.task_hosts.get(address) == Some(&network.number));
+    (network.liveness.silent, network.liveness.withdrawn) = (silent, withdrawn);
+}
+
 impl NetworkAgent {
     pub(super) async fn apply_changes(&self) {
         let (mut views, mut claims) = (self.store.view.clone(), self.local.claims.subscribe());
         let (mut health, mut requests) = (self.health.subscribe(), self.requests.subscribe());
-        let mut last = LastPass::default();
+        let (mut last, mut endpoints) = (LastPass::default(), self.endpoints.clone());
         loop {
             let request = *requests.borrow_and_update();
             let view = Arc::clone(&views.borrow_and_update());
             claims.mark_unchanged();
             health.mark_unchanged();
+            endpoints.mark_unchanged();
             let error = self.apply_view(view, &mut last).await.err();
             if let Some(reason) = error.as_ref().filter(|_| error != last.error) {
                 tracing::warn!(%reason, "cannot apply the cluster network; will retry");
@@ -50,6 +60,7 @@ impl NetworkAgent {
                 changed = views.changed() => if changed.is_err() { return },
                 _ = claims.changed() => {}
                 _ = health.changed() => {}
+                Ok(()) = endpoints.changed() => {}
                 _ = requests.changed() => {}
                 () = sleep(RETRY_INTERVAL), if last.error.is_some() => {}
             }
@@ -69,7 +80,7 @@ impl NetworkAgent {
         // A removed host can no longer read the store.
         if !is_removed {
             if !view.is_synced {
-                return Ok(());
+                return self.apply_saved(&view, last).await;
             }
             let confirmed = QuorumView::read(&self.store.writer).await;
             if confirmed
@@ -85,6 +96,28 @@ impl NetworkAgent {
         self.local.switch_off().await
     }
 
+    /// This host's withdrawn endpoints. Until its tasks are observed, those from before the restart.
+    fn withdrawn_endpoints(&self) -> BTreeSet<Ipv4Addr> {
+        let observed = self.endpoints.borrow().withdrawn.clone();
+        observed
+            .or_else(|| Some(self.local.current()?.liveness.withdrawn.clone()))
+            .unwrap_or_default()
+    }
+
+    /// Before the first view, the saved network follows this host's own probes and containers.
+    async fn apply_saved(&self, view: &View, last: &LastPass) -> Result<(), ClusterError> {
+        let Some(current) = self.local.current() else {
+            return Ok(());
+        };
+        let (mut network, health) = (HostNetwork::clone(&current), self.peer_health(view));
+        network.liveness.down = health.down;
+        add_observations(&mut network, health.silent, self.withdrawn_endpoints());
+        if network.liveness == current.liveness && last.error.is_none() {
+            return Ok(());
+        }
+        self.local.apply(Some(Arc::new(network))).await
+    }
+
     async fn apply_desired(&self, view: Arc<View>, last: &mut LastPass) -> Result<(), ClusterError> {
         let (own, health) = (self.identity.local_config(), self.peer_health(&view));
         let (attachments, current) = (
@@ -92,8 +125,10 @@ impl NetworkAgent {
             self.local.current(),
         );
         let outside = view.network.active_range().map(Reach::outside);
+        let withdrawn = self.withdrawn_endpoints();
         let compute = move |tables: &mut AddressTables| {
             let mut network = tables.desired(&view, &own.id, &attachments, &health.down, health.device_mtu)?;
+            add_observations(&mut network, health.silent, withdrawn);
             // A NAT may forward the advertised port to another one.
             network.endpoint.set_port(own.listen.port());
             if let Some(current) = &current {

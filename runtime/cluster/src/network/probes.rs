@@ -23,29 +23,39 @@ const CHECK_PACKET_BYTES: u32 = 64;
 /// The results of [`Prober`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PeerHealth {
+    /// Whether the peers came from a view. Otherwise only `down` and `silent` count.
+    has_view: bool,
     pub(super) down: BTreeSet<u8>,
+    pub(super) silent: BTreeSet<u8>,
     pub(super) reachable: BTreeSet<u8>,
     pub(super) mtu: u32,
     pub(super) device_mtu: u32,
 }
 
 impl NetworkAgent {
-    /// The range of the engine's tunnel, once the view names the peers.
+    /// The range of the engine's tunnel, unless the network is known to be off.
     fn probed_range(&self, view: &View) -> Option<Cidr> {
         let network = self.local.current()?;
-        (view.network.mode() != Mode::Off).then_some(network.range)
+        (!view.is_synced || view.network.mode() != Mode::Off).then_some(network.range)
     }
 
     /// The probe results. Until there are any, those from before the restart, so that it changes nothing.
     pub(super) fn peer_health(&self, view: &View) -> PeerHealth {
-        if let Some(health) = &*self.health.borrow() {
+        if let Some(health) = &*self.health.borrow()
+            && health.has_view == view.is_synced
+        {
             return health.clone();
         }
         let current = self.local.current();
         let published = tunnel_of(view, &self.identity.id).filter(|_| current.is_some());
-        let mtu = current.map_or(u32::MAX, |network| network.mtu).min(max_mtu(view));
+        let mtu = current
+            .as_ref()
+            .map_or(u32::MAX, |network| network.mtu)
+            .min(max_mtu(view));
         PeerHealth {
-            down: BTreeSet::new(),
+            has_view: view.is_synced,
+            down: current.map(|network| network.liveness.down.clone()).unwrap_or_default(),
+            silent: BTreeSet::new(),
             reachable: published.map(|own| own.reachable.clone()).unwrap_or_default(),
             mtu,
             device_mtu: mtu,
@@ -69,19 +79,30 @@ impl NetworkAgent {
         }
     }
 
+    /// Returns a prober, and whether it has its peers from a view.
+    fn start_prober(&self) -> (Prober, bool) {
+        let view = self.store.snapshot();
+        let seed = self.peer_health(&view);
+        let mut prober = Prober::new(max_mtu(&view), seed.mtu, seed.reachable);
+        match self.local.current().filter(|_| !view.is_synced) {
+            Some(saved) => prober.set_saved_peers(&saved),
+            None => prober.set_peers(&view, &self.identity.id, Duration::ZERO),
+        }
+        prober.assume_down(&seed.down);
+        (prober, view.is_synced)
+    }
+
     async fn probe_until_changed(&self, range: Cidr) -> io::Result<()> {
         let (socket, started) = (open_socket(range)?, Instant::now());
-        let seed = self.peer_health(&self.store.snapshot());
-        let mut prober = Prober::new(max_mtu(&self.store.snapshot()), seed.mtu, seed.reachable);
-        prober.set_peers(&self.store.snapshot(), &self.identity.id, Duration::ZERO);
         let mut applied = self.applied.subscribe();
+        let (mut prober, has_view) = self.start_prober();
         loop {
             // Replies that arrived while this task did not run are not misses.
             for reply in socket.get_ref().receive()? {
                 prober.on_reply(reply, started.elapsed());
             }
             let probes = prober.tick(started.elapsed());
-            if self.report_health(&prober) {
+            if self.report_health(&prober, has_view) {
                 self.flush().await;
             }
             socket.get_ref().send(&probes);
@@ -91,19 +112,23 @@ impl NetworkAgent {
                 () = sleep_until(due.unwrap_or(started)), if due.is_some() => {}
                 _ = applied.changed() => {
                     let view = self.store.snapshot();
-                    if self.probed_range(&view) != Some(range) {
+                    if self.probed_range(&view) != Some(range) || view.is_synced != has_view {
                         return Ok(());
                     }
-                    prober.set_peers(&view, &self.identity.id, started.elapsed());
+                    if has_view {
+                        prober.set_peers(&view, &self.identity.id, started.elapsed());
+                    }
                 }
             }
         }
     }
 
     /// Passes the results to the other loops. Returns whether the device's MTU must grow before the next probe.
-    fn report_health(&self, prober: &Prober) -> bool {
+    fn report_health(&self, prober: &Prober, has_view: bool) -> bool {
         let health = Some(PeerHealth {
+            has_view,
             down: prober.down(),
+            silent: prober.silent(),
             reachable: prober.reachable(),
             mtu: prober.mtu(),
             device_mtu: prober.device_mtu(),

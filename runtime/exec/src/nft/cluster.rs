@@ -90,7 +90,7 @@ pub(super) fn extend(layout: &mut Layout, networks: &[NetworkConfig], cluster: &
         elements::add_subnets(layout, network);
         elements::add_hosts(layout, network);
         elements::add_virtual_addresses(layout, network);
-        elements::add_mesh(layout, cluster);
+        elements::add_mesh(layout, cluster, network);
         chains::add(layout, device, &default.bridge.name, network);
     }
 }

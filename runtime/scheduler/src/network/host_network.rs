@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use berth_wire::network::{Cidr, HostNetwork, MAX_HOST_NUMBER, MeshPort, Mode, Overlay, Peer, Reach, SharedMap};
+use berth_wire::network::{
+    Cidr, HostNetwork, Liveness, MAX_HOST_NUMBER, MeshPort, Mode, Overlay, Peer, Reach, SharedMap,
+};
 
 use super::address_tables::{AddressTables, Inputs, Layout, ServiceNames};
 use super::claims::is_owner;
@@ -165,6 +167,8 @@ fn without_tables(
         local_addresses: BTreeSet::new(),
         virtual_addresses: BTreeMap::new(),
         mesh: Vec::new(),
+        task_hosts: task_hosts(state, &numbers),
+        liveness: liveness(state, down),
         names: SharedMap::default(),
         reverse_names: SharedMap::default(),
         conflicts: BTreeSet::new(),
@@ -182,7 +186,6 @@ fn without_tables(
         state,
         host,
         numbers,
-        down,
         network,
         virtual_names: BTreeSet::new(),
         service_names: ServiceNames::default(),
@@ -201,11 +204,39 @@ fn without_tables(
     Some((network, builder.service_names))
 }
 
+fn task_hosts(state: &State, numbers: &BTreeMap<&str, u8>) -> BTreeMap<Ipv4Addr, u8> {
+    let mut hosts = BTreeMap::new();
+    for task in state.network.balancers.values().flat_map(|balancer| &balancer.tasks) {
+        if let Some(number) = numbers.get(task.host.as_str()) {
+            hosts.extend(
+                task.addresses
+                    .values()
+                    .chain(&task.mesh_address)
+                    .map(|address| (*address, *number)),
+            );
+        }
+    }
+    hosts
+}
+
+fn liveness(state: &State, down: &BTreeSet<u8>) -> Liveness {
+    let mut liveness = Liveness {
+        down: down.clone(),
+        ..Liveness::default()
+    };
+    for (number, tunnel) in usable_tunnels(state) {
+        // A missing lease proves nothing until the host has been back since a restore.
+        if state.is_host_lost(&tunnel.host) && !state.restored.contains_key(&tunnel.host) {
+            liveness.lost.insert(number);
+        }
+    }
+    liveness
+}
+
 struct Builder<'a> {
     state: &'a State,
     host: &'a str,
     numbers: BTreeMap<&'a str, u8>,
-    down: &'a BTreeSet<u8>,
     network: HostNetwork,
     /// The service and overlay of each virtual address.
     virtual_names: BTreeSet<(&'a str, &'a str)>,
@@ -289,17 +320,15 @@ impl Builder<'_> {
         }
     }
 
-    /// The targets of new connections. Peers that are down are left out, unless no target would remain.
+    /// The endpoints on hosts that a tunnel leads to. [`HostNetwork::live`] chooses among them.
     fn endpoints(
         &self,
         balancer: &Balancer,
         address: impl Fn(&BalancerTask) -> Option<Ipv4Addr>,
     ) -> BTreeSet<Ipv4Addr> {
         let tasks = balancer.tasks.iter().filter(|task| task.is_endpoint);
-        let routed = tasks.filter_map(|task| Some((address(task)?, *self.numbers.get(task.host.as_str())?)));
-        let (down, up): (Vec<_>, Vec<_>) = routed.partition(|(_, number)| self.down.contains(number));
-        let targets = if up.is_empty() { down } else { up };
-        targets.into_iter().map(|(address, _)| address).collect()
+        let routed = tasks.filter(|task| self.numbers.contains_key(task.host.as_str()));
+        routed.filter_map(address).collect()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use berth_wire::network::Probe;
+use berth_wire::network::{HostNetwork, Probe};
 
 use super::host_network::{max_mtu, usable_tunnels};
 use super::mtu_search::{MIN_MTU, MtuSearch};
@@ -118,6 +118,20 @@ impl Prober {
         self.collect_results(now);
     }
 
+    /// Takes the peers from the saved network, for a host that has no view yet.
+    pub fn set_saved_peers(&mut self, network: &HostNetwork) {
+        for number in network.peers.keys() {
+            self.peers.entry(*number).or_default().runs_endpoint = true;
+        }
+    }
+
+    /// Counts these peers as down until they reply.
+    pub fn assume_down(&mut self, down: &BTreeSet<u8>) {
+        for (_, peer) in self.peers.iter_mut().filter(|(number, _)| down.contains(*number)) {
+            peer.misses = MAX_MISSES;
+        }
+    }
+
     /// Counts misses, and returns the pings to send now, in order.
     pub fn tick(&mut self, now: Duration) -> Vec<Probe> {
         if self.trial_at.take_if(|due| *due <= now).is_some() {
@@ -223,8 +237,18 @@ impl Prober {
     /// The peers whose endpoints should get no new connections.
     #[must_use]
     pub fn down(&self) -> BTreeSet<u8> {
-        let down = self.peers.iter().filter(|(_, peer)| peer.misses >= MAX_MISSES);
-        down.map(|(number, _)| *number).collect()
+        self.peers_missing(MAX_MISSES)
+    }
+
+    /// The peers whose connections are not worth waiting for.
+    #[must_use]
+    pub fn silent(&self) -> BTreeSet<u8> {
+        self.peers_missing(MAX_LEASED_MISSES)
+    }
+
+    fn peers_missing(&self, pings: u32) -> BTreeSet<u8> {
+        let peers = self.peers.iter().filter(|(_, peer)| peer.misses >= pings);
+        peers.map(|(number, _)| *number).collect()
     }
 
     /// The peers to list for the scheduler and DNS.

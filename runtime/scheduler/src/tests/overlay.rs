@@ -3,6 +3,7 @@
 mod addresses;
 mod held;
 mod incremental;
+mod liveness;
 mod paths;
 mod probes;
 

@@ -86,7 +86,7 @@ pub(super) fn add_hosts(layout: &mut Layout, network: &HostNetwork) {
 pub(super) fn add_virtual_addresses(layout: &mut Layout, network: &HostNetwork) {
     declare(layout, &[Set::VirtualAddresses, Set::AddressBalancers, Set::Endpoints]);
     for (address, endpoints) in &network.virtual_addresses {
-        let key = address.octets();
+        let (key, endpoints) = (address.octets(), &network.live(endpoints));
         insert(layout, Set::VirtualAddresses, &[&key], &[]);
         if let Some(chain) = balancer_chain(layout, "vip", endpoints, Routing::BalanceAddress) {
             insert(layout, Set::AddressBalancers, &[&key], chain.as_bytes());
@@ -102,19 +102,20 @@ pub(super) fn add_virtual_addresses(layout: &mut Layout, network: &HostNetwork) 
     }
 }
 
-pub(super) fn add_mesh(layout: &mut Layout, cluster: &ClusterState) {
+pub(super) fn add_mesh(layout: &mut Layout, cluster: &ClusterState, network: &HostNetwork) {
     declare(
         layout,
         &[Set::RefusedPorts, Set::PortBalancers, Set::MeshEndpoints, Set::Served],
     );
     for mesh in cluster.open_ports() {
         let key = port_key(mesh.port.protocol, mesh.port.published);
-        if let Some(chain) = balancer_chain(layout, "mesh", &mesh.endpoints, Routing::BalancePort) {
+        let endpoints = network.live(&mesh.endpoints);
+        if let Some(chain) = balancer_chain(layout, "mesh", &endpoints, Routing::BalancePort) {
             insert(layout, Set::PortBalancers, &[&key], chain.as_bytes());
         } else if mesh.port.protocol == Transport::Udp {
             insert(layout, Set::RefusedPorts, &[&key], &[]);
         }
-        for (index, endpoint) in (0_u32..).zip(&mesh.endpoints) {
+        for (index, endpoint) in (0_u32..).zip(&endpoints) {
             let target = [endpoint.octets(), padded_port(mesh.port.target)].concat();
             insert(layout, Set::MeshEndpoints, &[&key, &index.to_ne_bytes()], &target);
         }

@@ -11,14 +11,7 @@ use crate::netlink::{self, NetworkError};
 
 /// Call this once the table holds `after`. It scans the conntrack table at most once.
 pub(crate) fn flush_outdated_flows(before: &ClusterState, after: &ClusterState) -> Result<(), NetworkError> {
-    let none = BTreeMap::new();
-    let [old, new] = [before, after].map(|state| {
-        state
-            .rules
-            .network()
-            .map_or(&none, |network| &network.virtual_addresses)
-    });
-    let addresses = changed_targets(old, new);
+    let addresses = changed_targets(&virtual_addresses(before), &virtual_addresses(after));
     let ports = changed_targets(&udp_ports(before), &udp_ports(after));
     let departed = departed_addresses(before, after);
     if addresses.is_empty() && ports.is_empty() && departed.is_empty() {
@@ -50,11 +43,26 @@ fn changed_targets<K: Ord + Copy, T: Ord + Copy>(old: &Targets<K, T>, new: &Targ
     removed.map(|key| (*key, BTreeSet::new())).chain(changed).collect()
 }
 
+fn virtual_addresses(state: &ClusterState) -> Targets<Ipv4Addr, Ipv4Addr> {
+    let Some(network) = state.rules.network() else {
+        return Targets::new();
+    };
+    let all = network.virtual_addresses.iter();
+    all.map(|(address, endpoints)| (*address, network.live(endpoints)))
+        .collect()
+}
+
 fn udp_ports(state: &ClusterState) -> Targets<u16, SocketAddrV4> {
     let mut ports = Targets::new();
+    let Some(network) = state.rules.network() else {
+        return ports;
+    };
     for mesh in state.open_ports().filter(|mesh| mesh.port.protocol == Transport::Udp) {
         let target = |address: &Ipv4Addr| SocketAddrV4::new(*address, mesh.port.target);
-        ports.insert(mesh.port.published, mesh.endpoints.iter().map(target).collect());
+        ports.insert(
+            mesh.port.published,
+            network.live(&mesh.endpoints).iter().map(target).collect(),
+        );
     }
     ports
 }

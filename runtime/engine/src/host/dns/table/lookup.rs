@@ -52,6 +52,7 @@ impl NameTable {
                     found = &found - &self.of_project(&found, candidate, &other);
                 }
             }
+            self.drop_dead_tasks(&mut found);
             if view
                 .service
                 .as_deref()
@@ -82,6 +83,17 @@ impl NameTable {
             .copied()
             .filter(|address| !self.is_in_conflict(*address));
         local.chain(self.remote_addresses(network, name)).collect()
+    }
+
+    /// Applies what this host knows against the tasks that the store lists.
+    fn drop_dead_tasks(&self, found: &mut BTreeSet<IpAddr>) {
+        let Some(cluster) = &self.cluster else { return };
+        let ipv4 = |address: &IpAddr| match address {
+            IpAddr::V4(address) => Some(*address),
+            IpAddr::V6(_) => None,
+        };
+        let kept = cluster.live_or_all(&found.iter().filter_map(ipv4).collect());
+        found.retain(|address| ipv4(address).is_none_or(|address| kept.contains(&address)));
     }
 
     fn has_owner(&self, candidate: Candidate<'_>, owner: NameOwner<'_>) -> bool {
@@ -119,7 +131,8 @@ impl NameTable {
     fn add_own_address(&self, view: &DnsView, network: &str, found: &mut BTreeSet<IpAddr>) {
         let has_targets = |address: &IpAddr| {
             let IpAddr::V4(address) = address else { return None };
-            Some(!self.cluster.as_ref()?.virtual_addresses.get(address)?.is_empty())
+            let cluster = self.cluster.as_ref()?;
+            Some(!cluster.live(cluster.virtual_addresses.get(address)?).is_empty())
         };
         found.retain(|address| has_targets(address) != Some(false));
         if found.iter().all(|address| has_targets(address).is_none()) {

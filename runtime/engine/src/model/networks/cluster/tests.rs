@@ -37,6 +37,8 @@ pub(crate) fn sample_cluster() -> Arc<HostNetwork> {
         local_addresses: [].into(),
         virtual_addresses: [].into(),
         mesh: Vec::new(),
+        task_hosts: [].into(),
+        liveness: berth_wire::network::Liveness::default(),
         names: [("r".to_owned(), [("db".to_owned(), [db].into())].into())].into(),
         reverse_names: [(db, "db".to_owned())].into(),
         conflicts: [].into(),
