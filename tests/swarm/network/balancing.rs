@@ -1,6 +1,7 @@
 //! Virtual addresses and the routing mesh, configured through the cluster's keys.
 
 use std::collections::BTreeSet;
+use std::io::{ErrorKind, Read};
 use std::net::{SocketAddrV4, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 
@@ -95,6 +96,29 @@ impl Service {
             expect_eq(|| responses(|| client.tcp(address, port)), &expected[..]);
             expect_eq(|| responses(|| client.udp(address, port, 100)), &expected[..]);
         }
+    }
+
+    /// With task2 as the only endpoint.
+    fn assert_broken_path_ends_connections(&self, targets: [(&Namespace, Ipv4Addr, u16); 2]) {
+        let waiting = targets.map(|(client, address, port)| client.connect(address, port));
+        assert!(
+            waiting
+                .iter()
+                .all(|connection| exchange(connection, "").starts_with("task2"))
+        );
+        self.set_endpoints(&[0, 1, 2]);
+        self.expect_endpoints(&[0, 1, 2], &[0, 1, 2]);
+        // The host keeps its lease, so only probes can remove its task.
+        self.machines[2].shell("iptables -A INPUT -p udp --dport 2377 -j DROP");
+        self.expect_endpoints(&[0, 1], &[0, 1]);
+        for mut connection in waiting {
+            assert_eq!(
+                connection.read(&mut [0]).unwrap_err().kind(),
+                ErrorKind::ConnectionReset
+            );
+        }
+        self.machines[2].shell("iptables -D INPUT -p udp --dport 2377 -j DROP");
+        self.expect_endpoints(&[0], &[0, 1, 2]);
     }
 
     /// With task1 as the only endpoint.
@@ -202,13 +226,8 @@ fn virtual_address_and_mesh_follow_the_endpoints() {
     entry.shell(&format!("conntrack -D {flow}"));
     assert_eq!(exchange(&connections[0], ""), "ConnectionReset");
 
-    service.set_endpoints(&[0, 1, 2]);
-    service.expect_endpoints(&[0, 1, 2], &[0, 1, 2]);
-    // The host keeps its lease, so only probes can remove its task.
-    service.machines[2].shell("iptables -A INPUT -p udp --dport 2377 -j DROP");
-    service.expect_endpoints(&[0, 1], &[0, 1]);
-    service.machines[2].shell("iptables -D INPUT -p udp --dport 2377 -j DROP");
-    service.expect_endpoints(&[0], &[0, 1, 2]);
+    service.assert_broken_path_ends_connections(targets);
+    assert!(exchange(&connections[1], "").starts_with("task1"));
 
     cluster_key_request(&service.hosts, "DELETE", "balancers/web", "");
     expect_eq(|| service.outside.tcp(entry.address, INGRESS_PORT), REFUSED);

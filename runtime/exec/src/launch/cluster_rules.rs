@@ -213,6 +213,6 @@ fn host_port(port: &IngressPort) -> (Protocol, u16) {
 
 pub(super) fn flush_outdated_flows(before: &ClusterState, after: &ClusterState) {
     if let Err(error) = nft::flush_outdated_flows(before, after) {
-        tracing::warn!(%error, "UDP flows may keep going to removed endpoints");
+        tracing::warn!(%error, "flows may keep going to removed endpoints");
     }
 }

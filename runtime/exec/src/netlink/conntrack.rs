@@ -14,6 +14,10 @@ const IPCTNL_MSG_CT_DELETE: u16 = (1 << 8) | 2;
 
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_PROTOINFO: u16 = 4;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+const TCP_CONNTRACK_ESTABLISHED: u8 = 3;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
@@ -134,54 +138,60 @@ fn flush_udp_port(port: u16, ipv6: bool) -> Result<(), NetworkError> {
     }
 }
 
-/// A conntrack entry for UDP over IPv4.
+/// A conntrack entry for IPv4.
 #[derive(Debug)]
-pub(crate) struct UdpFlow {
+pub(crate) struct Flow {
     pub(crate) source: SocketAddrV4,
     /// The destination before DNAT.
     pub(crate) destination: SocketAddrV4,
     /// The destination after DNAT.
     pub(crate) responder: SocketAddrV4,
+    /// Whether it is an open TCP connection.
+    pub(crate) is_established: bool,
 }
 
-impl UdpFlow {
-    fn parse(entry: &[u8]) -> Option<Self> {
+impl Flow {
+    fn parse(entry: &[u8], protocol: u8) -> Option<Self> {
         let find = |path: [u16; 3]| path.into_iter().try_fold(entry, find_attribute);
         let end = |tuple, address, port| {
             let address: [u8; 4] = find([tuple, CTA_TUPLE_IP, address])?.try_into().ok()?;
             let port = find([tuple, CTA_TUPLE_PROTO, port])?.try_into().ok()?;
             Some(SocketAddrV4::new(address.into(), u16::from_be_bytes(port)))
         };
-        (find([CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM])? == [IPPROTO_UDP]).then_some(Self {
+        (find([CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM])? == [protocol]).then_some(Self {
             source: end(CTA_TUPLE_ORIG, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
             destination: end(CTA_TUPLE_ORIG, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?,
             responder: end(CTA_TUPLE_REPLY, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
+            is_established: find([CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE])
+                .is_some_and(|state| state == [TCP_CONNTRACK_ESTABLISHED]),
         })
     }
 }
 
-/// Deletes the selected flows, in all zones, with one scan of the table.
+/// Deletes the selected flows of an IP protocol, in all zones, with one scan of the table. Returns them.
 ///
 /// # Errors
 /// When the kernel lacks conntrack or a request fails.
-pub(crate) fn delete_udp_flows(is_selected: impl Fn(&UdpFlow) -> bool) -> Result<(), NetworkError> {
-    let failed = || NetworkError::kernel("deleting UDP conntrack entries");
+pub(crate) fn delete_flows(protocol: u8, is_selected: impl Fn(&Flow) -> bool) -> Result<Vec<Flow>, NetworkError> {
+    let failed = || NetworkError::kernel("deleting conntrack entries");
     let message = |kind| Message::new(kind, 0).fixed_header(&[AF_INET, 0, 0, 0]);
     let mut socket = Socket::open(Family::Netfilter).map_err(failed())?;
     let replies = socket.dump(|| {
         message(IPCTNL_MSG_CT_GET)
             .nested(CTA_TUPLE_ORIG, |tuple| {
-                tuple.nested(CTA_TUPLE_PROTO, |protocol| {
-                    protocol.attribute(CTA_PROTO_NUM, &[IPPROTO_UDP])
-                })
+                tuple.nested(CTA_TUPLE_PROTO, |part| part.attribute(CTA_PROTO_NUM, &[protocol]))
             })
             .nested(CTA_FILTER, |filter| {
                 filter.attribute(CTA_FILTER_ORIG_FLAGS, &FILTER_PROTOCOL.to_ne_bytes())
             })
     });
     let replies = replies.map_err(failed())?;
-    let entries = replies.iter().filter_map(|reply| reply.payload.get(4..));
-    for entry in entries.filter(|entry| UdpFlow::parse(entry).is_some_and(|flow| is_selected(&flow))) {
+    let mut deleted = Vec::new();
+    for entry in replies.iter().filter_map(|reply| reply.payload.get(4..)) {
+        let Some(flow) = Flow::parse(entry, protocol).filter(&is_selected) else {
+            continue;
+        };
+        deleted.push(flow);
         let original = find_attribute(entry, CTA_TUPLE_ORIG).unwrap_or_default();
         let mut request = message(IPCTNL_MSG_CT_DELETE).nested(CTA_TUPLE_ORIG, |tuple| tuple.fixed_header(original));
         for kind in [CTA_ID, CTA_ZONE] {
@@ -194,5 +204,5 @@ pub(crate) fn delete_udp_flows(is_selected: impl Fn(&UdpFlow) -> bool) -> Result
             result => result.map_err(failed())?,
         }
     }
-    Ok(())
+    Ok(deleted)
 }

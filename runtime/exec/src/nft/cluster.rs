@@ -3,6 +3,7 @@
 mod chains;
 mod elements;
 mod flows;
+mod reset;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

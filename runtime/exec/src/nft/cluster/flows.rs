@@ -1,5 +1,6 @@
 //! Deletes the UDP flows that a change of the cluster network has outdated. A busy flow never expires, so it
-//! would keep its old target for ever. TCP connections stay, so that a stopping task can drain.
+//! would keep its old target for ever. TCP connections stay, so that a stopping task can drain, unless the task
+//! is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -7,10 +8,18 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use berth_wire::network::Transport;
 
 use super::ClusterState;
+use super::reset::reset_connections;
 use crate::netlink::{self, NetworkError};
+use crate::nft::expression::routing::UDP;
 
-/// Call this once the table holds `after`. It scans the conntrack table at most once.
+/// Call this once the table holds `after`. It scans the conntrack table at most once for each protocol.
 pub(crate) fn flush_outdated_flows(before: &ClusterState, after: &ClusterState) -> Result<(), NetworkError> {
+    let networks = before.rules.network().zip(after.rules.network());
+    let lost = networks.map(|(old, new)| new.tasks_lost_since(old)).unwrap_or_default();
+    flush_udp_flows(before, after).and(reset_connections(&lost))
+}
+
+fn flush_udp_flows(before: &ClusterState, after: &ClusterState) -> Result<(), NetworkError> {
     let addresses = changed_targets(&virtual_addresses(before), &virtual_addresses(after));
     let ports = changed_targets(&udp_ports(before), &udp_ports(after));
     let departed = departed_addresses(before, after);
@@ -18,7 +27,7 @@ pub(crate) fn flush_outdated_flows(before: &ClusterState, after: &ClusterState) 
         return Ok(());
     }
     let local = netlink::local_ipv4_addresses()?;
-    netlink::delete_udp_flows(|flow| {
+    netlink::delete_flows(UDP, |flow| {
         let (destination, responder) = (flow.destination.ip(), flow.responder.ip());
         let is_to_host = destination.is_loopback() || local.contains(destination);
         let port = ports.get(&flow.destination.port()).filter(|_| is_to_host);
@@ -29,6 +38,7 @@ pub(crate) fn flush_outdated_flows(before: &ClusterState, after: &ClusterState) 
                 .is_some_and(|targets| !targets.contains(responder))
             || port.is_some_and(|targets| !targets.contains(&flow.responder))
     })
+    .map(drop)
 }
 
 type Targets<K, T> = BTreeMap<K, BTreeSet<T>>;
