@@ -43,12 +43,23 @@ impl Networks {
         }
         if let Some(endpoint) = addresses.first_mut().and_then(|address| address.endpoint.as_mut()) {
             endpoint.routed = routed;
+            if let Some(route) = &mut endpoint.cluster_route {
+                route.limits_default_route = routed && container.may_serve_udp_in_mesh();
+            }
         }
         Ok(addresses)
     }
 }
 
 impl Container {
+    /// Whether this is a task whose datagrams to any client may pass the tunnel. It would learn that MTU only by
+    /// losing a reply to each of them.
+    fn may_serve_udp_in_mesh(&self) -> bool {
+        let mut exposed = self.config.exposed_ports.keys();
+        self.config.labels.get("com.docker.swarm.task.name") == Some(&self.name)
+            && exposed.any(|port| port.ends_with("/udp") && !self.host_config.port_bindings.contains_key(port))
+    }
+
     /// The container's settings for a network it is attached to.
     pub(crate) fn attachment(&self, network: &str) -> Option<&Attachment> {
         self.attachments.iter().find(|attachment| attachment.network == network)

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
+use berth_wire::network::Cidr;
 use nix::sched::{CloneFlags, setns};
 
 use super::carrier;
@@ -132,7 +133,8 @@ impl<'a> VethSetup<'a> {
             inside,
             interface_setup_requests(endpoint, interface)
                 .chain(cluster_route_requests(endpoint, interface, self.bridge.mtu))
-                .chain(routes.into_iter().flatten()),
+                .chain(routes.into_iter().flatten())
+                .chain(default_mtu_request(endpoint, interface, self.bridge.mtu)),
         )?;
         drop(guard);
         // Wait for carrier, so that the container's first packet is not lost.
@@ -225,6 +227,16 @@ fn cluster_route_requests(
         .into_iter()
         .chain(cluster)
         .map(|message| ("giving the container its route to other hosts", message))
+}
+
+/// The message that gives the default route the tunnel's MTU, if the endpoint needs that.
+fn default_mtu_request(endpoint: &Endpoint, interface: u32, link_mtu: u32) -> Option<LabeledNetlinkRequest> {
+    let cluster = endpoint
+        .cluster_route
+        .filter(|cluster| endpoint.routed && cluster.limits_default_route)?;
+    let everywhere = Cidr::new(endpoint.gateway, 0);
+    let message = route::gateway_route_message(everywhere, endpoint.gateway, cluster.mtu.min(link_mtu), interface);
+    Some(("limiting the MTU of the container's default route", message))
 }
 
 fn default_route_requests(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = LabeledNetlinkRequest> {

@@ -52,6 +52,9 @@ pub struct ClusterRoute {
     pub destination: Cidr,
     /// The tunnel's MTU, in bytes.
     pub mtu: u32,
+    /// Whether the default route has that MTU too.
+    #[serde(default, skip_serializing_if = "berth_wire::docker::is_default")]
+    pub limits_default_route: bool,
 }
 
 impl Endpoint {

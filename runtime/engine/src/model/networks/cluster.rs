@@ -124,7 +124,11 @@ impl NetworkEntry {
         let overlay = (!self.network.kind.is_bridge()).then(|| self.network.cidr());
         let blocks = self.block.as_ref().and(cluster).map(|cluster| cluster.range.blocks());
         let (destination, mtu) = (overlay.or(blocks)?, cluster.map_or(u32::MAX, |cluster| cluster.mtu));
-        Some(ClusterRoute { destination, mtu })
+        Some(ClusterRoute {
+            destination,
+            mtu,
+            limits_default_route: false,
+        })
     }
 }
 

@@ -237,7 +237,11 @@ fn cluster_routes_pass_the_gateway_with_the_smaller_mtu() {
         let routes = |last, destination: &str, mtu| {
             let destination = destination.parse().unwrap();
             let endpoint = Endpoint {
-                cluster_route: Some(ClusterRoute { destination, mtu }),
+                cluster_route: Some(ClusterRoute {
+                    destination,
+                    mtu,
+                    limits_default_route: false,
+                }),
                 ..test_endpoint(&bridge, last)
             };
             let namespace = create_bridged_namespace(&endpoint).unwrap();
