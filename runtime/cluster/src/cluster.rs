@@ -238,6 +238,9 @@ impl Cluster {
     /// extends the lease so that nothing fails over during an upgrade.
     pub async fn on_engine_shutdown(&self, keeps_containers: bool) {
         let Some(joined) = self.joined() else { return };
+        if !keeps_containers && joined.network.announce_shutdown().await {
+            agent::tasks::drain::drain_all(&joined.agent).await;
+        }
         self.stop_agents().await;
         if !keeps_containers {
             joined.agent.record_shutdown().await;

@@ -18,6 +18,7 @@ mod publish;
 pub(crate) mod report;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_scheduler::network::TunnelDocument;
@@ -39,6 +40,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command waits for the first probe results to reach the scheduler. A closed port takes all of it.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for the store. After that, other hosts notice it only by their probes.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The outcome of the last pass of the apply loop.
 #[derive(Debug, Default)]
@@ -64,6 +67,7 @@ pub(crate) struct NetworkAgent {
     problem: watch::Sender<Option<String>>,
     /// The view's `reloads` when a member reported this host as removed. A later quorum read overrides that.
     removed_at: watch::Sender<Option<u64>>,
+    is_shutting_down: AtomicBool,
 }
 
 /// The tunnel document of a host that has a number.
@@ -94,6 +98,7 @@ impl NetworkAgent {
             health: watch::Sender::default(),
             problem: watch::Sender::default(),
             removed_at: watch::Sender::default(),
+            is_shutting_down: AtomicBool::default(),
         }
     }
 
@@ -157,6 +162,25 @@ impl NetworkAgent {
         });
         connected.await;
         self.flush().await;
+    }
+
+    /// Asks all hosts to send new connections to other hosts' tasks. Returns false if no clients will move: there are
+    /// no peers or no balanced tasks, or the store is unavailable.
+    pub(crate) async fn announce_shutdown(&self) -> bool {
+        let has_clients = self.local.current().is_some_and(|network| {
+            !network.peers.is_empty() && network.task_hosts.values().any(|host| *host == network.number)
+        });
+        if !has_clients {
+            return false;
+        }
+        self.is_shutting_down.store(true, Ordering::Relaxed);
+        self.flush().await;
+        let stored = self.store.wait_for_cached_state(SHUTDOWN_TIMEOUT, |view| {
+            tunnel_of(view, &self.identity.id)?.is_shutting_down.then_some(())
+        });
+        let is_stored = stored.await.is_some();
+        self.flush().await;
+        is_stored
     }
 
     /// Switches the network off, because a member has confirmed that this host was removed.

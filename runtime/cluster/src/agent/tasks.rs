@@ -2,7 +2,7 @@
 //! chooses, one at a time per task. A host without tasks makes no engine calls.
 
 mod commands;
-mod drain;
+pub(crate) mod drain;
 pub(crate) mod endpoints;
 mod observer;
 mod offline;

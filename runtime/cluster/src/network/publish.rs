@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_scheduler::network::{TunnelDocument, publish_tunnel, reconcile_claims, stale_overlays};
@@ -79,6 +80,7 @@ impl NetworkAgent {
         let view = self.store.snapshot();
         let health = self.peer_health(&view);
         (document.mtu, document.reachable) = (health.mtu, health.reachable);
+        document.is_shutting_down = self.is_shutting_down.load(Ordering::Relaxed);
         document.overlays_at_loss = stale_overlays(&view, &document.host, &self.local.claims.borrow().attachments);
         Ok(publish_tunnel(
             &view,

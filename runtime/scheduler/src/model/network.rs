@@ -45,6 +45,9 @@ pub struct TunnelDocument {
     pub overlays_at_loss: BTreeMap<String, Cidr>,
     /// Why its network does not work.
     pub problem: Option<String>,
+    /// Whether it is about to stop its containers, so that new connections should go elsewhere.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_shutting_down: bool,
 }
 
 /// The ownership of an overlay address.

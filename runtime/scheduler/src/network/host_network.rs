@@ -225,6 +225,9 @@ fn liveness(state: &State, down: &BTreeSet<u8>) -> Liveness {
         ..Liveness::default()
     };
     for (number, tunnel) in usable_tunnels(state) {
+        if tunnel.is_shutting_down {
+            liveness.down.insert(number);
+        }
         // A missing lease proves nothing until the host has been back since a restore.
         if state.is_host_lost(&tunnel.host) && !state.restored.contains_key(&tunnel.host) {
             liveness.lost.insert(number);

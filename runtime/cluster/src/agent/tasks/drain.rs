@@ -1,19 +1,23 @@
 //! Drains a retired task: it keeps serving until no client is sent to it any more, and its connections have closed.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_discovery::announce::SHORT_ID_LEN;
 use berth_scheduler::RunState;
 use berth_scheduler::network::BalancerTask;
 use berth_scheduler::services::{Task, TaskRef, TaskReport};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::agent::AgentState;
 
 /// How long a task may take to leave the balancer and its registration. After that it drains regardless, so that an
 /// unavailable store or scheduler does not block the stop.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long tasks drain when their host shuts down. The init system's limit must also cover their stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because each batch of an update waits for its drains.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -21,6 +25,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LISTEN_STATE: &str = "0A";
 /// The states in which a response may be unsent: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
 const OPEN_STATES: [&str; 4] = ["01", "03", "04", "08"];
+
+/// Returns when all tasks may get their stop signal, once the host has announced its shutdown.
+pub(crate) async fn drain_all(agent: &Arc<AgentState>) {
+    let ids: Vec<String> = agent.tasks.records.lock().keys().cloned().collect();
+    let mut drains = JoinSet::new();
+    for id in ids {
+        let agent = Arc::clone(agent);
+        drains.spawn(async move { drain(&agent, &id).await });
+    }
+    drop(timeout(SHUTDOWN_TIMEOUT, drains.join_all()).await);
+}
 
 /// Returns when the task may get its stop signal.
 pub(super) async fn drain(agent: &AgentState, id: &str) {
@@ -40,7 +55,9 @@ pub(super) async fn drain(agent: &AgentState, id: &str) {
     let has_own_network = revision.is_some_and(|revision| revision.spec.network_mode != "host");
     let settings = &service.current.settings;
     let [min, max] = [settings.min_drain_ms, settings.max_drain_ms].map(Duration::from_millis);
-    wait_until_withdrawn(agent, task, report).await;
+    if task.is_retired() {
+        wait_until_withdrawn(agent, task, report).await;
+    }
     let started = Instant::now();
     while started.elapsed() < max && is_worth_draining(agent, task) {
         let is_busy = started.elapsed() < min || has_own_network && has_clients(&read_sockets(report.pid).await);
