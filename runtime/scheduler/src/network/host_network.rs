@@ -40,6 +40,22 @@ pub(crate) fn usable_tunnels(state: &State) -> impl Iterator<Item = (u8, &Tunnel
     })
 }
 
+/// The ready hosts between which and all others the probes fail, in both directions.
+pub(crate) fn isolated_hosts(state: &State) -> BTreeSet<&str> {
+    let ready: Vec<_> = usable_tunnels(state)
+        .filter(|(_, tunnel)| state.is_host_ready(&tunnel.host))
+        .collect();
+    let mut isolated = BTreeSet::new();
+    for &(number, own) in &ready {
+        let mut peers = ready.iter().filter(|(other, _)| *other != number);
+        let is_linked = peers.any(|(other, peer)| peer.reachable.contains(&number) || own.reachable.contains(other));
+        if !is_linked && ready.len() > 1 {
+            isolated.insert(own.host.as_str());
+        }
+    }
+    isolated
+}
+
 /// Whether a lost host may still run containers in a subnet that another overlay has now. The rules would admit them.
 fn has_reused_subnet(state: &State, tunnel: &TunnelDocument) -> bool {
     tunnel.overlays_at_loss.iter().any(|(id, subnet)| {

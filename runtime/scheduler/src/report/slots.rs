@@ -56,6 +56,7 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
         }
     }
     reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
+    reasons.extend(describe_isolation(state, service));
     hosts.remove("");
     Some(PlacementRow {
         id: service.id.clone(),
@@ -65,6 +66,17 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
         reasons,
         ..PlacementRow::default()
     })
+}
+
+/// One line for each host whose endpoints of the service serve only that host.
+fn describe_isolation(state: &State, service: &Service) -> Vec<String> {
+    let mut hosts = crate::network::isolated_hosts(state);
+    let balancer = state.network.balancers.get(&service.id);
+    hosts.retain(|host| balancer.is_some_and(|balancer| balancer.tasks.iter().any(|task| task.host == *host)));
+    let names = hosts.into_iter().map(|host| state.host_name(host));
+    names
+        .map(|name| format!("no other host reaches the tasks on {name}: run berth network check"))
+        .collect()
 }
 
 fn summarize(row: &PlacementRow) -> String {

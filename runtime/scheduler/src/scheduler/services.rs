@@ -14,6 +14,7 @@ mod preview;
 mod replacement;
 mod rollout;
 mod slots;
+mod stranded;
 mod volume_moves;
 
 use std::collections::BTreeSet;
@@ -55,6 +56,7 @@ impl<'a> SchedulingRound<'a, '_> {
             }
         }
         if is_current {
+            transactions.extend(self.move_unreached_replicas());
             transactions.extend(self.delete_unused_documents());
         }
         transactions

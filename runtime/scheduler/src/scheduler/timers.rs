@@ -34,6 +34,10 @@ pub(super) enum Timer {
     Failed(u64),
     /// Measures how long services have waited for hosts to write back their tasks after a restore.
     WriteBack,
+    /// Measures how long no other host has reached a task.
+    Unreached(u64),
+    /// Measures how long a task that should stop has not ended, by the index of its report.
+    Stopping(u64),
     /// Measures the restart delay of a task.
     RestartDelay(u64),
     /// Measures how long a service's deploy has stayed at the given progress.

@@ -13,7 +13,7 @@ use super::{Service, Switch, Task, TaskSpec};
 use crate::model::State;
 
 /// The volumes and host paths in which a task may change data that its successor gets. They may contain templates.
-fn written_sources(spec: &TaskSpec) -> BTreeSet<String> {
+pub(crate) fn written_sources(spec: &TaskSpec) -> BTreeSet<String> {
     let container = &spec.template.container_spec;
     let keeps_data = |mount: &&Mount| match mount.kind.as_str() {
         "volume" => !mount.source.is_empty() && VolumeKind::of(mount.driver_options()) != VolumeKind::Memory,

@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     /// Publishes that only the hosts within each group, such as `"ab"`, reach each other.
-    fn link(&mut self, groups: &[&str]) {
+    pub(super) fn link(&mut self, groups: &[&str]) {
         for host in ["a", "b", "c", "d"] {
             let peers = groups
                 .iter()

@@ -7,6 +7,7 @@ mod placement;
 mod rebalance;
 mod redeploys;
 mod status;
+mod stranded;
 mod volume_moves;
 mod volumes;
 mod writers;

@@ -22,7 +22,7 @@ pub(super) struct SlotTask<'a> {
     pub(super) stored: Option<TaskRef<'a>>,
     /// It should get requests, and its host has a lease.
     pub(super) serves: bool,
-    /// Its host has left the cluster, or has been without a lease for long enough to fail over.
+    /// Its host has left the cluster, has been without a lease for long enough to fail over, or cannot stop it.
     pub(super) is_lost: bool,
     /// It can and should leave its host: by order, or since that is drained, fails a constraint or has too many tasks
     /// of the service.
@@ -276,7 +276,7 @@ impl<'a> SchedulingRound<'a, '_> {
             let may_be_up = has_lease || self.losses.recent.contains(host) || self.losses.mass_loss.contains(host);
             let should_leave =
                 state.availability(host) == Availability::Drain || !meets_constraints(state, service, host);
-            read.is_lost = !may_be_up || !state.hosts.contains_key(host);
+            read.is_lost = !may_be_up || !state.hosts.contains_key(host) || self.is_stuck(service, stored);
             read.serves = stored.is_serving() && has_lease && !read.is_lost;
             let is_started_job = service.current.settings.job.is_some() && task.desired >= Desired::Running;
             // A global slot cannot move; it becomes unwanted instead.

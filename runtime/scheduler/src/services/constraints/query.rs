@@ -141,7 +141,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         }
     }
 
-    fn needs_tunnel(&self) -> bool {
+    pub(crate) fn needs_tunnel(&self) -> bool {
         !self.revision.spec.overlays.is_empty() || !self.revision.spec.ingress_targets.is_empty()
     }
 

@@ -82,11 +82,13 @@ impl<'a> TaskQuery<'_, 'a> {
         ranks
     }
 
-    /// Whether a task of the same slot and revision has failed on the host before it served.
+    /// Whether a task of the same slot and revision has failed on the host before it served, or does not stop.
     fn has_failed_on(&self, host: &str) -> bool {
         let mut there = self.history.iter().filter(|one| one.task.host == host);
         there.any(|one| {
-            one.task.revision == self.task.revision && !one.error().is_empty() && run_time_ms(*one).is_none()
+            one.task.revision == self.task.revision
+                && !one.error().is_empty()
+                && (run_time_ms(*one).is_none() || !one.has_ended())
         })
     }
 
@@ -108,7 +110,7 @@ impl<'a> TaskQuery<'_, 'a> {
     }
 
     /// The hosts of the replicas that share an overlay with the task, and cannot follow it because of their volumes.
-    fn anchor_hosts(&self) -> BTreeSet<&'a str> {
+    pub(crate) fn anchor_hosts(&self) -> BTreeSet<&'a str> {
         let (services, own) = (&self.ledger.state.services, &self.revision.spec.overlays);
         let is_anchor = |other: &Revision| {
             !other.spec.volumes.is_empty() && other.spec.overlays.keys().any(|id| own.contains_key(id))

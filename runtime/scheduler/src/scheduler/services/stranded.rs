@@ -1,0 +1,96 @@
+//! Replaces the replicas that cannot serve although their host has a lease: no other host reaches it, or its engine
+//! hangs. A replica that may keep data stays.
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::Transaction;
+
+use crate::model::State;
+use crate::network::isolated_hosts;
+use crate::scheduler::round::SchedulingRound;
+use crate::scheduler::timers::Timer;
+use crate::services::constraints::is_bound;
+use crate::services::constraints::query::{TaskQuery, count_by_host};
+use crate::services::parse::DEFAULT_GRACE_NANOS;
+use crate::services::rebalance::order_move;
+use crate::services::writers::written_sources;
+use crate::services::{Service, Task, TaskRef, TaskSpec};
+
+/// How long the hosts must have reported all paths as broken before a replica moves, and the pause after a failed move.
+const UNREACHED_TIMEOUT_MS: u64 = 15_000;
+/// How long a stop may take beyond the drain and the grace period. Then the slot no longer waits for it.
+const STOP_TIMEOUT_MS: u64 = 30_000;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// The spec of a replica that has no local volume, and writes to no other volume or host path.
+fn spec_without_data<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a TaskSpec> {
+    let (spec, settings) = (
+        &state.services.revision(&task.revision)?.spec,
+        &service.current.settings,
+    );
+    let has_data = is_bound(state, service, task) || !written_sources(spec).is_empty();
+    (task.slot != 0 && settings.job.is_none() && !has_data).then_some(spec)
+}
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// Whether a task should have stopped long ago.
+    pub(super) fn is_stuck(&mut self, service: &Service, one: TaskRef<'a>) -> bool {
+        let should_stop = !one.has_ended() && (one.task.is_retired() || !one.error().is_empty());
+        let Some(report) = one
+            .report
+            .filter(|_| should_stop && self.state.is_host_ready(&one.task.host))
+        else {
+            return false;
+        };
+        let Some(spec) = spec_without_data(self.state, service, one.task) else {
+            return false;
+        };
+        let grace = spec
+            .template
+            .container_spec
+            .stop_grace_period
+            .unwrap_or(DEFAULT_GRACE_NANOS);
+        let limit = grace.unsigned_abs() / NANOS_PER_MILLI + service.current.settings.max_drain_ms + STOP_TIMEOUT_MS;
+        self.timers.has_elapsed(Timer::Stopping(report.index), limit)
+    }
+
+    /// Orders replicas away from isolated hosts as `berth rebalance` would, one of each service at a time.
+    pub(super) fn move_unreached_replicas(&mut self) -> Vec<Transaction> {
+        let (services, isolated) = (&self.state.services, isolated_hosts(self.state));
+        let mut orders = Vec::new();
+        if isolated.is_empty() {
+            return orders;
+        }
+        for tasks in services.tasks_by_service().into_values() {
+            let is_ordered = |one: &TaskRef<'_>| services.orders.contains_key(&one.task.id);
+            let mut due = tasks.clone();
+            due.retain(|one| {
+                isolated.contains(one.task.host.as_str())
+                    && one.is_serving()
+                    && !is_ordered(one)
+                    && self
+                        .timers
+                        .has_elapsed(Timer::Unreached(one.task.index), UNREACHED_TIMEOUT_MS)
+            });
+            if !tasks.iter().any(is_ordered) {
+                orders.extend(due.iter().find_map(|one| self.order_away(one.task, &tasks, &isolated)));
+            }
+        }
+        orders
+    }
+
+    /// `None` if the replica must stay, or would be no better off on another host.
+    fn order_away(&self, task: &Task, siblings: &[TaskRef<'a>], isolated: &BTreeSet<&str>) -> Option<Transaction> {
+        spec_without_data(self.state, self.state.services.all.get(&task.service)?, task)?;
+        let mut query = TaskQuery::new(self.ledger(), task)?;
+        if !query.needs_tunnel() || query.anchor_hosts().contains(task.host.as_str()) {
+            return None;
+        }
+        query.other_slots = count_by_host(siblings);
+        let targets = query.rank(&query.hosts_for_replacement());
+        let target = targets.iter().find(|target| !isolated.contains(target.host))?;
+        let mut order = order_move(self.state, &format!("{}.{}", task.service, task.slot), target.host).ok()?;
+        order.conditions.extend(self.new_transaction().build().conditions);
+        Some(order)
+    }
+}
