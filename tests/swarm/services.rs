@@ -7,6 +7,7 @@ mod faults;
 pub(crate) mod fixture;
 mod jobs;
 mod lifecycle;
+mod mesh;
 mod names;
 mod placement;
 mod secrets;
