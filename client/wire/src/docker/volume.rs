@@ -65,8 +65,7 @@ pub enum VolumeKind {
 }
 
 impl VolumeKind {
-    /// Classifies a volume by its driver options. The result is part of a service's revision, so another one for the
-    /// same options replaces tasks at the next deploy.
+    /// Classifies a volume by its driver options.
     #[must_use]
     pub fn of(options: &BTreeMap<String, String>) -> Self {
         let option = |name: &str| options.get(name).map_or("", String::as_str);
@@ -74,6 +73,7 @@ impl VolumeKind {
         match option("type") {
             _ if options.is_empty() => Self::Managed,
             _ if is_bind || option("device").starts_with("/dev/") => Self::HostPath,
+            "zfs" | "overlay" | "ext2" | "ext3" | "ext4" | "xfs" | "btrfs" | "bcachefs" | "f2fs" => Self::HostPath,
             "tmpfs" | "ramfs" => Self::Memory,
             _ => Self::Remote,
         }
@@ -119,6 +119,8 @@ mod tests {
             ("type=none device=/srv o=ro,rbind", VolumeKind::HostPath),
             ("type=tmpfs device=//srv o=bind", VolumeKind::HostPath),
             ("type=ext4 device=/dev/sdb", VolumeKind::HostPath),
+            ("type=zfs device=tank/data", VolumeKind::HostPath),
+            ("type=overlay device=overlay o=upperdir=/srv", VolumeKind::HostPath),
             ("type=tmpfs device=tmpfs", VolumeKind::Memory),
             ("type=nfs device=:/export o=addr=bind", VolumeKind::Remote),
             ("type=cifs device=//nas/share", VolumeKind::Remote),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use berth_wire::docker::is_anonymous_volume;
+use berth_wire::docker::{Mount, VolumeKind};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Image, State};
@@ -18,6 +19,16 @@ pub fn is_volume_reported(state: &State, host: &str, name: &str) -> bool {
     let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
     is_anonymous_volume(name)
         || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_INVENTORY_ITEMS)
+}
+
+/// The named volumes whose data is on the task's host.
+pub(crate) fn local_volumes(mounts: &[Mount]) -> BTreeSet<String> {
+    mounts
+        .iter()
+        .filter(|mount| mount.kind == "volume" && !mount.source.is_empty())
+        .filter(|mount| VolumeKind::of(mount.driver_options()).is_on_host())
+        .map(|mount| mount.source.clone())
+        .collect()
 }
 
 /// The name under which a move's source keeps its copy of a volume. The engine knows this form too.

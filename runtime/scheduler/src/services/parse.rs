@@ -105,7 +105,7 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
             .collect(),
         reserved: reserved(&template, &endpoint.host_ports, &options),
         host_ports: endpoint.host_ports,
-        volumes: mounts::local_volumes(&container.mounts),
+        volumes: crate::model::volumes::local_volumes(&container.mounts),
         files,
         template,
     };

@@ -1,11 +1,13 @@
 //! The services' part of the cluster state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 
 use super::documents::{Desired, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport, TaskState};
 use super::{ServiceError, error};
+use crate::model::volumes::local_volumes;
 use crate::model::{MoveOrder, State, Stored, insert_or_remove, parse_document};
 
 /// The documents under [`super::keys`].
@@ -82,7 +84,7 @@ impl ServiceState {
         let id = id.to_owned();
         match (kind, document) {
             ("services", "") => insert_or_remove(&mut self.all, id, parse_document(value, index)),
-            ("service-revisions", "") => insert_or_remove(&mut self.revisions, id, parse_document(value, index)),
+            ("service-revisions", "") => insert_or_remove(&mut self.revisions, id, parse_revision(value, index)),
             ("service-status", "") => insert_or_remove(&mut self.statuses, id, parse_document(value, index)),
             ("tasks", "task") => insert_or_remove(&mut self.tasks, id, parse_document(value, index)),
             ("tasks", "report") => insert_or_remove(&mut self.reports, id, parse_document(value, index)),
@@ -169,6 +171,14 @@ impl ServiceState {
         let all: Vec<_> = of_kind.map(|one| (one.id.as_str(), one.name.as_str(), one)).collect();
         find_by_reference(kind.as_str(), reference, &all)
     }
+}
+
+/// The version that wrote a revision may know fewer kinds of local volumes.
+fn parse_revision(value: Option<&str>, index: u64) -> Option<Stored<Revision>> {
+    let mut revision: Stored<Revision> = parse_document(value, index)?;
+    let volumes = local_volumes(&revision.spec.template.container_spec.mounts);
+    Arc::make_mut(&mut revision.value).spec.volumes.extend(volumes);
+    Some(revision)
 }
 
 /// `all` has the ID and name of each object.

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use berth_plan::checks::{MAX_MOUNTS, has_read_only_conflict, misplaced_options, validate_target_for};
 use berth_plan::{normalize_path, validate_volume_name};
+use berth_wire::docker::Mount;
 use berth_wire::docker::service::{ContainerSpec, FileTarget};
-use berth_wire::docker::{Mount, VolumeKind};
 use serde_json::{Value, json};
 
 use super::container::container_path;
@@ -76,16 +76,6 @@ fn parse_owner(id: &str) -> Option<u32> {
         return Some(0);
     }
     id.parse::<u32>().ok().filter(|id| *id != u32::MAX)
-}
-
-/// The named volumes whose data is on the task's host.
-pub(super) fn local_volumes(mounts: &[Mount]) -> BTreeSet<String> {
-    mounts
-        .iter()
-        .filter(|mount| mount.kind == "volume" && !mount.source.is_empty())
-        .filter(|mount| VolumeKind::of(mount.driver_options()).is_on_host())
-        .map(|mount| mount.source.clone())
-        .collect()
 }
 
 fn check_driver_options(options: &BTreeMap<String, String>) -> Result<(), ServiceError> {

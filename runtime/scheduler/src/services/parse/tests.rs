@@ -279,7 +279,7 @@ fn volumes_on_a_directory_or_disk_of_the_host_are_local() {
     ] {
         let mount = volume_with(&json!({ "type": kind, "device": device, "o": flags }));
         let mount = serde_json::from_value(mount).unwrap();
-        assert_eq!(super::mounts::local_volumes(&[mount]).len(), count, "{device}");
+        assert_eq!(crate::model::volumes::local_volumes(&[mount]).len(), count, "{device}");
     }
 }
 
