@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use berth_discovery::follow::time_until_aligned_tick;
 use berth_scheduler::keys::document_key as key;
+use berth_scheduler::volumes::hash_further_volumes;
 use berth_scheduler::{HostMonitoring, StoredStatus};
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_wire::cluster::{HostStatus, Inventory};
@@ -51,7 +52,10 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
             placed.extend(agent.records.ids());
             registered.mark_unchanged();
             let crashed = agent.engines.local().crashed_containers().await?;
-            let monitoring = monitor.collect(&containers, &crashed, reported_monitoring.as_ref());
+            let mut monitoring = monitor.collect(&containers, &crashed, reported_monitoring.as_ref());
+            let mut volumes = agent.engines.local().volume_names().await?;
+            volumes.retain(|name| !is_anonymous_volume(name));
+            monitoring.more_volumes = hash_further_volumes(&volumes);
             // Drop the status text (`Up 5 minutes`), which would make the report change constantly.
             containers.iter_mut().for_each(|container| container.status.clear());
             let status = HostStatus {
@@ -59,7 +63,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
                 load: load_average(),
                 memory_free: meminfo_bytes("MemAvailable:"),
                 time: now(),
-                inventory: collect_inventory(&agent).await?,
+                inventory: collect_inventory(&agent, volumes).await?,
             };
             let is_reported = reported.as_ref().is_some_and(|reported: &HostStatus| {
                 let is_same = reported.containers == status.containers && reported.inventory == status.inventory;
@@ -109,7 +113,7 @@ fn has_similar_load(reported: &HostStatus, now: &HostStatus, all_memory: u64) ->
         && reported.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_THRESHOLD_DIVISOR
 }
 
-async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
+async fn collect_inventory(agent: &AgentState, volumes: Vec<String>) -> Result<Inventory, ClusterError> {
     let engine = agent.engines.local();
     let (mut images, networks) = (engine.images(false).await?, engine.networks().await?);
     // Include intermediate images, since a cluster container's image may exist here only as one. List them
@@ -122,7 +126,6 @@ async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError
             .into_iter()
             .filter(|image| !listed.contains(&image.id)),
     );
-    let volumes = engine.volume_names().await?.into_iter();
     let networks = networks
         .into_iter()
         .filter(|network| is_user_network(&network.name) && network.driver != OVERLAY_DRIVER);
@@ -132,10 +135,7 @@ async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError
             .take(MAX_INVENTORY_ITEMS)
             .map(|image| (image.id, image.repo_tags))
             .collect(),
-        volumes: volumes
-            .filter(|name| !is_anonymous_volume(name))
-            .take(MAX_INVENTORY_ITEMS)
-            .collect(),
+        volumes: volumes.into_iter().take(MAX_INVENTORY_ITEMS).collect(),
         networks: networks
             .take(MAX_INVENTORY_ITEMS)
             .map(|network| (network.id, network.name))

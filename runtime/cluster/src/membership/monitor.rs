@@ -245,6 +245,7 @@ impl Monitor {
                 .collect(),
             prefix: self.prefix.clone(),
             moves: self.moves.borrow().clone(),
+            more_volumes: None,
         }
     }
 

@@ -300,7 +300,8 @@ pub struct StoredStatus {
     pub monitoring: HostMonitoring,
 }
 
-/// The part of a host's status for metrics and the web UI. The placement of tasks also reads `disk`.
+/// The part of a host's status for metrics and the web UI. The placement of tasks also reads `disk` and
+/// `more_volumes`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostMonitoring {
@@ -324,6 +325,9 @@ pub struct HostMonitoring {
     pub unhealthy: BTreeSet<String>,
     /// The latest moves to this host, oldest first.
     pub moves: Vec<CompletedMove>,
+    /// If the inventory is full, the hashes of the remaining volumes' names; `None` if those are unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub more_volumes: Option<BTreeSet<u32>>,
 }
 
 /// A container's move between two hosts.

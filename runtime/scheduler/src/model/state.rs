@@ -341,10 +341,11 @@ impl State {
         match kind {
             "status" => {
                 let status = parse_document::<StoredStatus>(value, index).map(|stored| stored.value);
-                let is_same = status
-                    .as_ref()
-                    .zip(self.status.get(rest))
-                    .is_some_and(|(new, old)| new.inventory == old.inventory && new.containers == old.containers);
+                let is_same = status.as_ref().zip(self.status.get(rest)).is_some_and(|(new, old)| {
+                    new.inventory == old.inventory
+                        && new.monitoring.more_volumes == old.monitoring.more_volumes
+                        && new.containers == old.containers
+                });
                 insert_or_remove(&mut self.status, id, status);
                 if is_same {
                     return;

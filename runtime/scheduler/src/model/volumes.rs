@@ -6,11 +6,38 @@ pub use berth_wire::docker::is_anonymous_volume;
 use berth_wire::docker::{Mount, VolumeKind};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Image, State};
+use crate::model::{Image, State, StoredStatus};
 
 /// Maximum number of images, volumes or networks listed in a host's status in the store. Any others can be
 /// seen only while the host is reachable.
 pub const MAX_INVENTORY_ITEMS: usize = 1_000;
+
+/// Keeps the hashes of a host's further volumes below a quarter of its status. A host with more reports none.
+const MAX_HASHED_VOLUMES: usize = 20_000;
+
+/// FNV-1a, which is part of the stored format. After a collision, a host seems to have a volume that it lacks.
+fn hash_name(name: &str) -> u32 {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    name.bytes().fold(0x811c_9dc5, step)
+}
+
+/// The value of [`crate::HostMonitoring::more_volumes`] for a host whose inventory has the first of `names`.
+#[must_use]
+pub fn hash_further_volumes(names: &[String]) -> Option<BTreeSet<u32>> {
+    let further = names.get(MAX_INVENTORY_ITEMS..)?;
+    (further.len() <= MAX_HASHED_VOLUMES).then(|| further.iter().map(|name| hash_name(name)).collect())
+}
+
+impl StoredStatus {
+    /// Whether the host has a named volume; `None` if it has too many to say.
+    pub(crate) fn has_volume(&self, name: &str) -> Option<bool> {
+        let listed = &self.inventory.volumes;
+        if listed.len() < MAX_INVENTORY_ITEMS || listed.contains(name) {
+            return Some(listed.contains(name));
+        }
+        Some(self.monitoring.more_volumes.as_ref()?.contains(&hash_name(name)))
+    }
+}
 
 /// Whether the host's status in the store already lists the volume. Also true if it never will, because the
 /// volume is anonymous or the list is full.

@@ -4,12 +4,12 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, Reserved};
+use berth_wire::cluster::{Availability, HostDocument, HostSettings, Reserved};
 use berth_wire::network::port_key;
 
 use crate::model::services::{Port, TaskRef, TaskSpec};
 use crate::model::volumes::original_name;
-use crate::model::{Container, RunState, State};
+use crate::model::{Container, RunState, State, StoredStatus};
 use crate::placement::topology::Topology;
 
 /// Nano-CPUs per CPU.
@@ -22,7 +22,7 @@ const MIN_FREE_DISK_BYTES: u64 = 64 << 20;
 pub(crate) struct HostUsage<'a> {
     pub(crate) host: &'a HostDocument,
     pub(crate) settings: Option<&'a HostSettings>,
-    pub(crate) status: Option<&'a HostStatus>,
+    pub(crate) status: Option<&'a StoredStatus>,
     pub(crate) is_ready: bool,
     pub(crate) is_disk_full: bool,
     pub(crate) memory: u64,
@@ -102,7 +102,7 @@ impl<'a> TaskResources<'a> {
 
 impl<'a> HostUsage<'a> {
     pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
-        let status = state.status.get(&host.id).map(|status| &status.host);
+        let status = state.status.get(&host.id).map(|status| &**status);
         let disk = state.status.get(&host.id).and_then(|status| status.monitoring.disk);
         let local = status.map(|status| &status.inventory.reserved);
         let containers = state.containers_listed_on(&host.id);
@@ -174,10 +174,7 @@ impl<'a> HostUsage<'a> {
     }
 
     pub(crate) fn has_volume(&self, name: &String) -> bool {
-        self.task_volumes.contains(name)
-            || self
-                .status
-                .is_some_and(|status| status.inventory.volumes.contains(name))
+        self.task_volumes.contains(name) || self.status.is_some_and(|status| status.has_volume(name) == Some(true))
     }
 
     /// Whether a volume has moved away from this host, which still keeps its old copy.
