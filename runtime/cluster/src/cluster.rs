@@ -33,7 +33,7 @@ use crate::agent::fencing::KillDeadlines;
 use crate::agent::{self, AgentState};
 use crate::error::ClusterError;
 use crate::identity::local_host::{ClusterDir, LocalHostConfig};
-use crate::identity::{HostAttributes, Identity};
+use crate::identity::{HostAttributes, Identity, former_ids};
 use crate::local_engine::{EngineSlot, LocalEngine};
 use crate::membership::faults::report_faults;
 use crate::membership::heartbeat::Heartbeat;
@@ -109,6 +109,8 @@ impl ClusterSettings {
         let mut attributes = self.facts.clone();
         attributes.extend(store_flags::attributes(&self.services, self.client_ports));
         attributes.insert(PEER_PORT_ATTRIBUTE.to_owned(), own.peer_port.to_string());
+        let former = former_ids::read(&self.data_dir);
+        attributes.extend(former.map(|ids| (berth_scheduler::FORMER_IDS_ATTRIBUTE.to_owned(), ids)));
         attributes
     }
 }

@@ -1,6 +1,7 @@
 //! This host's identity: its ID, host record, certificates and files.
 
 pub(crate) mod ca;
+pub(crate) mod former_ids;
 pub(crate) mod local_host;
 pub(crate) mod machine;
 pub(crate) mod token;

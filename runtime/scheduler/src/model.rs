@@ -3,6 +3,7 @@
 mod agent;
 mod documents;
 mod features;
+mod former_ids;
 pub(crate) mod grants;
 pub mod keys;
 pub(crate) mod network;
@@ -15,6 +16,7 @@ mod writes;
 pub use agent::Agent;
 pub use documents::*;
 pub use features::Feature;
+pub use former_ids::{FORMER_IDS_ATTRIBUTE, former_ids};
 pub use rule::{Rule, RuleError};
 pub use state::{Container, ContainerState, State, Stored};
 use state::{insert_or_remove, parse_document};

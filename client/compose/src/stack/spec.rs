@@ -314,7 +314,7 @@ impl Translator<'_> {
             .services()
             .find_map(|stored| stored.labels.get(PROJECT_HOST_LABEL));
         let host = stored.unwrap_or(&self.status.host_id);
-        if *host != self.status.host_id {
+        if *host != self.status.host_id && !self.status.former_host_ids.contains(host) {
             let message = format!(
                 "services.{}: it uses the paths, devices and addresses of host {host:.12}, where the stack was first \
                  deployed, and not those of this host; deploy.placement.constraints chooses another",

@@ -14,6 +14,8 @@ use crate::service::{Dependency, Mode};
 pub struct StackStatus {
     /// The host that responded.
     pub(super) host_id: String,
+    /// The IDs that it had before it last joined.
+    pub(super) former_host_ids: Vec<String>,
     /// Whether the request came through the cluster socket.
     pub is_cluster_socket: bool,
     /// Whether the cluster network is on.

@@ -54,9 +54,12 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
         joined.store.snapshot()
     };
     let view = joined.agent.with_refused_reports(view);
+    let own = view.hosts.get(&joined.identity.id).into_iter();
+    let former_ids: Vec<&str> = own.flat_map(|host| berth_scheduler::former_ids(host)).collect();
     let unsupported = Feature::ServicesV2.check(&view, "a Compose stack").err();
     json_response(&json!({
         "host_id": joined.identity.id,
+        "former_host_ids": former_ids,
         "is_cluster_socket": query.is_cluster_socket.0,
         "has_network": view.network.active_range().is_some(),
         "unsupported": unsupported.map(|error| error.message).unwrap_or_default(),

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::init_join::not_joined_error;
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::identity::former_ids;
 use crate::membership::protection::{DEFAULT_DIRECTORIES, Protection};
 use crate::membership::roles::StoreRole;
 use crate::membership::store_flags::ClientPorts;
@@ -126,11 +127,12 @@ impl Cluster {
             Err(error) => return Err(error),
         };
         let tasks = self.remove_tasks(&joined).await;
+        let forgotten = self.remember_id(&joined);
         let alone = self.become_standalone(&joined, was_last).await;
         self.abandon_moves_if_standalone().await;
         let kept = self.store_control.take_archived_dirs().into_iter();
         let kept = kept.map(|path| format!("store data that is no longer in use is kept in {}", path.display()));
-        let notes = tasks.into_iter().chain(warning).chain(kept);
+        let notes = tasks.into_iter().chain(warning).chain(forgotten).chain(kept);
         if let Err(error) = alone {
             let lines: Vec<String> = std::iter::once(error.to_string()).chain(notes).collect();
             return Err(ClusterError::unavailable(lines.join("; ")));
@@ -149,6 +151,19 @@ impl Cluster {
             report.warnings.push(warning.to_owned());
         }
         Ok(LeaveReport { notes, ..report })
+    }
+
+    /// Lets a cluster recognize this disk after a join, unless it is only a copy. Returns a note if that fails.
+    fn remember_id(&self, joined: &JoinedHost) -> Option<String> {
+        let written = if joined.identity.is_cloned_host() {
+            former_ids::clear(&self.settings.data_dir)
+        } else {
+            former_ids::add(&self.settings.data_dir, &joined.identity.id)
+        };
+        let error = written.err()?;
+        Some(format!(
+            "after a join, services may not recognize this host's volumes and paths: {error}"
+        ))
     }
 
     /// Compares the standalone store with the cluster's, which is `None` if it did not respond.

@@ -108,6 +108,11 @@ impl ClusterDir {
         Self(data_dir.join("cluster"))
     }
 
+    /// The directory for what a host keeps of the clusters that it has left.
+    pub(crate) fn former_in(data_dir: &Path) -> Self {
+        Self(data_dir.join("former-cluster"))
+    }
+
     pub(crate) fn subdir(&self, name: &str) -> Self {
         Self(self.0.join(name))
     }

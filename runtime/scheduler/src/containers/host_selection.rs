@@ -8,7 +8,7 @@ use berth_wire::reasons::Stay;
 
 use crate::containers::group::ColocationGroup;
 use crate::containers::paths::PathChecks;
-use crate::model::{Container, Request, Rule, State};
+use crate::model::{Container, Request, Rule, State, former_ids};
 use crate::placement::{
     Candidates, Demand, HostUsage, ResourceLedger, accounted_hosts, describe_ports, host_names, reserved_resources,
 };
@@ -331,7 +331,11 @@ pub fn meets_constraints(state: &State, host: &str, request: &Request) -> bool {
 fn satisfies_constraint(rule: &Rule, account: &HostUsage<'_>) -> bool {
     let (key, host) = (rule.key(), account.host);
     if rule.is_node_key() {
-        return rule.is_satisfied_by([host.id.as_str(), host.name.as_str()].into_iter());
+        return rule.is_satisfied_by(
+            [host.id.as_str(), host.name.as_str()]
+                .into_iter()
+                .chain(former_ids(host)),
+        );
     }
     let label = key
         .strip_prefix("node.labels.")

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use berth_wire::cluster::{Availability, HostDocument};
 
 use super::{Constraint, Revision, Service, ServiceError, Task, TaskRef, error};
-use crate::model::State;
+use crate::model::{State, former_ids};
 use crate::placement::host_label;
 
 pub(crate) use volumes::{awaited_move, belongs_to_move, is_bound, pinning_volumes, slots_have_followed};
@@ -109,7 +109,7 @@ impl Constraint {
         let equals = |actual: &str| actual.eq_ignore_ascii_case(&self.value);
         let is_equal = match Attribute::parse(&self.key) {
             None => return false,
-            Some(Attribute::Id) => equals(&host.id),
+            Some(Attribute::Id) => equals(&host.id) || former_ids(host).any(equals),
             Some(Attribute::Hostname) => equals(&host.name),
             Some(Attribute::Ip) => is_in_subnet(&host.address, &self.value),
             Some(Attribute::Role) if settings.is_some_and(|settings| settings.is_worker) => equals("worker"),
