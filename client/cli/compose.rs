@@ -11,7 +11,7 @@ mod logs;
 mod operations;
 mod sessions;
 mod stack;
-mod state;
+pub(crate) mod state;
 mod up;
 
 use berth_compose::stack::ProjectKind;

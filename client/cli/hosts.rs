@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::args::{
     ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, NetworkModeName, Output, StrategyName,
 };
+use crate::compose::state::percent_encode;
 use crate::docker::containers::{engine_client, for_each_name};
 use crate::docker::{cluster_network, output};
 use crate::exit::{Failure, Outcome};
@@ -233,8 +234,12 @@ async fn leave(global: &GlobalFlags, force: bool) -> Outcome {
 async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     let engine = engine_client(global)?;
     match args.command {
-        Some(HostsCommand::Rm { hosts, force }) => {
-            return remove_hosts(global, &hosts, force).await;
+        Some(HostsCommand::Rm {
+            hosts,
+            force,
+            abandon_volume,
+        }) => {
+            return remove_hosts(global, &hosts, force, &abandon_volume).await;
         }
         Some(HostsCommand::Label { name, labels }) => {
             engine.change_host(&name, &parse_label_changes(&labels)?).await?;
@@ -283,11 +288,18 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     Ok(0)
 }
 
-async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool) -> Outcome {
+async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, abandoned: &[String]) -> Outcome {
     let engine = engine_client(global)?;
     let rows = engine.hosts().await.unwrap_or_default();
     let remove = async |name: &str| {
-        engine.remove_host(name, force).await?;
+        if abandoned.is_empty() {
+            engine.remove_host(name, force).await?;
+        } else {
+            let (host, volumes) = (percent_encode(name), percent_encode(&abandoned.join(",")));
+            engine
+                .delete_value(&format!("/nodes/{host}?force={force}&abandon-volumes={volumes}"))
+                .await?;
+        }
         let host = rows
             .iter()
             .find(|row| row.host.name == name)

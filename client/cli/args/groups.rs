@@ -134,6 +134,15 @@ pub(crate) struct VolumeArgs {
 /// Subcommands of `berth volume`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum VolumeCommand {
+    /// Give up lost volumes, so that the services that wait for them start without their data
+    ///
+    /// A volume is lost if its host was removed from the cluster, or no longer has it. Its replicas then get
+    /// another volume of that name if a host has one, or else an empty one. No file is deleted.
+    Abandon {
+        /// Volume names, as berth why shows them
+        #[arg(required = true, value_name = "VOLUME")]
+        names: Vec<String>,
+    },
     /// Create a volume and print its name
     Create(VolumeCreateArgs),
     /// Show details of volumes, as a JSON list

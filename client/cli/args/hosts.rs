@@ -175,8 +175,11 @@ pub(crate) enum HostsCommand {
         /// Names or ids, as berth hosts shows them
         #[arg(required = true, value_name = "HOST")]
         hosts: Vec<String>,
-        /// Remove hosts even if they are up
+        /// Remove hosts even if they are up, or have volumes for which services will wait
         #[arg(short, long)]
         force: bool,
+        /// Give up this volume of the host, so that its replicas start without their data; may be repeated
+        #[arg(long, value_name = "NAME", requires = "force")]
+        abandon_volume: Vec<String>,
     },
 }

@@ -129,7 +129,7 @@ fn lacks_stacks(error: &SdkError) -> bool {
 }
 
 /// Encodes a path segment or the value of a query parameter.
-pub(super) fn percent_encode(text: &str) -> String {
+pub(crate) fn percent_encode(text: &str) -> String {
     let encode = |byte: u8| {
         if byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
             char::from(byte).to_string()

@@ -107,6 +107,14 @@ async fn run_image_command(global: &GlobalFlags, args: ImageArgs) -> Outcome {
 
 async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
     match args.command {
+        VolumeCommand::Abandon { names } => {
+            let client = engine_client(global)?;
+            let abandon = async |name: &str| {
+                let body = serde_json::json!({ "name": name });
+                client.post_value("/berth/abandoned-volumes", &body).await.map(drop)
+            };
+            for_each_name(global, &names, "abandoned", abandon).await
+        }
         VolumeCommand::Create(args) => create_volume(global, args).await,
         VolumeCommand::Inspect(args) => {
             let client = engine_client(global)?;

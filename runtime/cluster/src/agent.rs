@@ -42,6 +42,7 @@ mod recovery;
 mod recreate;
 pub(crate) mod references;
 pub(crate) mod service_events;
+mod slot_volumes;
 mod start_gate;
 pub(crate) mod status;
 pub(crate) mod steps;

@@ -4,6 +4,7 @@ mod access_change;
 mod container_access;
 mod grants;
 mod hosts;
+mod lost_volumes;
 mod machines;
 mod metrics;
 mod network;
@@ -73,6 +74,7 @@ impl Api {
             .route("/berth/network", get(network::report).post(network::change_setting))
             .route("/berth/network/local", get(network::local_report))
             .route("/berth/network/path", get(network::path))
+            .route("/berth/abandoned-volumes", post(lost_volumes::abandon))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))

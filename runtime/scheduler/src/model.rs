@@ -9,6 +9,7 @@ pub mod keys;
 pub(crate) mod network;
 mod rule;
 pub(crate) mod services;
+pub(crate) mod slot_volumes;
 mod state;
 pub(crate) mod volumes;
 mod writes;

@@ -11,5 +11,8 @@
 
 pub mod commands;
 pub mod mover;
+pub mod orders;
+pub(crate) mod records;
 
+pub use crate::model::slot_volumes::{SlotVolumes, VolumeCopy, VolumeUser};
 pub use crate::model::volumes::*;

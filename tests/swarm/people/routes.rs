@@ -28,7 +28,7 @@ const DENIED: &str = "
     /containers/*/archive /containers/*/export /containers/*/exec
     /images/search /images/prune /images/create /images/load /images/get /images/* /images/*/get /images/*/tag
     /images/*/push /networks/*/connect /networks/*/disconnect
-    /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey
+    /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey /berth/abandoned-volumes
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";

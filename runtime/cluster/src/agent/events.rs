@@ -105,6 +105,7 @@ pub(crate) async fn watch_engine_events(agent: Arc<AgentState>) {
             while let Ok(Some(line)) = events.next_line().await {
                 if let Ok(event) = serde_json::from_slice(line.as_ref()) {
                     agent.events.handle(&event);
+                    super::slot_volumes::forget_if_removed(&agent, &event);
                 }
             }
         }

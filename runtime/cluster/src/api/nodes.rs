@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::node_filters::{self, MANAGER, WORKER};
 use super::placement::{LEGACY_NODE_VERSION, host_settings_version};
-use super::{ApiResult, ForceQuery, InCluster, json_response, parse, parse_filters};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
@@ -54,18 +54,27 @@ pub(super) async fn inspect(InCluster(joined): InCluster, Path(host): Path<Strin
     json_response(&to_docker_node(&current.unwrap_or(stored), &joined.store.snapshot()))
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
+pub(super) struct RemoveQuery {
+    force: BoolQueryParam,
+    /// Names, separated by commas.
+    abandon_volumes: String,
+}
+
 /// Removes a host that will not come back.
 pub(super) async fn remove(
     State(cluster): State<Arc<Cluster>>,
     InCluster(joined): InCluster,
     Path(host): Path<String>,
-    Query(query): Query<ForceQuery>,
+    Query(query): Query<RemoveQuery>,
 ) -> ApiResult {
     let row = joined.host_row(&host)?;
     if row.is_own {
         return Err(ClusterError::bad_request("this is the host itself: berth leave"));
     }
-    json_response(&cluster.remove_host(&row.host, query.force.0).await?)
+    let abandoned: Vec<&str> = query.abandon_volumes.split_terminator(',').collect();
+    json_response(&cluster.remove_host(&row.host, query.force.0, &abandoned).await?)
 }
 
 pub(super) async fn change_host(InCluster(joined): InCluster, Path(host): Path<String>, body: Bytes) -> ApiResult {

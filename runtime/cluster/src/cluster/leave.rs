@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::keys::document_key as key;
-use berth_scheduler::services::constraints::bound_replica_on;
+use berth_scheduler::volumes::orders::{abandon_on_host, check_removal, record_removal};
 use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
@@ -47,8 +47,14 @@ pub(crate) struct LeaveReport {
 }
 
 impl Cluster {
-    /// Removes another host from the cluster. It must join again to return.
-    pub(crate) async fn remove_host(&self, host: &HostDocument, force: bool) -> Result<(), ClusterError> {
+    /// Removes another host from the cluster. It must join again to return. Slots wait for its volumes, except the
+    /// `abandoned` ones.
+    pub(crate) async fn remove_host(
+        &self,
+        host: &HostDocument,
+        force: bool,
+        abandoned: &[&str],
+    ) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
         let failed = |error: SdkError| {
@@ -70,9 +76,7 @@ impl Cluster {
                 host.name
             )));
         }
-        if !force {
-            check_no_bound_replica(&state, &host.id)?;
-        }
+        check_removal(&state, &host.id, force, abandoned)?;
         // Also remove a Raft member with this host's name when the host record does not show it as a member
         // yet. Skip that if another host shares the name, which older versions allowed.
         let is_name_shared = state
@@ -83,7 +87,7 @@ impl Cluster {
             self.remove_member(&joined, &host.name).await?;
         }
         super::member::remove_incomplete_members(&joined, &[host]).await?;
-        retry(|| delete_host(&joined.store.client, &host.id, |_| false))
+        retry(|| delete_host(&joined.store.client, &host.id, abandoned, |_| false))
             .await
             .map_err(|error| write_error(&error))?;
         if self.local_network.current().is_some() {
@@ -113,7 +117,8 @@ impl Cluster {
         let mut warning = None;
         let was_last = match self.deregister_local_host(&joined, force).await {
             Ok(was_last) => was_last,
-            Err(error) if force => {
+            // A conflict says that the leave would cost data.
+            Err(error) if force && !matches!(error, ClusterError::Conflict(_)) => {
                 tracing::warn!(
                     reason = %error,
                     "the host leaves without notifying the others"
@@ -235,13 +240,13 @@ impl Cluster {
         }
         if !force {
             check_no_container_moving(&state, &own.id)?;
-            check_no_bound_replica(&state, &own.id)?;
         } else if check_no_container_moving(&state, &own.id).is_err() {
             joined
                 .store
                 .wait_for_cached_state(MOVE_TIMEOUT, |view| check_no_container_moving(view, &own.id).ok())
                 .await;
         }
+        check_removal(&state, &own.id, force, &[]).map_err(|error| ClusterError::Conflict(error.message))?;
         let is_alone = |state: &QuorumView| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
@@ -303,17 +308,6 @@ impl Cluster {
     }
 }
 
-fn check_no_bound_replica(state: &State, host: &str) -> Result<(), ClusterError> {
-    match bound_replica_on(state, host).filter(|_| state.hosts.len() > 1) {
-        Some(replica) => Err(ClusterError::Conflict(format!(
-            "{replica}, and would start elsewhere without its data: let berth drain --volumes {} \
-             finish first, or repeat this with --force",
-            state.host_name(host)
-        ))),
-        None => Ok(()),
-    }
-}
-
 impl JoinedHost {
     /// Deletes this host's records; the last host deletes those of the whole cluster.
     async fn delete_records(&self, state: &QuorumView, is_last: bool) -> Result<(), SdkError> {
@@ -327,7 +321,7 @@ impl JoinedHost {
         // Delete the records of local containers too. Otherwise they would keep running here and also fail
         // over elsewhere.
         let keeps = |id: &str| self.agent.records.get(id).is_some();
-        retry(|| delete_host(&self.store.client, &self.identity.id, keeps)).await
+        retry(|| delete_host(&self.store.client, &self.identity.id, &[], keeps)).await
     }
 
     /// Removes local containers that would otherwise run on two hosts: all of them if this machine is a
@@ -400,7 +394,12 @@ fn delete_tree(key: String) -> Write {
 
 /// Deletes a host's keys from the store, along with the records of the containers that it takes out of the
 /// cluster (`keeps` returns true).
-async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> bool) -> Result<(), SdkError> {
+async fn delete_host(
+    store: &EtcdClient,
+    host: &str,
+    abandoned: &[&str],
+    keeps: impl Fn(&str) -> bool,
+) -> Result<(), SdkError> {
     let state = QuorumView::read(store).await?;
     let containers = state.containers.iter();
     let kept = containers.filter(|(id, container)| {
@@ -429,11 +428,24 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
     ] {
         writes.extend(exists.then(|| Write::delete(key(kind, host))));
     }
-    for writes in writes.rchunks(MAX_TRANSACTION_WRITES).rev() {
+    // The record of its volumes comes first, so that no view lacks both that and its inventory.
+    let mut last = record_removal(&state, host).unwrap_or_default();
+    let capacity = MAX_TRANSACTION_WRITES - last.conditions.len() - last.writes.len();
+    last.writes
+        .extend(writes.split_off(writes.len().saturating_sub(capacity)));
+    for writes in writes.chunks(MAX_TRANSACTION_WRITES) {
         let transaction = Transaction {
             conditions: Vec::new(),
             writes: writes.to_vec(),
         };
+        store.transaction(&transaction).await?;
+    }
+    store.transaction(&last).await?;
+    // Only now, since the scheduler records a volume again for as long as it sees the host.
+    if !abandoned.is_empty()
+        && let state = QuorumView::read(store).await?
+        && let Some(transaction) = abandon_on_host(&state, host, abandoned)
+    {
         store.transaction(&transaction).await?;
     }
     Ok(())

@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::volumes::commands::{check_not_moving, volume_moving_error};
+use berth_scheduler::volumes::orders::check_not_lost;
 use berth_scheduler::{LocalResource, Request};
 use berth_wire::docker::{VolumeKind, VolumeResource};
 use berth_wire::verbatim::Verbatim;
@@ -285,7 +286,10 @@ impl Router {
     ) -> Result<Option<String>, ClusterError> {
         let (is_requested, mut warning) = (self.take_volume_requested_flag(name), None);
         let (hosts, template, is_soft) = match self.locate_volume(name).await? {
-            VolumeLocation::Nowhere => (Vec::new(), None, true),
+            VolumeLocation::Nowhere => {
+                check_not_lost(&self.store.snapshot(), name)?;
+                (Vec::new(), None, true)
+            }
             VolumeLocation::Placeholder(volume) => (vec![self.identity.id.clone()], Some(volume), true),
             VolumeLocation::Hosts(holders) => {
                 let (mut hosts, mut volumes): (Vec<String>, Vec<_>) = holders.into_iter().unzip();

@@ -24,6 +24,8 @@ pub enum Feature {
     Services,
     /// Jobs, Compose stacks, volume moves and the other later additions to services.
     ServicesV2,
+    /// As the scheduler, it lets a slot wait for the volumes of a removed host.
+    SlotVolumes,
     /// The identities of people and containers.
     Access,
 }
@@ -40,12 +42,13 @@ struct Guard {
 
 impl Feature {
     /// Every feature. This version has them all.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Handover,
         Self::Secrets,
         Self::Network,
         Self::Services,
         Self::ServicesV2,
+        Self::SlotVolumes,
         Self::Access,
     ];
 
@@ -61,6 +64,7 @@ impl Feature {
                 "services-v2",
                 guard("service-guard-v2", 3, "run the cluster's services"),
             ),
+            Self::SlotVolumes => ("slot-volumes", None),
             Self::Access => ("access", guard("access-guard", 4, "enforce the cluster's access rules")),
         }
     }
@@ -195,6 +199,7 @@ mod tests {
             ("network", None),
             ("services", Some(("/_berth/cluster/service-guard", 2))),
             ("services-v2", Some(("/_berth/cluster/service-guard-v2", 3))),
+            ("slot-volumes", None),
             ("access", Some(("/_berth/cluster/access-guard", 4))),
         ];
         let new = HostDocument {

@@ -15,6 +15,7 @@
 //! | `containers/ID/uploads` | files that Compose copied in before the first start | the host that received the request |
 //! | `volume-moves/HOST` | the volumes that are leaving the host | the scheduler; both hosts advance it |
 //! | `volume-drains/HOST` | which of its volumes have moved, and why others stay | the scheduler |
+//! | `slot-volumes/HOST` | the volumes that slots have used there | the scheduler; any host, by order |
 //! | `faults/HOST` | images that the host cannot fetch, and hosts that it cannot reach | that host |
 //! | `evictions/HOST.ID` | an instance that must be removed | the scheduler, or the agent that replaces the instance |
 //! | `refusals/ID` | why a request could not be placed; kept for an hour | the scheduler |
@@ -103,6 +104,10 @@ pub(crate) fn claim(address: Ipv4Addr) -> String {
 
 pub(crate) fn claim_guard(overlay: &str) -> String {
     document_key("network-claims", overlay)
+}
+
+pub(crate) fn slot_volumes(host: &str) -> String {
+    document_key("slot-volumes", host)
 }
 
 /// The key of the move of volumes away from `source`.

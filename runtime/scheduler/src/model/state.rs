@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use crate::model::grants::Grant;
 use crate::model::network::NetworkState;
 use crate::model::services::ServiceState;
+use crate::model::slot_volumes::SlotVolumes;
 use crate::model::volumes::{VolumeDrain, VolumeMove};
 use crate::model::{
     ContainerReport, ContainerStatus, Eviction, Feature, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED, MoveOrder,
@@ -310,6 +311,8 @@ pub struct State {
     pub network: NetworkState,
     /// Services, tasks, secrets and configs.
     pub services: ServiceState,
+    /// The volumes that slots have used, by host. The host may have been removed.
+    pub slot_volumes: OrdMap<String, Stored<SlotVolumes>>,
     /// The volume moves in progress, by source host.
     pub volume_moves: OrdMap<String, Stored<VolumeMove>>,
     /// The results of drains with volumes, by host.
@@ -380,6 +383,7 @@ impl State {
                 let key = (host.to_owned(), id.to_owned());
                 insert_or_remove(&mut self.evictions, key, parse_document(value, index));
             }
+            "slot-volumes" => insert_or_remove(&mut self.slot_volumes, id, parse_document(value, index)),
             "volume-moves" => insert_or_remove(&mut self.volume_moves, id, parse_document(value, index)),
             "volume-drains" => insert_or_remove(&mut self.volume_drains, id, parse_document(value, index)),
             "refusals" => insert_or_remove(&mut self.rejections, id, parse_document(value, index)),
@@ -532,7 +536,12 @@ impl State {
     /// A host's name, or its id if the host is unknown.
     #[must_use]
     pub fn host_name<'a>(&'a self, host: &'a str) -> &'a str {
-        self.hosts.get(host).map_or(host, |host| &host.name)
+        let recorded = || {
+            self.slot_volumes
+                .get(host)
+                .map_or(host, |record| record.value.host_name.as_str())
+        };
+        self.hosts.get(host).map_or_else(recorded, |host| host.name.as_str())
     }
 
     /// The containers in the host's last status report, except cluster-scheduled ones that have since been

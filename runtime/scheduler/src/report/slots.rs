@@ -9,6 +9,7 @@ use berth_wire::cluster::{Availability, PlacementRow};
 use berth_wire::reasons::{Failover, Pin, Stay, Wait};
 
 use crate::model::{State, Stored};
+use crate::services::constraints::copies::SlotCopies;
 use crate::services::constraints::restart::{exit_reason, has_given_up, run_time_ms};
 use crate::services::constraints::{SlotId, awaited_move, meets_constraints, sort_by_slot, task_volumes};
 use crate::services::jobs::cron_of;
@@ -55,6 +56,9 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
             reasons.push(format!("{} {reason}", slot.name()));
         }
     }
+    let active = slots.iter().flat_map(SlotView::active);
+    let advice = active.filter_map(|TaskRef { task, .. }| SlotCopies { state, service, task }.advice());
+    reasons.extend(advice.collect::<BTreeSet<_>>());
     reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
     reasons.extend(describe_isolation(state, service));
     hosts.remove("");

@@ -27,6 +27,7 @@ use crate::model::{Feature, Stored, TransactionBuilder};
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
 use crate::services::{Service, ServiceState, TaskRef, keys};
+use crate::volumes::records::Records;
 use rollout::Rollout;
 use slots::{Demand, Slot};
 
@@ -47,12 +48,17 @@ impl<'a> SchedulingRound<'a, '_> {
         }
         let is_current = state.restored.is_empty() || self.timers.has_elapsed(Timer::WriteBack, WRITE_BACK_TIMEOUT_MS);
         let begin = self.new_transaction();
+        let records = Records::current(state).into_transaction(begin.clone());
+        let are_records_stale = records.is_some();
+        transactions.extend(records);
         let mut tasks_by_service = state.services.tasks_by_service();
         for service in state.services.all.values() {
             let tasks = tasks_by_service.remove(service.id.as_str()).unwrap_or_default();
             transactions.extend(reconcile_endpoints(state, service, &tasks, &begin));
             if is_current {
-                transactions.extend(self.reconcile_service(service, tasks, wall_clock));
+                // Such a service waits for the next round. It is reconciled all the same, to keep its timers running.
+                let waits = are_records_stale && uses_volumes(&state.services, service, &tasks);
+                transactions.extend(self.reconcile_service(service, tasks, wall_clock).filter(|_| !waits));
             }
         }
         if is_current {
@@ -167,6 +173,14 @@ impl<'a> SchedulingRound<'a, '_> {
         writes.if_key_unchanged(keys::guard(), self.state.guards.get(&Feature::Services));
         writes
     }
+}
+
+fn uses_volumes(services: &ServiceState, service: &Service, tasks: &[TaskRef<'_>]) -> bool {
+    let mut ids = tasks
+        .iter()
+        .map(|one| &one.task.revision)
+        .chain([&service.current.revision]);
+    ids.any(|id| services.revision(id).is_some_and(|one| !one.spec.volumes.is_empty()))
 }
 
 fn unused_revisions(services: &ServiceState) -> BTreeSet<&str> {

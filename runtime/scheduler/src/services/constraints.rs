@@ -1,5 +1,6 @@
 //! What a service's spec demands of hosts and tasks. The orchestrator and the API share these rules.
 
+pub(crate) mod copies;
 pub(crate) mod query;
 pub(crate) mod restart;
 mod volumes;

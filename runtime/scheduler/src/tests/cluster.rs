@@ -150,9 +150,14 @@ impl Cluster {
             cpus: 2,
             memory: 4 * GIB,
             takes_containers: true,
-            facts: [Feature::Handover, Feature::Services, Feature::ServicesV2]
-                .map(Feature::advertisement)
-                .into(),
+            facts: [
+                Feature::Handover,
+                Feature::Services,
+                Feature::ServicesV2,
+                Feature::SlotVolumes,
+            ]
+            .map(Feature::advertisement)
+            .into(),
             ..HostDocument::default()
         };
         change(&mut document);

@@ -57,11 +57,19 @@ fn documents_keep_their_bytes() {
 }
 
 #[test]
-fn scheduler_has_nothing_to_change() {
+fn scheduler_only_records_the_volumes_of_slots() {
     let mut state = load();
     let role = state.scheduler.clone().unwrap();
     let mut scheduler = Scheduler::new(&role.host, &role.lease);
     scheduler.set_wall_clock(state.services.reports.values().map(|report| report.time).max().unwrap());
+    for write in scheduler.decide(&state, 0).into_iter().flat_map(|one| one.writes) {
+        let berth_wire::transaction::Write::Set(set) = write else {
+            panic!("{write:?}")
+        };
+        assert!(set.key.starts_with(&crate::keys::slot_volumes("")), "{set:?}");
+        state.apply(&set.key, Some(&set.value), state.index + 1);
+    }
+    assert!(!state.slot_volumes.is_empty());
     for now in [0, 60_000] {
         let writes = scheduler.decide(&state, now);
         assert!(writes.is_empty(), "{writes:?}");

@@ -2,6 +2,7 @@
 
 mod blame;
 mod jobs;
+mod lost_volumes;
 mod offline;
 mod placement;
 mod rebalance;
@@ -434,7 +435,7 @@ fn lower_limit_per_host_moves_the_highest_slots() {
 }
 
 #[test]
-fn slot_stays_with_its_volume_until_the_host_is_removed() {
+fn slot_stays_with_its_volume_until_that_is_abandoned() {
     let mut web = Web::create(|spec| {
         spec.settings.replicas = Some(0);
         spec.task.volumes = ["data".to_owned()].into();
@@ -452,6 +453,8 @@ fn slot_stays_with_its_volume_until_the_host_is_removed() {
     );
     web.cluster.put(&keys::document_key("hosts", "b"), None);
     web.settle();
+    assert!(web.hosts().is_empty());
+    lost_volumes::abandon(&mut web, "data");
     assert_eq!((web.hosts(), web.task_count()), (vec!["a"], 1));
 }
 

@@ -6,6 +6,7 @@ use super::slots::Slot;
 use crate::scheduler::round::SchedulingRound;
 use crate::services::Service;
 use crate::services::constraints::awaited_move;
+use crate::services::constraints::copies::SlotCopies;
 use crate::services::constraints::query::TaskQuery;
 
 impl<'a> SchedulingRound<'a, '_> {
@@ -23,9 +24,11 @@ impl<'a> SchedulingRound<'a, '_> {
             task.keep_pending(reason);
             return;
         }
-        let is_released = service.current.settings.is_stateless || !state.hosts.contains_key(&task.home);
-        if task.slot != 0 && !task.home.is_empty() && is_released {
-            task.edit().home.clear();
+        if task.slot != 0 && !task.home.is_empty() {
+            let home = SlotCopies { state, service, task }.current_home();
+            if home != task.home {
+                task.edit().home = home;
+            }
         }
         let slot = &slots[index];
         let Some(mut query) = TaskQuery::new(self.ledger(), &slot.tasks[newest]) else {

@@ -101,6 +101,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
 
     /// Returns the ID of the best host for a pending task, or why none fits. `only` excludes all other hosts.
     pub(crate) fn select_host(&self, only: Option<&str>) -> Result<&'a str, String> {
+        self.copies().obstacle().map_or(Ok(()), Err)?;
         let (task, mut candidates) = (self.task, Candidates::new(&self.ledger.accounts));
         candidates
             .hosts

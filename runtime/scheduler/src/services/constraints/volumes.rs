@@ -97,7 +97,7 @@ pub(crate) fn awaited_move(state: &State, service: &Service, task: &Task) -> Opt
     })
 }
 
-/// Describes a replica that would start elsewhere with an empty volume if `host` left the cluster, or a volume move
+/// Describes a replica that would lose access to its volume if `host` left the cluster, or a volume move
 /// that needs the host.
 #[must_use]
 pub fn bound_replica_on(state: &State, host: &str) -> Option<String> {

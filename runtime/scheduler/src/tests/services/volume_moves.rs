@@ -19,7 +19,12 @@ fn with_shared_volume() -> Web {
 
 fn report_volume_on(web: &mut Web, holder: &str) {
     for host in HOSTS {
-        let volumes = (host == holder).then(|| "data".to_owned()).into_iter().collect();
+        let old_copy = (host == "a").then(|| crate::volumes::old_copy_name("data", "0123456789ab"));
+        let volumes = (host == holder)
+            .then(|| "data".to_owned())
+            .or(old_copy)
+            .into_iter()
+            .collect();
         web.cluster
             .publish_status(host, |status| status.inventory.volumes = volumes);
     }

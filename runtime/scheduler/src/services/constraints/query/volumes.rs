@@ -7,6 +7,7 @@ use super::{Candidates, TaskQuery};
 use crate::model::volumes::is_volume_reported;
 use crate::placement::HostUsage;
 use crate::services::TaskState;
+use crate::services::constraints::copies::SlotCopies;
 use crate::services::constraints::{meets_constraints, pinning_volumes};
 use crate::services::template::expand;
 
@@ -19,6 +20,14 @@ impl<'a> TaskQuery<'_, 'a> {
         pinning_volumes(self.ledger.state, self.service, self.task)
             .into_iter()
             .flatten()
+    }
+
+    pub(super) fn copies(&self) -> SlotCopies<'_, 'a> {
+        SlotCopies {
+            state: self.ledger.state,
+            service: self.service,
+            task: self.task,
+        }
     }
 
     fn name_on(&self, volume: &str, host: &str) -> String {
@@ -35,12 +44,18 @@ impl<'a> TaskQuery<'_, 'a> {
 
     /// The hosts with a copy of the volume that the task may use.
     fn holders(&self, volume: &str) -> BTreeSet<&'a str> {
+        if let Some(holder) = self.copies().holder(volume) {
+            return BTreeSet::from([holder]);
+        }
         if self.is_shared(volume) {
             return self.shared_holders(volume);
         }
         self.hosts_where(|usage| {
-            let is_free = is_per_slot(volume) || !self.other_slots.contains_key(usage.host.id.as_str());
-            is_free && usage.has_volume(&self.name_on(volume, &usage.host.id))
+            let (host, name) = (usage.host.id.as_str(), self.name_on(volume, &usage.host.id));
+            let recorded = self.ledger.state.recorded_copy(host, &name);
+            let is_taken = self.other_slots.contains_key(host)
+                || recorded.is_some_and(|copy| copy.users.contains_key(&self.service.name));
+            (is_per_slot(volume) || !is_taken) && usage.has_volume(&name)
         })
     }
 
@@ -97,7 +112,7 @@ impl<'a> TaskQuery<'_, 'a> {
             let may_be_home = usage.has_volume(&name) || is_volume_reported(self.ledger.state, home, &name);
             // A slot that stayed behind would find the copy taken, and get an empty volume.
             let splits_slots = self.other_slots.contains_key(home) && !is_per_slot(volume) && !self.is_shared(volume);
-            if may_be_home || splits_slots || holders.is_empty() {
+            if may_be_home || splits_slots || holders.is_empty() || self.copies().holder(volume).is_some() {
                 return None;
             }
             hosts.extend(holders);
@@ -112,6 +127,7 @@ impl<'a> TaskQuery<'_, 'a> {
             self.await_restored_hosts(volume, candidates);
             // An update may have added a volume that only another host has.
             if let Some(usage) = self.ledger.host_usage(home)
+                && self.copies().holder(volume).is_none()
                 && (holders.is_empty() || usage.has_volume(&self.name_on(volume, home)))
             {
                 holders = BTreeSet::from([usage.host.id.as_str()]);
@@ -150,7 +166,10 @@ impl<'a> TaskQuery<'_, 'a> {
             .settings
             .replicas
             .filter(|_| self.other_slots.is_empty());
-        for volume in self.pinning_volumes() {
+        for volume in self
+            .pinning_volumes()
+            .filter(|volume| self.copies().holder(volume).is_none())
+        {
             let name = self.name_on(volume, "");
             let (mut copies, needed) = if self.is_shared(volume) {
                 (self.shared_holders(volume), Some(1))
@@ -160,7 +179,7 @@ impl<'a> TaskQuery<'_, 'a> {
             };
             copies.retain(|host| meets_constraints(self.ledger.state, self.service, host));
             if needed.is_some_and(|needed| copies.len() as u64 > needed) {
-                let remedies = "choose a host with a constraint, remove unused copies, or set berth.stateless=true";
+                let remedies = "choose its host with a constraint";
                 candidates.require(
                     format_args!("known to have the current copy of volume {name} ({remedies})"),
                     |_| false,

@@ -1,0 +1,25 @@
+//! The API handler for `berth volume abandon`.
+
+use axum::body::Bytes;
+use berth_scheduler::State;
+use berth_scheduler::volumes::orders::abandon_volume;
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use super::{ApiResult, InCluster, json_response, parse};
+use crate::state::QUORUM_TIMEOUT;
+
+#[derive(Debug, Deserialize)]
+struct Order {
+    name: String,
+}
+
+pub(super) async fn abandon(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let Order { name } = parse(&body)?;
+    // The view may lack a removal that another host has just acknowledged. Without a majority, the write fails.
+    drop(timeout(QUORUM_TIMEOUT, joined.store.sync_entire_cache()).await);
+    let decide = |state: &State| abandon_volume(state, &name);
+    joined.store.commit_guarded(&decide).await?;
+    tracing::warn!(volume = name, "a lost volume was abandoned");
+    json_response(&())
+}

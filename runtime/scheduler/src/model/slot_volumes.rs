@@ -1,0 +1,112 @@
+//! The record of which copy of a volume each slot has used. It outlives tasks, services and hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::State;
+use crate::model::volumes::{old_copy_name, original_name};
+
+/// The volumes on one host that slots have used. For a removed host, also the others that it had.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlotVolumes {
+    /// The host's name, for after its removal.
+    pub host_name: String,
+    /// By name.
+    pub volumes: BTreeMap<String, VolumeCopy>,
+}
+
+/// A volume on one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeCopy {
+    /// By the name of the service, which stays the same when it is removed and deployed again.
+    pub users: BTreeMap<String, VolumeUser>,
+    /// Whether the host has reported the volume, so that a status without it is not just late.
+    pub was_reported: bool,
+    /// The hosts that had only an old copy while this one was out of reach. Their engines create the volume only
+    /// by an order that names it, so one that appears there replaces a lost copy.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub fallbacks: BTreeSet<String>,
+}
+
+/// The slots of one service that use a copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeUser {
+    /// The ID of the last service of this name that ran on the copy.
+    pub id: String,
+    /// The slots, from 1.
+    pub slots: BTreeSet<u64>,
+}
+
+impl VolumeCopy {
+    /// Whether a service that has run on the copy still exists.
+    #[must_use]
+    pub fn has_live_user(&self, state: &State) -> bool {
+        let mut services = self.users.values().filter_map(|user| state.services.all.get(&user.id));
+        services.any(|service| !service.is_removed())
+    }
+
+    /// Whether its host reports that it no longer has it. After a restore it may be on any host that has yet to report.
+    pub(crate) fn is_missing(&self, state: &State, host: &str, name: &str) -> bool {
+        self.was_reported
+            && state.reports_volume(host, name) == Some(false)
+            && !state.restored.keys().any(|host| state.hosts.contains_key(host))
+    }
+
+    /// Whether only an operator can bring it back. Once its services are removed, a prune may rightly take it.
+    pub(crate) fn is_lost(&self, state: &State, host: &str, name: &str) -> bool {
+        !state.hosts.contains_key(host) || self.is_missing(state, host, name) && self.has_live_user(state)
+    }
+}
+
+impl State {
+    /// The record of a volume on a host.
+    #[must_use]
+    pub fn recorded_copy(&self, host: &str, name: &str) -> Option<&VolumeCopy> {
+        self.slot_volumes.get(host)?.value.volumes.get(name)
+    }
+
+    /// Whether a host of the cluster has the volume; `None` if that is unknown.
+    pub(crate) fn reports_volume(&self, host: &str, name: &str) -> Option<bool> {
+        self.hosts.get(host).and(self.status.get(host))?.has_volume(name)
+    }
+
+    /// The name of an old copy on a host that lacks the volume itself.
+    pub(crate) fn old_copy_on(&self, host: &str, name: &str) -> Option<&String> {
+        let prefix = old_copy_name(name, "");
+        let names = self.status.get(host)?.inventory.volumes.range(prefix.clone()..);
+        let mut names = names.take_while(|other| other.starts_with(&prefix));
+        let old = names.find(|other| original_name(other) == Some(name))?;
+        (self.reports_volume(host, name) == Some(false)).then_some(old)
+    }
+
+    /// Says what has become of a lost copy, and which commands help.
+    #[must_use]
+    pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
+        let holder = self.host_name(host);
+        let cause = if self.hosts.contains_key(host) {
+            format!("volume {name} has vanished from {holder}: put it back there")
+        } else {
+            format!("volume {name} is on {holder}, which has left the cluster: berth join there brings it back")
+        };
+        let others = || self.hosts.values();
+        let promotion = others().find_map(|other| {
+            let old = self.old_copy_on(&other.id, name)?;
+            Some(format!(
+                "; berth volume promote {old} on {} returns to an old copy",
+                other.name
+            ))
+        });
+        let has_spare =
+            |id: &str| self.reports_volume(id, name) == Some(true) && self.recorded_copy(id, name).is_none();
+        let substitute = match others().find(|other| has_spare(&other.id)) {
+            Some(other) => format!("the volume of that name on {}", other.name),
+            None => "a start without it".to_owned(),
+        };
+        let promotion = promotion.unwrap_or_default();
+        format!("{cause}{promotion}; berth volume abandon {name} gives up its data for {substitute}")
+    }
+}

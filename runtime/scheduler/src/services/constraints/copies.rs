@@ -1,0 +1,108 @@
+//! Finds the copies of its volumes that a slot has used before.
+
+use berth_wire::reasons::Wait;
+
+use super::volumes::pinning_volumes;
+use crate::model::State;
+use crate::model::slot_volumes::VolumeCopy;
+use crate::services::template::expand;
+use crate::services::{Service, Task};
+
+/// A recorded copy of one of a task's volumes.
+struct Located<'a> {
+    host: &'a str,
+    name: String,
+    copy: &'a VolumeCopy,
+}
+
+/// The recorded copies, as one replica sees them.
+pub(crate) struct SlotCopies<'q, 'a> {
+    pub(crate) state: &'a State,
+    pub(crate) service: &'q Service,
+    pub(crate) task: &'q Task,
+}
+
+impl<'a> SlotCopies<'_, 'a> {
+    fn volumes(&self) -> Vec<&'a String> {
+        let volumes = pinning_volumes(self.state, self.service, self.task).filter(|_| self.task.slot != 0);
+        volumes.into_iter().flatten().collect()
+    }
+
+    fn all(&self, volume: &str) -> Vec<Located<'a>> {
+        let state = self.state;
+        let copies = state.slot_volumes.iter().filter_map(|(host, record)| {
+            let name = expand(volume, state, self.service, self.task, host);
+            let copy = record.value.volumes.get(&name)?;
+            Some(Located { host, name, copy })
+        });
+        copies.collect()
+    }
+
+    /// The slot's copy. For a shared volume, an empty slot takes that of the first one.
+    fn own(&self, volume: &str) -> Option<Located<'a>> {
+        let shares = self.task.home.is_empty() && self.service.current.settings.shared_volumes.contains(volume);
+        let used = self.all(volume).into_iter().filter_map(|one| {
+            let mut slots = one.copy.users.get(&self.service.name)?.slots.iter().copied();
+            Some((slots.find(|slot| shares || *slot == self.task.slot)?, one))
+        });
+        used.min_by_key(|(slot, _)| *slot).map(|(_, one)| one)
+    }
+
+    /// The host with the slot's copy of a volume, whose name may contain templates.
+    pub(crate) fn holder(&self, volume: &str) -> Option<&'a str> {
+        self.own(volume).map(|own| own.host)
+    }
+
+    /// The home that a pending task should have in place of its present one; empty for none.
+    pub(crate) fn current_home(&self) -> String {
+        let home = self.task.home.as_str();
+        let holders: Vec<&str> = self
+            .volumes()
+            .into_iter()
+            .filter_map(|volume| self.holder(volume))
+            .collect();
+        let is_released = self.service.current.settings.is_stateless || !self.state.hosts.contains_key(home);
+        match holders.first() {
+            Some(holder) if !holders.contains(&home) => (*holder).to_owned(),
+            None if is_released => String::new(),
+            Some(_) | None => home.to_owned(),
+        }
+    }
+
+    /// Why the task cannot have the data that it would use, on any host.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let state = self.state;
+        let is_lost = |one: &Located<'_>| one.copy.is_lost(state, one.host, &one.name);
+        self.volumes().into_iter().find_map(|volume| {
+            let needed = self.own(volume).or_else(|| {
+                // A new slot takes a copy that another service has filled, but not that of another slot.
+                let mut others = self.all(volume);
+                others.retain(|one| !one.copy.users.contains_key(&self.service.name));
+                others.iter().all(is_lost).then_some(others)?.pop()
+            })?;
+            if is_lost(&needed) {
+                return Some(state.describe_lost_copy(needed.host, &needed.name));
+            }
+            let wait = Wait::LostVolume(state.host_name(needed.host), &needed.name);
+            state.is_host_lost(needed.host).then(|| wait.to_string())
+        })
+    }
+
+    /// The commands that help if the slot's data is on a host that does not respond.
+    pub(crate) fn advice(&self) -> Option<String> {
+        let state = self.state;
+        let mut own = self.volumes().into_iter().filter_map(|volume| self.own(volume));
+        let own = own.find(|one| state.is_host_lost(one.host) && state.hosts.contains_key(one.host))?;
+        let host = state.host_name(own.host);
+        Some(match state.successor_of(own.host) {
+            Some(new) => format!(
+                "{host} has joined again as {}: berth hosts rm {host} hands its volumes over",
+                new.name
+            ),
+            None => format!(
+                "start {host} again. If it cannot return to the cluster: berth hosts rm --force {host}, after which the \
+                 service waits for berth join there, berth volume promote of an old copy, or berth volume abandon"
+            ),
+        })
+    }
+}

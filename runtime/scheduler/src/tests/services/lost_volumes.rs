@@ -1,0 +1,233 @@
+//! A slot that has had data starts only with it, or by an order that names the volume.
+
+use super::*;
+use crate::services::Job;
+use crate::volumes::orders::{abandon_volume, check_not_lost, check_removal, forget_removed_volume, record_removal};
+use crate::volumes::{MAX_INVENTORY_ITEMS, hash_further_volumes};
+use crate::{FORMER_IDS_ATTRIBUTE, Feature, StoredStatus};
+
+const OLD_COPY: &str = "data.moved-0123456789ab";
+const HAS_LEFT: &str = "volume data is on a, which has left the cluster";
+
+fn with_replicas(replicas: u64) -> Web {
+    Web::create(|spec| (spec.settings.replicas, spec.task.volumes) = (Some(replicas), ["data".to_owned()].into()))
+}
+
+/// One replica, with the volume `data` on `a`.
+fn database() -> Web {
+    let mut web = with_replicas(1);
+    report(&mut web, "a", &["data"]);
+    web
+}
+
+fn report(web: &mut Web, host: &str, names: &[&str]) {
+    let names = names.iter().map(|name| (*name).to_owned()).collect();
+    web.cluster
+        .publish_status(host, |status| status.inventory.volumes = names);
+    web.settle();
+}
+
+fn scale(web: &mut Web, replicas: u64) {
+    web.update(|spec| spec.settings.replicas = Some(replicas));
+}
+
+/// Removes a host as an older version does, which records nothing.
+fn remove_host(web: &mut Web, host: &str) {
+    for kind in ["leases", "status", "hosts"] {
+        web.cluster.put(&keys::document_key(kind, host), None);
+    }
+    web.wait(MONITOR_MS);
+}
+
+fn remove_web(web: &mut Web) {
+    let removal = remove_service(&web.cluster.state, "web", 0).unwrap();
+    assert!(web.cluster.write(&removal));
+    web.settle();
+}
+
+fn deploy_as(web: &mut Web, name: &str) {
+    name.clone_into(&mut web.spec.name);
+    let create = create_service(&web.cluster.state, "new", &web.deploy()).unwrap();
+    assert!(web.cluster.write(&create));
+    web.settle();
+}
+
+pub(super) fn abandon(web: &mut Web, name: &str) {
+    let order = abandon_volume(&web.cluster.state, name).unwrap();
+    assert!(web.cluster.write(&order));
+    web.settle();
+}
+
+#[track_caller]
+fn assert_waits(web: &Web, expected: &str) {
+    let task = web.active()[0].task;
+    assert!(
+        task.host.is_empty() && task.pending_reason.contains(expected),
+        "{task:?}"
+    );
+}
+
+#[test]
+fn volume_of_the_same_name_is_used_only_by_order() {
+    let mut web = database();
+    assert_eq!(abandon_volume(&web.cluster.state, "data").unwrap_err().status, 409);
+    assert_eq!(abandon_volume(&web.cluster.state, "other").unwrap_err().status, 404);
+    remove_host(&mut web, "a");
+    assert!(check_not_lost(&web.cluster.state, "data").is_err());
+    report(&mut web, "c", &["data"]);
+    assert_waits(&web, "abandon data gives up its data for the volume of that name on c");
+    abandon(&mut web, "data");
+    assert_eq!(web.hosts(), ["c"]);
+}
+
+#[test]
+fn slot_without_a_task_keeps_its_own_copy() {
+    let mut web = database();
+    scale(&mut web, 0);
+    assert!(check_removal(&web.cluster.state, "a", false, &[]).is_err());
+    report(&mut web, "b", &["data"]);
+    scale(&mut web, 1);
+    assert_eq!(web.hosts(), ["a"]);
+    scale(&mut web, 0);
+    web.cluster.lose_hosts(&["a"]);
+    scale(&mut web, 1);
+    assert_waits(&web, "waits for host a, which has its volume data");
+    assert!(explain_service(&web.cluster.state, "web").unwrap().reasons[1].starts_with("start a again"));
+    remove_host(&mut web, "a");
+    assert_waits(&web, HAS_LEFT);
+}
+
+#[test]
+fn slot_does_not_take_the_copy_of_another() {
+    let mut web = with_replicas(2);
+    report(&mut web, "b", &["data"]);
+    scale(&mut web, 0);
+    remove_host(&mut web, "a");
+    scale(&mut web, 2);
+    assert_waits(&web, HAS_LEFT);
+    abandon(&mut web, "data");
+    assert_eq!(web.hosts(), ["c", "b"]);
+}
+
+#[test]
+fn next_run_of_a_job_waits_for_its_volume() {
+    let mut web = Web::create(|spec| {
+        (spec.settings.replicas, spec.settings.job) = (Some(1), Some(Job::default()));
+        spec.task.volumes = ["data".to_owned()].into();
+    });
+    web.exit(1, "v1", 0);
+    remove_host(&mut web, "a");
+    web.set_image("v2");
+    assert_waits(&web, HAS_LEFT);
+}
+
+#[test]
+fn new_deploy_waits_for_the_volume_of_a_removed_service() {
+    for name in ["web", "renamed"] {
+        let mut web = database();
+        remove_web(&mut web);
+        remove_host(&mut web, "a");
+        deploy_as(&mut web, name);
+        assert_waits(&web, HAS_LEFT);
+    }
+}
+
+#[test]
+fn removal_records_a_volume_that_no_task_is_known_to_have_used() {
+    let mut web = with_replicas(0);
+    report(&mut web, "a", &["data"]);
+    let record = record_removal(&web.cluster.state, "a").unwrap();
+    assert!(web.cluster.write(&record));
+    remove_host(&mut web, "a");
+    scale(&mut web, 1);
+    assert_waits(&web, HAS_LEFT);
+}
+
+#[test]
+fn forced_removal_needs_schedulers_that_wait() {
+    let mut web = database();
+    assert!(check_removal(&web.cluster.state, "a", true, &[]).is_ok());
+    web.cluster
+        .set_host_document("b", |host| drop(host.facts.remove(Feature::SlotVolumes.attribute())));
+    let check = |names: &[&str]| check_removal(&web.cluster.state, "a", true, names).map_err(|error| error.status);
+    assert_eq!(
+        [check(&[]), check(&["other"]), check(&["data"])],
+        [Err(409), Err(404), Ok(())]
+    );
+}
+
+#[test]
+fn host_that_joins_again_gets_its_slots_and_meets_its_constraints() {
+    let mut web = database();
+    web.spec.settings.constraints = vec![parse_constraint("node.id==a").unwrap()];
+    scale(&mut web, 0);
+    remove_host(&mut web, "a");
+    scale(&mut web, 1);
+    for host in ["b", "c"] {
+        report(&mut web, host, &["data"]);
+    }
+    let former = (FORMER_IDS_ATTRIBUTE.to_owned(), "first,a".to_owned());
+    web.cluster.set_host_document("c", |host| host.facts.extend([former]));
+    web.settle();
+    assert_eq!(web.hosts(), ["c"]);
+    assert!(web.cluster.state.slot_volumes.keys().eq(["c"]));
+}
+
+#[test]
+fn old_copy_is_used_once_it_is_made_current() {
+    let mut web = database();
+    report(&mut web, "c", &[OLD_COPY]);
+    web.drain("c");
+    remove_host(&mut web, "a");
+    assert_waits(&web, &format!("berth volume promote {OLD_COPY} on c"));
+    report(&mut web, "c", &["data"]);
+    assert_eq!(web.hosts(), ["c"]);
+}
+
+#[test]
+fn vanished_volume_is_not_created_again() {
+    let mut web = database();
+    report(&mut web, "b", &["data"]);
+    report(&mut web, "a", &[]);
+    web.exit(1, "v1", 1);
+    assert_waits(&web, "volume data has vanished from a");
+    report(&mut web, "a", &["data"]);
+    assert_eq!(web.hosts(), ["a"]);
+}
+
+#[test]
+fn removed_volume_is_forgotten() {
+    let mut web = database();
+    scale(&mut web, 0);
+    let order = forget_removed_volume(&web.cluster.state, "a", "data").unwrap();
+    assert!(web.cluster.write(&order));
+    report(&mut web, "a", &[]);
+    scale(&mut web, 1);
+    assert_eq!(web.hosts(), ["a"]);
+    report(&mut web, "a", &["data"]);
+    remove_web(&mut web);
+    report(&mut web, "a", &[]);
+    assert!(web.cluster.state.slot_volumes.is_empty());
+}
+
+#[test]
+fn stateless_service_waits_for_nothing() {
+    let mut web = database();
+    remove_host(&mut web, "a");
+    web.update(|spec| spec.settings.is_stateless = true);
+    assert_eq!(web.hosts(), ["b"]);
+    assert!(web.cluster.state.slot_volumes.is_empty());
+}
+
+#[test]
+fn volume_beyond_a_full_inventory_is_found() {
+    let mut web = with_replicas(0);
+    let mut names: Vec<String> = (0..MAX_INVENTORY_ITEMS).map(|number| number.to_string()).collect();
+    let mut status = StoredStatus::default();
+    status.host.inventory.volumes.extend(names.clone());
+    names.push("data".to_owned());
+    status.monitoring.more_volumes = hash_further_volumes(&names);
+    web.cluster.put_json(&keys::document_key("status", "c"), &status);
+    scale(&mut web, 1);
+    assert_eq!(web.hosts(), ["c"]);
+}

@@ -1,0 +1,167 @@
+//! What an operator's commands do to the record of the volumes that slots have used.
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::Transaction;
+
+use super::original_name;
+use super::records::Records;
+use crate::model::{Feature, State, TransactionBuilder};
+use crate::services::constraints::{bound_replica_on, pinning_volumes, task_volumes};
+use crate::services::{Desired, ServiceError, TaskState, error};
+
+/// Gives up the lost copies of a volume, so that their slots start without them.
+///
+/// # Errors
+/// 409 if its hosts still have it, and 404 if it is not recorded.
+pub fn abandon_volume(state: &State, name: &str) -> Result<Transaction, ServiceError> {
+    let mut records = Records::stored(state);
+    let has_returned = |host: &str| !state.hosts.contains_key(host) && state.successor_of(host).is_some();
+    for host in records.hosts_where(name, |host, copy| {
+        copy.is_lost(state, host, name) && !has_returned(host)
+    }) {
+        records.remove(&host, name);
+    }
+    let holders = records.hosts_where(name, |_, _| true);
+    records.into_transaction(TransactionBuilder::default()).ok_or_else(|| {
+        let Some(id) = holders.iter().min_by_key(|host| !state.is_host_lost(host)) else {
+            return error(404, format!("no lost volume has the name {name}"));
+        };
+        let host = state.host_name(id);
+        if state.is_host_lost(id) && !has_returned(id) {
+            let command = format!("berth hosts rm --force --abandon-volume {name} {host}");
+            error(
+                409,
+                format!("volume {name} is on {host}, which may return. If its disk is gone for good: {command}"),
+            )
+        } else {
+            error(409, format!("volume {name} is not lost: it is on {host}"))
+        }
+    })
+}
+
+/// Forgets a volume that a client has removed from `host`; `None` if no slot would wait for it.
+#[must_use]
+pub fn forget_removed_volume(state: &State, host: &str, name: &str) -> Option<Transaction> {
+    state
+        .recorded_copy(host, name)
+        .filter(|copy| copy.has_live_user(state) && state.move_of_volume(name).is_none())?;
+    abandon_on_host(state, host, &[name])
+}
+
+/// Checks that a container would not get an empty volume in place of one that a slot waits for.
+///
+/// # Errors
+/// 409 if a slot's copy is lost.
+pub fn check_not_lost(state: &State, name: &str) -> Result<(), ServiceError> {
+    let lost = Records::stored(state).hosts_where(name, |host, copy| {
+        !copy.users.is_empty() && copy.is_lost(state, host, name)
+    });
+    lost.first()
+        .map_or(Ok(()), |host| Err(error(409, state.describe_lost_copy(host, name))))
+}
+
+/// The volumes that `host` may have and a replica may need, including those that the scheduler has not recorded.
+fn volumes_on(state: &State, host: &str) -> BTreeSet<String> {
+    let listed = state.status.get(host).map(|status| status.inventory.volumes.clone());
+    let (mut names, mut used) = (listed.unwrap_or_default(), BTreeSet::new());
+    names.retain(|name| original_name(name).is_none());
+    for one in state
+        .services
+        .tasks_where(|task| task.data_host() == host && !task.host.is_empty())
+    {
+        let (volumes, service) = (task_volumes(state, one.task), state.services.all.get(&one.task.service));
+        if one.task.slot == 0 || service.is_none_or(|service| pinning_volumes(state, service, one.task).is_none()) {
+            names.retain(|name| !volumes.contains(name));
+        } else if one.task.desired == Desired::Running && one.state() != TaskState::Rejected {
+            used.extend(volumes);
+        }
+    }
+    used.extend(
+        state
+            .slot_volumes
+            .get(host)
+            .into_iter()
+            .flat_map(|record| record.volumes.keys().cloned()),
+    );
+    names.extend(used);
+    names
+}
+
+/// Records the volumes of a host that is about to be removed, since its inventory goes with it. That covers services
+/// that have not run since an upgrade, and volumes that were filled for a later deploy.
+#[must_use]
+pub fn record_removal(state: &State, host: &str) -> Option<Transaction> {
+    state.hosts.get(host)?;
+    let mut records = Records::current(state);
+    for name in volumes_on(state, host) {
+        if records.hosts_where(&name, |_, _| true).is_empty() {
+            records.edit(host, &name);
+        }
+        records.note_fallbacks(host, &name);
+    }
+    records.into_transaction(TransactionBuilder::default())
+}
+
+/// Gives up volumes of one host; `None` if none of them is recorded.
+#[must_use]
+pub fn abandon_on_host(state: &State, host: &str, names: &[&str]) -> Option<Transaction> {
+    let mut records = Records::stored(state);
+    for name in names {
+        records.remove(host, name);
+    }
+    records.into_transaction(TransactionBuilder::default())
+}
+
+/// Checks that a host may leave the cluster, giving up the `abandoned` volumes.
+///
+/// # Errors
+/// If it lacks one of those, or has data of a service. With `force`, only if the service would not wait for that data.
+pub fn check_removal(state: &State, id: &str, force: bool, abandoned: &[&str]) -> Result<(), ServiceError> {
+    let (host, volumes) = (state.host_name(id), volumes_on(state, id));
+    if let Some(name) = abandoned.iter().find(|name| !volumes.contains(**name)) {
+        return Err(error(
+            404,
+            format!("{host} has no volume {name} that a service could wait for"),
+        ));
+    }
+    if state.hosts.len() <= 1 {
+        return Ok(());
+    }
+    let replica = bound_replica_on(state, id);
+    if let Some(replica) = replica
+        .as_ref()
+        .filter(|_| abandoned.is_empty() && state.successor_of(id).is_none())
+        && let Some(old) = Feature::SlotVolumes.hosts_without(state).find(|other| other.id != id)
+    {
+        let message = format!(
+            "{replica}, and would start elsewhere without its data, since {0} has an older berth: upgrade {0} first, or \
+             give up the data with berth hosts rm --force --abandon-volume NAME {host}",
+            old.name
+        );
+        return Err(error(409, message));
+    }
+    let idle_user = || {
+        let mut copies = state.slot_volumes.get(id)?.volumes.iter();
+        copies.find_map(|(name, copy)| {
+            let service = copy.users.keys().next().filter(|_| !copy.is_missing(state, id, name))?;
+            Some(format!("{service} has its volume {name} on {host}"))
+        })
+    };
+    let Some(user) = replica
+        .or_else(idle_user)
+        .filter(|_| !force && state.successor_of(id).is_none())
+    else {
+        return Ok(());
+    };
+    let drain = if state.is_host_lost(id) {
+        String::new()
+    } else {
+        format!("let berth drain --volumes {host} finish first, or ")
+    };
+    let message = format!(
+        "{user}, so the host stays in its cluster: {drain}repeat this with --force and keep its disk. Services then wait \
+         until that machine joins again"
+    );
+    Err(error(409, message))
+}

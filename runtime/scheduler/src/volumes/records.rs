@@ -1,0 +1,254 @@
+//! Keeps the [`SlotVolumes`] in step with tasks, moves and hosts.
+//!
+//! A task that runs shows where its slot's data is. Otherwise a copy changes its host only with a move, a host that
+//! joins again, or an old copy that is made current. A volume that merely has the same name never replaces it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_wire::transaction::Transaction;
+
+use super::{MovePhase, SlotVolumes, VolumeCopy};
+use crate::model::{State, TransactionBuilder, keys};
+use crate::services::constraints::pinning_volumes;
+use crate::services::template::expand;
+use crate::services::{Service, TaskRef, TaskState};
+
+/// Each record takes a condition and a write, of the store's 100. Further ones wait for the next round.
+const MAX_CHANGED_HOSTS: usize = 45;
+/// Keeps a record within the store's limit for a value. Further volumes are found only by their tasks and the inventory.
+const MAX_VOLUMES_PER_HOST: usize = 3_000;
+
+/// A working copy of all records. One is cloned only when it changes.
+pub(crate) struct Records<'a> {
+    state: &'a State,
+    hosts: BTreeMap<String, Arc<SlotVolumes>>,
+}
+
+impl<'a> Records<'a> {
+    pub(super) fn stored(state: &'a State) -> Self {
+        let stored = state.slot_volumes.iter();
+        let hosts = stored
+            .map(|(host, record)| (host.clone(), Arc::clone(&record.value)))
+            .collect();
+        Self { state, hosts }
+    }
+
+    /// The records as they should be.
+    pub(crate) fn current(state: &'a State) -> Self {
+        let mut records = Self::stored(state);
+        for (host, record) in &state.slot_volumes {
+            for (name, copy) in &record.volumes {
+                records.review(host, name, copy);
+            }
+        }
+        let mut tasks = state.services.tasks_where(|task| {
+            let has_volumes = || {
+                state
+                    .services
+                    .revision(&task.revision)
+                    .is_some_and(|one| !one.spec.volumes.is_empty())
+            };
+            task.slot != 0 && !task.is_retired() && !task.host.is_empty() && has_volumes()
+        });
+        tasks.sort_by_key(|one| one.task.sequence);
+        for task in tasks {
+            records.note_task(task);
+        }
+        for service in state.services.live().filter(|one| one.current.settings.is_stateless) {
+            records.release_service(service);
+        }
+        records
+    }
+
+    pub(super) fn get(&self, host: &str, name: &str) -> Option<&VolumeCopy> {
+        self.hosts.get(host)?.volumes.get(name)
+    }
+
+    /// The hosts whose copy of a volume passes.
+    pub(super) fn hosts_where(&self, name: &str, passes: impl Fn(&str, &VolumeCopy) -> bool) -> Vec<String> {
+        let passes = |host: &&String| self.get(host, name).is_some_and(|copy| passes(host, copy));
+        self.hosts.keys().filter(passes).cloned().collect()
+    }
+
+    /// Adds the copy if it is new.
+    pub(super) fn edit(&mut self, host: &str, name: &str) -> &mut VolumeCopy {
+        let record = Arc::make_mut(self.hosts.entry(host.to_owned()).or_default());
+        self.state.host_name(host).clone_into(&mut record.host_name);
+        record.volumes.entry(name.to_owned()).or_default()
+    }
+
+    pub(super) fn remove(&mut self, host: &str, name: &str) -> Option<VolumeCopy> {
+        Arc::make_mut(self.hosts.get_mut(host)?).volumes.remove(name)
+    }
+
+    fn review(&mut self, host: &str, name: &str, copy: &VolumeCopy) {
+        let state = self.state;
+        let moving = state.volume_moves.get(host).filter(|moving| {
+            moving.phase >= MovePhase::Committed
+                && moving.volumes.contains(name)
+                && state.hosts.contains_key(&moving.target)
+        });
+        let is_reported = state.reports_volume(host, name) == Some(true);
+        if let Some(moving) = moving {
+            self.transfer(name, host, &moving.target)
+                .fallbacks
+                .insert(host.to_owned());
+        } else if is_reported && state.is_host_ready(host) {
+            if !copy.was_reported || !copy.fallbacks.is_empty() {
+                let copy = self.edit(host, name);
+                copy.was_reported = true;
+                copy.fallbacks.clear();
+            }
+        } else if let Some(holder) = new_holder(state, host, name, copy) {
+            self.transfer(name, host, holder).was_reported = true;
+        } else if state.is_host_ready(host) && !copy.has_live_user(state) && is_removed(state, host, name) {
+            self.remove(host, name);
+        } else {
+            self.note_fallbacks(host, name);
+        }
+    }
+
+    pub(super) fn note_fallbacks(&mut self, host: &str, name: &str) {
+        let state = self.state;
+        for other in state
+            .hosts
+            .keys()
+            .filter(|other| state.old_copy_on(other, name).is_some())
+        {
+            if self.get(host, name).is_some_and(|copy| !copy.fallbacks.contains(other)) {
+                self.edit(host, name).fallbacks.insert(other.clone());
+            }
+        }
+    }
+
+    fn transfer(&mut self, name: &str, from: &str, to: &str) -> &mut VolumeCopy {
+        let old = self.remove(from, name).unwrap_or_default();
+        let new = self.edit(to, name);
+        for (service, user) in old.users {
+            let slots = user.slots.clone();
+            new.users.entry(service).or_insert(user).slots.extend(slots);
+        }
+        new
+    }
+
+    fn note_task(&mut self, one: TaskRef<'_>) {
+        let (state, task, host) = (self.state, one.task, one.task.data_host());
+        let service = state.services.all.get(&task.service);
+        let Some(service) = service.filter(|service| !service.is_removed() && state.hosts.contains_key(host)) else {
+            return;
+        };
+        let has_started = matches!(one.state(), TaskState::Starting | TaskState::Running);
+        let runs = has_started && state.is_host_ready(host) && !state.restored.contains_key(host);
+        let has_slot = |copy: &VolumeCopy| {
+            copy.users
+                .get(&service.name)
+                .is_some_and(|user| user.slots.contains(&task.slot))
+        };
+        let volumes = pinning_volumes(state, service, task).into_iter().flatten();
+        // No later task could find a volume that is named after this one.
+        for volume in volumes.filter(|volume| !volume.contains(".Task.ID") && !volume.contains(".Task.Name")) {
+            let name = expand(volume, state, service, task, host);
+            let known = self.get(host, &name);
+            let is_full = self
+                .hosts
+                .get(host)
+                .is_some_and(|record| record.volumes.len() >= MAX_VOLUMES_PER_HOST);
+            if known.map_or(is_full, |copy| {
+                has_slot(copy) && copy.users[&service.name].id == service.id
+            }) {
+                continue;
+            }
+            let is_reported = state.reports_volume(host, &name) == Some(true);
+            let may_have_written =
+                has_started || is_reported && matches!(one.state(), TaskState::Complete | TaskState::Failed);
+            let others = self.hosts_where(&name, |other, copy| other != host && has_slot(copy));
+            if runs || may_have_written && others.is_empty() {
+                for other in others {
+                    self.release(&other, &name, service, |slot| slot == task.slot);
+                }
+                let copy = self.edit(host, &name);
+                copy.was_reported |= is_reported;
+                let user = copy.users.entry(service.name.clone()).or_default();
+                user.id.clone_from(&service.id);
+                user.slots.insert(task.slot);
+            }
+        }
+    }
+
+    fn release_service(&mut self, service: &Service) {
+        let state = self.state;
+        let revision = state.services.revision(&service.current.revision);
+        if revision.is_none_or(|revision| revision.spec.volumes.is_empty()) {
+            return;
+        }
+        for (host, record) in &state.slot_volumes {
+            for (name, _) in record
+                .volumes
+                .iter()
+                .filter(|(_, copy)| copy.users.contains_key(&service.name))
+            {
+                self.release(host, name, service, |_| true);
+            }
+        }
+    }
+
+    /// Takes slots off a copy, and forgets it after the last.
+    fn release(&mut self, host: &str, name: &str, service: &Service, is_released: impl Fn(u64) -> bool) {
+        let users = &mut self.edit(host, name).users;
+        if let Some(user) = users.get_mut(&service.name) {
+            user.slots.retain(|slot| !is_released(*slot));
+        }
+        users.retain(|_, user| !user.slots.is_empty());
+        if users.is_empty() {
+            self.remove(host, name);
+        }
+    }
+
+    /// Adds the changes to `writes`; `None` if there are none.
+    pub(crate) fn into_transaction(self, mut writes: TransactionBuilder) -> Option<Transaction> {
+        let mut changes = Vec::new();
+        for (host, record) in &self.hosts {
+            let (old, new) = (
+                self.state.slot_volumes.get(host),
+                Some(record).filter(|one| !one.volumes.is_empty()),
+            );
+            if old.map(|old| &old.value) != new {
+                let shrinks = old.is_some_and(|old| old.volumes.len() > record.volumes.len());
+                changes.push((shrinks, host, old, new));
+            }
+        }
+        // A copy that changes its host must never be in neither record.
+        changes.sort_by_key(|(shrinks, ..)| *shrinks);
+        for (_, host, old, new) in changes.into_iter().take(MAX_CHANGED_HOSTS) {
+            writes.replace(keys::slot_volumes(host), old, new.map(|new| &**new));
+        }
+        Some(writes.build()).filter(|transaction| !transaction.writes.is_empty())
+    }
+}
+
+/// Whether a host lacks a volume, and neither a move nor a restore explains that.
+fn is_removed(state: &State, host: &str, name: &str) -> bool {
+    state.reports_volume(host, name) == Some(false) && state.move_of_volume(name).is_none() && state.restored.is_empty()
+}
+
+/// The host that now has a copy which `host` has lost.
+fn new_holder<'a>(state: &'a State, host: &str, name: &str, copy: &VolumeCopy) -> Option<&'a str> {
+    if state.hosts.contains_key(host) {
+        copy.is_missing(state, host, name).then_some(())?;
+    } else if let Some(successor) = state.successor_of(host) {
+        return Some(&successor.id);
+    }
+    // A restore, or a scheduler of an older version, leaves no other trace of a move.
+    let has_moved = state.old_copy_on(host, name).is_some();
+    let mut holders = state.hosts.keys().filter(|other| {
+        let is_of_other_slot = state
+            .recorded_copy(other, name)
+            .is_some_and(|theirs| theirs.users.keys().any(|service| copy.users.contains_key(service)));
+        (has_moved || copy.fallbacks.contains(*other))
+            && state.reports_volume(other, name) == Some(true)
+            && state.move_of_volume(name).is_none()
+            && !is_of_other_slot
+    });
+    holders.next().filter(|_| holders.next().is_none()).map(String::as_str)
+}
