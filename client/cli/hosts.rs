@@ -45,7 +45,10 @@ pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcom
     match command {
         ClusterCommand::Up(args) => run_cluster_up(global, &args).await,
         ClusterCommand::Join(args) => join(global, args).await,
-        ClusterCommand::Leave { force } => leave(global, force).await,
+        ClusterCommand::Leave {
+            force,
+            discard_services,
+        } => leave(global, force, discard_services).await,
         ClusterCommand::Hosts(args) => run_hosts_command(global, args).await,
         ClusterCommand::Access(command) => access::run(global, command).await,
         ClusterCommand::Machine(command) => machine::run(global, command).await,
@@ -135,7 +138,7 @@ async fn configure_network(engine: &EngineClient, args: &HostsUpArgs, is_new_clu
         None if args.range.is_some() => engine.network_report(false).await?.mode,
         None => {
             if let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(false)).await {
-                if is_new_cluster && report.mode != NEW_CLUSTER_MODE {
+                if is_new_cluster && report.mode == Mode::Off {
                     eprint_line("the cluster network could not be set up: berth up --network encrypted shows why");
                 } else if is_new_cluster {
                     print_network_setting(&report);
@@ -222,12 +225,14 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
     ));
 }
 
-async fn leave(global: &GlobalFlags, force: bool) -> Outcome {
-    let notes = engine_client(global)?.leave_with_notes(force).await?;
+async fn leave(global: &GlobalFlags, force: bool, discard_services: bool) -> Outcome {
+    let path = format!("/swarm/leave?force={force}&discard-services={discard_services}");
+    let response = engine_client(global)?.post_value(&path, &Value::Null).await?;
+    let notes: Vec<&str> = strings(&response["Notes"]).collect();
     if notes.is_empty() {
         eprint_line("this host is on its own again; its containers keep running");
     }
-    notes.iter().for_each(|text| eprint_line(text));
+    notes.into_iter().for_each(eprint_line);
     Ok(0)
 }
 

@@ -15,11 +15,14 @@ pub(crate) enum ClusterCommand {
     ///
     /// The leaving host's containers keep running, as do the other hosts. The host returns to its standalone
     /// store, with the keys it had before joining. The cluster's keys stay in the cluster; the last host to
-    /// leave keeps them.
+    /// leave keeps them, and also the services, overlays, secrets and configs, for its next berth up.
     Leave {
-        /// Leave even if the other hosts cannot be notified, because they are down or have removed this host
+        /// Leave even if the other hosts cannot be notified, or services will wait for this host's volumes
         #[arg(short, long)]
         force: bool,
+        /// On the last host: delete the services, overlays, secrets and configs
+        #[arg(long)]
+        discard_services: bool,
     },
     Hosts(HostsArgs),
     Drain(DrainArgs),

@@ -175,12 +175,6 @@ impl<'de> Deserialize<'de> for BoolQueryParam {
     }
 }
 
-#[derive(Debug, Deserialize)]
-struct ForceQuery {
-    #[serde(default)]
-    force: BoolQueryParam,
-}
-
 /// Axum extractor for routes that require cluster membership. A host running from a cloned disk is read-only.
 #[derive(Debug)]
 struct InCluster(Arc<JoinedHost>);

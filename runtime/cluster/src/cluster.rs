@@ -58,6 +58,7 @@ mod ca_rotation;
 mod duplicate;
 mod init_join;
 mod join_checks;
+mod kept_services;
 mod leave;
 mod local_keys;
 mod maintenance;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::node_filters::{MANAGER, role};
 use super::swarm_options::{address_pool, check_host, check_spec, unsupported};
-use super::{ApiResult, BoolQueryParam, ForceQuery, InCluster, json_response, parse};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::local_host::CA_CERT_FILE;
@@ -105,12 +105,19 @@ async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), Clus
         .map_err(|error| ClusterError::unavailable(format!("the host is in the cluster, but may be active: {error}")))
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
+pub(super) struct LeaveQuery {
+    force: BoolQueryParam,
+    discard_services: BoolQueryParam,
+}
+
 pub(super) async fn leave(
     State(cluster): State<Arc<Cluster>>,
-    Query(query): Query<ForceQuery>,
+    Query(query): Query<LeaveQuery>,
     headers: HeaderMap,
 ) -> ApiResult {
-    let report = cluster.leave(query.force.0).await?;
+    let report = cluster.leave(query.force.0, query.discard_services.0).await?;
     let response = notes_response(report.notes, &report.warnings);
     // An error is the only part of this response that Docker's CLI prints.
     let agent = headers.get(header::USER_AGENT);

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::addresses::{is_local_address, resolve, resolve_first_address, with_default_port};
 use super::join_checks::for_request;
+use super::kept_services::KeptServices;
 use super::local_keys::LocalKeys;
 use super::maintenance::send_to_any_member;
 use super::{Cluster, ClusterSettings, bind_cluster_port};
@@ -118,15 +119,21 @@ impl Cluster {
             id,
         };
         let listener = bind_cluster_port(&own).await?;
+        let kept = self.kept_services()?;
         let authority = generate_ca()?;
         let (secret, public) = generate_key_pair()?;
         self.dir.write(CA_CERT_FILE, &authority.certificate)?;
-        self.dir.write(CA_KEY_FILE, &authority.key)?;
+        self.dir
+            .write(CA_KEY_FILE, &format!("{}{}", authority.key, kept.ca_keys))?;
         let certificate = authority.sign(&own.id, &public)?;
         self.dir.write(HOST_PEM_FILE, &(secret + &certificate))?;
-        let started = self.bootstrap(&own, listener, network).await;
+        let started = self
+            .bootstrap(&own, listener, network.or(kept.network.as_ref()), &kept)
+            .await;
         if started.is_err() {
             self.revert_to_standalone(StoreRole::Standalone).await?;
+        } else {
+            self.delete_kept_services();
         }
         started.map(|()| own.id)
     }
@@ -136,10 +143,12 @@ impl Cluster {
         own: &LocalHostConfig,
         listener: TcpListener,
         network: Option<&NetworkSetting>,
+        kept: &KeptServices,
     ) -> Result<(), ClusterError> {
         let role = StoreRole::Member(self.member_settings(own, None));
         self.store_control.set_role(role).await?;
-        self.clear_cluster_keys(own).await?;
+        let store = self.clear_cluster_keys(own).await?;
+        kept.write_to(&store, &own.id).await?;
         self.store_control.archive_saved_store()?;
         self.dir.write_host_config(own)?;
         self.start(own.clone(), Some(listener)).await?;
@@ -152,8 +161,9 @@ impl Cluster {
     }
 
     /// Clears the store directory that will hold the cluster state. It was unprotected until now, so any
-    /// client could have planted a join token or container there, or set a TTL on its parent.
-    async fn clear_cluster_keys(&self, own: &LocalHostConfig) -> Result<(), ClusterError> {
+    /// client could have planted a join token or container there, or set a TTL on its parent. Returns a client that may
+    /// write there.
+    async fn clear_cluster_keys(&self, own: &LocalHostConfig) -> Result<berth_sdk::EtcdClient, ClusterError> {
         self.store_control.set_accepted_secrets(own.accepted_keys(), false);
         let store = self
             .store
@@ -177,7 +187,7 @@ impl Cluster {
             Err(error) if error.store_code() != Some(KEY_NOT_FOUND) => {
                 Err(ClusterError::internal("preparing the cluster's keys", &error))
             }
-            Ok(_) | Err(_) => Ok(()),
+            Ok(_) | Err(_) => Ok(store.clone()),
         }
     }
 
@@ -317,7 +327,11 @@ impl Cluster {
         };
         let entered = async { Ok((confirmed?, self.complete_join(&own, listener, request).await?)) };
         match entered.await {
-            Ok((warnings, Ok(skipped))) => Ok(warnings.into_iter().chain(skipped).collect()),
+            Ok((warnings, Ok(skipped))) => Ok(warnings
+                .into_iter()
+                .chain(skipped)
+                .chain(self.kept_services_note())
+                .collect()),
             Ok((warnings, Err(error))) => Err(incomplete_key_copy_error(&error, &warnings)),
             Err(error) => Err(self.abort_join(&own, &token.addresses, error).await),
         }

@@ -106,7 +106,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the other hosts cannot be notified, unless `force` is set.
-    pub(crate) async fn leave(&self, force: bool) -> Result<LeaveReport, ClusterError> {
+    pub(crate) async fn leave(&self, force: bool, discards_services: bool) -> Result<LeaveReport, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
         let (protection, may_have_container_keys) = tokio::join!(
@@ -115,7 +115,7 @@ impl Cluster {
         );
         let protection = protection.ok().and_then(Result::ok);
         let mut warning = None;
-        let was_last = match self.deregister_local_host(&joined, force).await {
+        let was_last = match self.deregister_local_host(&joined, force, discards_services).await {
             Ok(was_last) => was_last,
             // A conflict says that the leave would cost data.
             Err(error) if force && !matches!(error, ClusterError::Conflict(_)) => {
@@ -137,7 +137,12 @@ impl Cluster {
         self.abandon_moves_if_standalone().await;
         let kept = self.store_control.take_archived_dirs().into_iter();
         let kept = kept.map(|path| format!("store data that is no longer in use is kept in {}", path.display()));
-        let notes = tasks.into_iter().chain(warning).chain(forgotten).chain(kept);
+        let notes = tasks
+            .into_iter()
+            .chain(warning)
+            .chain(forgotten)
+            .chain(self.kept_services_note())
+            .chain(kept);
         if let Err(error) = alone {
             let lines: Vec<String> = std::iter::once(error.to_string()).chain(notes).collect();
             return Err(ClusterError::unavailable(lines.join("; ")));
@@ -219,19 +224,17 @@ impl Cluster {
 
     /// Removes this host's records from the store and returns whether it was the last host. With `force`,
     /// waits for a container that is moving between hosts instead of failing.
-    async fn deregister_local_host(&self, joined: &Arc<JoinedHost>, force: bool) -> Result<bool, ClusterError> {
-        let no_majority = |error: SdkError| {
-            ClusterError::unavailable(format!(
-                "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
-                 other hosts have removed it or are gone for good: berth leave --force",
-                error.chain()
-            ))
-        };
+    async fn deregister_local_host(
+        &self,
+        joined: &Arc<JoinedHost>,
+        force: bool,
+        discards_services: bool,
+    ) -> Result<bool, ClusterError> {
         if joined.identity.is_cloned_host() {
             return Ok(false);
         }
         let read = || retry(|| QuorumView::read(&joined.store.client));
-        let mut state = read().await.map_err(no_majority)?;
+        let mut state = read().await.map_err(|error| no_majority_error(&error))?;
         let own = joined.identity.local_config();
         if let Some(recorded) = state.hosts.get(&own.id)
             && joined.detect_identity_conflict(&recorded.address).await
@@ -263,6 +266,7 @@ impl Cluster {
             }
         }
         let is_last = is_alone(&state);
+        let has_kept = is_last && self.keep_services(joined, &state, discards_services).await?;
         self.stop_agents().await;
         // A container may have started moving while the member was being removed, so check again. Use the
         // newer of the cached state and the quorum read, because the cache can lag after a partition.
@@ -279,6 +283,9 @@ impl Cluster {
         }
         let deleted = joined.delete_records(&state, is_last).await;
         let Err(error) = deleted else { return Ok(is_last) };
+        if has_kept && is_conflict(&error) {
+            self.delete_kept_services();
+        }
         self.restart_agents(joined);
         Err(self.unconfirmed_leave_error(&error, is_last))
     }
@@ -306,6 +313,15 @@ impl Cluster {
             running.agents = agents;
         }
     }
+}
+
+fn no_majority_error(error: &SdkError) -> ClusterError {
+    ClusterError::unavailable(format!(
+        "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
+         other hosts have removed it: berth leave --force. If they are gone for good, that gives up the cluster's \
+         services and secrets, which berth dev --force-new-cluster on a member keeps",
+        error.chain()
+    ))
 }
 
 impl JoinedHost {

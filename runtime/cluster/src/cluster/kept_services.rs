@@ -1,0 +1,163 @@
+//! Carries services, overlays, secrets and configs from the last host's `leave` to its next `berth up`.
+//!
+//! They are kept in a file that only root reads, since any client may write to a standalone store. To the new cluster,
+//! the host is one that has joined again. Its earlier CA keys only decrypt, as after a rotation.
+
+use berth_scheduler::{State, StoredHostSettings, keys};
+use berth_sdk::{EtcdClient, KeysCall};
+use berth_wire::cluster::{Availability, DIRECTORY};
+use berth_wire::network::NetworkSetting;
+use berth_wire::transaction::{Transaction, Write};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::identity::local_host::{CA_KEY_FILE, ClusterDir};
+use crate::identity::machine::now_nanos;
+
+const FILE: &str = "services.json";
+/// The keys that are kept begin with one of these. Tasks say which jobs have run.
+const KEPT_PREFIXES: [&str; 5] = ["/service", "/secret", "/tasks/", "/networks/", "/slot-volumes/"];
+/// With [`MAX_BATCH_WRITES`], keeps a transaction within the store's limits. A larger value is written by itself.
+const MAX_BATCHED_VALUE_BYTES: usize = 4 << 10;
+const MAX_BATCH_WRITES: usize = 100;
+
+/// Not `Debug`, to keep the keys out of logs.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct KeptServices {
+    /// The content of [`CA_KEY_FILE`].
+    pub(super) ca_keys: String,
+    /// The network that the overlays are in.
+    pub(super) network: Option<NetworkSetting>,
+    /// The host's labels and role, which constraints may need.
+    settings: Option<StoredHostSettings>,
+    /// Keys and values, in the order in which they were written. The scheduler compares their indexes.
+    documents: Vec<(String, String)>,
+}
+
+impl KeptServices {
+    async fn read(joined: &JoinedHost, state: &State) -> Result<Self, ClusterError> {
+        let listing = joined
+            .store
+            .client
+            .send(&KeysCall::get(DIRECTORY, true, false, true))
+            .await;
+        let listing = listing.map_err(|error| ClusterError::unavailable(error.into_error().chain()))?;
+        let (mut nodes, mut documents) = (vec![listing.event.node], Vec::new());
+        while let Some(node) = nodes.pop() {
+            let name = node.key.strip_prefix(DIRECTORY).unwrap_or_default();
+            if !node.dir && KEPT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+                documents.push((node.modified_index, node.key, node.value.unwrap_or_default()));
+            }
+            nodes.extend(node.nodes);
+        }
+        documents.sort_unstable();
+        let settings = state.settings.get(&joined.identity.id).map(|stored| {
+            let mut settings = StoredHostSettings::clone(stored);
+            settings.host.availability = Availability::Active;
+            (settings.availability_index, settings.moves_volumes) = (None, false);
+            settings
+        });
+        Ok(Self {
+            ca_keys: joined.identity.dir.read(CA_KEY_FILE)?,
+            network: state
+                .network
+                .active_range()
+                .and(state.network.setting.as_deref().cloned()),
+            settings,
+            documents: documents.into_iter().map(|(_, key, value)| (key, value)).collect(),
+        })
+    }
+
+    fn transactions(&self, host: &str) -> Vec<Transaction> {
+        let network = self.network.iter().map(|one| (keys::network(), json!(one).to_string()));
+        let settings = self
+            .settings
+            .iter()
+            .map(|one| (keys::document_key("settings", host), json!(one).to_string()));
+        let all: Vec<(String, String)> = network.chain(settings).chain(self.documents.iter().cloned()).collect();
+        let runs = all.chunk_by(|one, next| one.1.len().max(next.1.len()) <= MAX_BATCHED_VALUE_BYTES);
+        let transactions = runs
+            .flat_map(|run| run.chunks(MAX_BATCH_WRITES))
+            .map(|batch| Transaction {
+                conditions: Vec::new(),
+                writes: batch.iter().map(|(key, value)| Write::set(key, value)).collect(),
+            });
+        transactions.collect()
+    }
+
+    /// Fills the store of a new cluster, whose scheduler must not run yet.
+    pub(super) async fn write_to(&self, store: &EtcdClient, host: &str) -> Result<(), ClusterError> {
+        for transaction in self.transactions(host) {
+            let written = store.transaction(&transaction).await;
+            written.map_err(|error| ClusterError::internal("restoring the services of the last cluster", &error))?;
+        }
+        Ok(())
+    }
+}
+
+impl Cluster {
+    fn former_dir(&self) -> ClusterDir {
+        ClusterDir::former_in(&self.settings.data_dir)
+    }
+
+    /// Saves what the last host keeps, unless it `discards` that, and returns whether there was anything. What an
+    /// earlier cluster has left is renamed.
+    ///
+    /// # Errors
+    /// A conflict, which stops a forced leave too.
+    pub(super) async fn keep_services(
+        &self,
+        joined: &JoinedHost,
+        state: &State,
+        discards: bool,
+    ) -> Result<bool, ClusterError> {
+        let (dir, services) = (self.former_dir(), &state.services);
+        if services.live().next().is_none() && services.secrets.is_empty() && state.network.overlays.is_empty() {
+            return Ok(false);
+        }
+        let saved = async {
+            if dir.path(FILE).exists() {
+                let renamed = std::fs::rename(dir.path(FILE), dir.path(&format!("{FILE}.{}", now_nanos())));
+                renamed.map_err(|error| ClusterError::internal("renaming those of an earlier cluster", &error))?;
+            }
+            if discards {
+                return Ok(false);
+            }
+            let kept = KeptServices::read(joined, state).await?;
+            dir.write(FILE, &json!(kept).to_string()).map(|()| true)
+        };
+        saved.await.map_err(|error: ClusterError| {
+            ClusterError::Conflict(format!(
+                "the host stays in its cluster, because it cannot keep the services and secrets: {error}"
+            ))
+        })
+    }
+
+    /// Empty if nothing is kept.
+    pub(super) fn kept_services(&self) -> Result<KeptServices, ClusterError> {
+        let dir = self.former_dir();
+        if !dir.path(FILE).exists() {
+            return Ok(KeptServices::default());
+        }
+        serde_json::from_str(&dir.read(FILE)?)
+            .map_err(|error| ClusterError::internal(&format!("reading {}", dir.path(FILE).display()), &error))
+    }
+
+    /// Call once a cluster has them again.
+    pub(super) fn delete_kept_services(&self) {
+        if let Err(error) = self.former_dir().remove_file(FILE) {
+            tracing::warn!(%error, "an outdated copy of the services stays on this host");
+        }
+    }
+
+    pub(super) fn kept_services_note(&self) -> Option<String> {
+        let path = Some(self.former_dir().path(FILE)).filter(|path| path.exists())?;
+        Some(format!(
+            "the services, overlays, secrets and configs of the cluster that ended here are kept in {}: they return when \
+             berth up creates a cluster on this host, and not with berth join",
+            path.display()
+        ))
+    }
+}
