@@ -79,7 +79,8 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
         eprint_line("all grants are void: berth access grant creates new ones");
         for name in unreachable_hosts {
             eprint_line(&format!(
-                "{name} did not respond and is locked out now. Run berth hosts rm {name} here; then berth leave --force and berth join there"
+                "{name} did not respond and is locked out now. Run berth hosts rm --force {name} here; then berth leave \
+                 --force and berth join there. Services wait for its volumes until then"
             ));
         }
     } else if !is_in_cluster {
@@ -261,7 +262,8 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     if hosts.is_empty() {
         return Err(Failure::usage(
             "this host belongs to no cluster: berth up creates one, berth join joins one. If its store was \
-             replaced while it was in a cluster, run berth leave --force first"
+             replaced while it was in a cluster, put that store back, or first run berth leave --force, which deletes \
+             this host's key to the cluster's backups and secrets"
                 .to_owned(),
         ));
     }

@@ -104,7 +104,8 @@ impl InProcessStore {
             tracing::error!(
                 directory = %self.data_dir.display(),
                 "the data of this host's member is missing, so it passes requests on to the other members. \
-                 If they have no majority: stop berth and put the directory back or restore a backup, or run berth leave --force"
+                 If they have no majority: stop berth and put the directory back or restore a backup. Only if neither \
+                 exists: berth leave --force, which deletes the key to the cluster's backups and secrets"
             );
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);

@@ -208,7 +208,7 @@ impl JoinedHost {
         let peer = calls.join_all().await.into_iter().flatten().min()?;
         Some(format!(
             "{peer} has another authority than this host. If berth up --new-authority ran while this one was off: run berth hosts rm \
-             {} on another host; then berth leave --force and berth join here",
+             --force {} on another host; then berth leave --force and berth join here",
             own.name
         ))
     }

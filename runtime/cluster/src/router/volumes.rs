@@ -197,7 +197,8 @@ impl Router {
             let view = self.store.view.borrow();
             let host = view.host_name(&host);
             return Err(ClusterError::unavailable(format!(
-                "volume {name} is on {host}, which does not respond. If that host is gone for good: berth hosts rm {host}"
+                "volume {name} is on {host}, which does not respond. If that host and its disk are gone for good: berth \
+                 hosts rm {host}"
             )));
         }
         Ok(host)
