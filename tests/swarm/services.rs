@@ -7,6 +7,7 @@ mod faults;
 pub(crate) mod fixture;
 mod jobs;
 mod lifecycle;
+mod lost_volumes;
 mod mesh;
 mod names;
 mod placement;

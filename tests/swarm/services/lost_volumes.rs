@@ -1,0 +1,99 @@
+//! Services keep their data when hosts leave, join again, or lose a volume.
+
+use berth_harness::{CommandOutput, Swarm};
+
+use super::*;
+use crate::{expect_berth_why_contains, expect_voters, schedule_only_on, start_cluster};
+
+/// Appends a letter to a file in its volume at each start.
+const COUNTER: &str =
+    "--mount src=data,dst=/data --stop-signal KILL app sh -c 'echo -n x >> /data/starts; sleep 10000'";
+
+fn berth(cluster: &Fixture, index: u8, line: &str) -> CommandOutput {
+    cluster
+        .hosts()
+        .run_berth(index, &line.split_whitespace().collect::<Vec<_>>())
+}
+
+#[track_caller]
+fn expect_starts(cluster: &Fixture, starts: &str) -> Task {
+    cluster
+        .expect_serving("db", |tasks| {
+            tasks.len() == 1 && tasks[0].read("/data/starts") == starts
+        })
+        .remove(0)
+}
+
+#[track_caller]
+fn expect_pending(cluster: &Fixture, reason: &str) {
+    cluster.expect_tasks("db", |tasks| {
+        tasks
+            .iter()
+            .any(|task| task.state == "pending" && task.error.contains(reason))
+    });
+}
+
+#[test]
+fn replica_waits_for_its_volume_until_it_returns_or_is_abandoned() {
+    let mut cluster = Fixture::start_berth();
+    schedule_only_on(cluster.hosts(), 2, || cluster.run_service("db", 1, COUNTER));
+    expect_starts(&cluster, "x");
+    let id = cluster.docker_on(2, "info -f {{.Swarm.NodeID}}");
+    let tied = cluster.run_service("tied", 1, &format!("--constraint node.id=={} {IDLE}", id.ok()));
+    berth(&cluster, 0, "volume abandon data").assert_fails("it is on host2");
+
+    berth(&cluster, 2, "leave --force").ok();
+    expect_pending(&cluster, "volume data is on host2, which has left the cluster");
+    expect_berth_why_contains(cluster.hosts(), 0, "db", "berth volume abandon data");
+    crate::cluster_docker_cli(cluster.hosts(), 0)
+        .run(&["create", "-v", "data:/data", "app", "true"])
+        .assert_fails("has left the cluster");
+    cluster
+        .hosts()
+        .run_berth(2, &["join", berth(&cluster, 0, "up").ok()])
+        .ok();
+    expect_starts(&cluster, "xx");
+    cluster.expect_replaced("tied", &tied);
+    expect_voters(cluster.hosts(), 3);
+
+    cluster.swarm.power_off(2);
+    std::fs::remove_dir_all(cluster.hosts().path(2, "data/engine/volumes/data")).unwrap();
+    cluster.swarm.lan().heal();
+    cluster.swarm.hosts().start_host(2, "host2");
+    expect_pending(&cluster, "volume data has vanished from host2");
+    berth(&cluster, 0, "volume abandon data").ok();
+    let last = expect_starts(&cluster, "x");
+
+    berth(&cluster, 0, "hosts rm --force --abandon-volume other host2").assert_fails("has no volume other");
+    berth(&cluster, 0, "hosts rm --force --abandon-volume data host2").ok();
+    cluster.expect_replaced("db", &[last]);
+    expect_starts(&cluster, "x");
+}
+
+#[test]
+fn last_host_keeps_its_services_for_the_next_cluster() {
+    let cluster = Fixture::new(Swarm::berth(start_cluster(1)));
+    berth(&cluster, 0, "up --network encrypted").ok();
+    berth(&cluster, 0, "hosts label host0 disk=ssd").ok();
+    cluster.create_data("secret", "password", "hidden").ok();
+    cluster.docker("network create -d overlay back").ok();
+    let flags = "--network back --constraint node.labels.disk==ssd";
+    cluster.run_service("db", 1, &format!("{flags} --secret password {COUNTER}"));
+    cluster.run_service("web", 1, &format!("{flags} {IDLE}"));
+    expect_starts(&cluster, "x");
+    cluster
+        .docker("service create -d --no-resolve-image --name once --mode replicated-job app true")
+        .ok();
+    let job = cluster.expect_tasks("once", |tasks| tasks.len() == 1 && tasks[0].state == "complete");
+
+    assert!(berth(&cluster, 0, "leave").stderr.contains("they return when berth up"));
+    berth(&cluster, 0, "up").ok();
+    assert_eq!(expect_starts(&cluster, "xx").read("/run/secrets/password"), "hidden");
+    cluster.expect_serving("web", |tasks| tasks.iter().any(Task::is_alive));
+    cluster.expect_tasks("once", |tasks| tasks.len() == 1 && tasks[0].id == job[0].id);
+
+    berth(&cluster, 0, "leave --discard-services").ok();
+    berth(&cluster, 0, "up").ok();
+    cluster.expect_lines("service ls -q", &[]);
+    cluster.expect_lines("secret ls -q", &[]);
+}
