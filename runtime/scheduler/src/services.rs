@@ -18,6 +18,7 @@ pub mod jobs;
 pub mod names;
 pub mod offline;
 pub mod own_endpoints;
+pub mod ownership;
 pub mod parse;
 pub mod rebalance;
 pub mod render;

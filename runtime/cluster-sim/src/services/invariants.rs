@@ -107,12 +107,19 @@ pub(super) fn used_revisions(state: &State, is_selected: impl Fn(&Service) -> bo
     deployments.map(|one| one.revision.as_str()).chain(of_tasks).collect()
 }
 
+/// Whether only replaced tasks that have ended refer to a revision, so that nothing needs its data.
+fn is_history(state: &State, id: &str) -> bool {
+    let mut kept = state.services.live().flat_map(|service| service.kept_deployments());
+    let tasks = state.services.tasks_where(|task| task.revision == id);
+    kept.all(|kept| kept.revision != id) && tasks.iter().all(|one| one.task.is_retired() && one.has_ended())
+}
+
 pub(super) fn check_revision_is_stored(state: &State, id: &str) -> CheckResult {
     let is_complete = state.services.revision(id).is_some_and(|revision| {
         revision.spec.files.iter().all(|file| {
             let data = state.services.secret_data.get(&file.version);
             data.is_some_and(|data| data.strip_prefix(SEALED_PREFIX) == Some(file.version.as_str()))
-        })
+        }) || is_history(state, id)
     });
     check_invariant(is_complete, 7, || {
         format!("revision {id} is in use, but it or its data is missing")

@@ -26,6 +26,7 @@ use super::timers::Timer;
 use crate::model::{Feature, Stored, TransactionBuilder};
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
+use crate::services::ownership::needed_versions;
 use crate::services::{Service, ServiceState, TaskRef, keys};
 use crate::volumes::records::Records;
 use rollout::Rollout;
@@ -186,7 +187,7 @@ fn uses_volumes(services: &ServiceState, service: &Service, tasks: &[TaskRef<'_>
 fn unused_revisions(services: &ServiceState) -> BTreeSet<&str> {
     let mut unused: BTreeSet<&str> = services.revisions.keys().map(String::as_str).collect();
     for service in services.all.values() {
-        for deployment in service.previous.iter().chain([&service.current]) {
+        for deployment in service.kept_deployments() {
             unused.remove(deployment.revision.as_str());
         }
     }
@@ -201,8 +202,9 @@ fn unused_secret_data(services: &ServiceState) -> BTreeSet<&str> {
     for secret in services.secrets.values() {
         unused.remove(secret.version.as_str());
     }
-    for file in services.revisions.values().flat_map(|revision| &revision.spec.files) {
-        unused.remove(file.version.as_str());
+    if !unused.is_empty() {
+        let needed = needed_versions(services);
+        unused.retain(|version| !needed.contains(version));
     }
     unused
 }

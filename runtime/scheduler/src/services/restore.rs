@@ -11,6 +11,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::agent::{LocalTask, LocalTasks};
+use super::ownership::needed_versions;
 use super::secrets::with_same_name;
 use super::{Change, Desired, Port, Revision, Secret, Service, Task, guard, keys};
 use crate::model::{Agent, Feature, RunState, State, Stored, TransactionBuilder};
@@ -44,12 +45,13 @@ fn is_newer_secret(saved: &Secret, stored: &Secret) -> bool {
 }
 
 fn deployed_revisions(service: &Service) -> impl Iterator<Item = &str> {
-    let deployments = service.previous.iter().chain([&service.current]);
-    deployments.map(|deployment| deployment.revision.as_str())
+    service
+        .kept_deployments()
+        .map(|deployment| deployment.revision.as_str())
 }
 
 fn uses_v2(saved: &SavedService) -> bool {
-    let mut deployments = saved.service.previous.iter().chain([&saved.service.current]);
+    let mut deployments = saved.service.kept_deployments();
     deployments.any(|deployment| {
         let mut revisions = saved.revisions.values();
         revisions.any(|revision| guard::v2_feature(&deployment.settings, revision).is_some())
@@ -310,13 +312,15 @@ fn set_if_missing<T: Serialize>(
     }
 }
 
-/// Writes back one version of data that a stored revision names. Two might not fit in a transaction.
+/// Writes back one version of data that a service needs. Two might not fit in a transaction.
 fn restore_data(state: &State, saved: &SavedService) -> Option<TransactionBuilder> {
     saved.revisions.keys().find_map(|id| {
         let revision = state.services.revisions.get(id)?;
         let versions = revision.spec.files.iter().map(|file| file.version.as_str());
-        let mut missing = versions.filter(|version| !state.services.secret_data.contains_key(*version));
-        let (version, data) = missing.find_map(|version| saved.data.get_key_value(version))?;
+        let (version, data) = versions
+            .filter(|version| !state.services.secret_data.contains_key(*version))
+            .filter_map(|version| saved.data.get_key_value(version))
+            .find(|(version, _)| needed_versions(&state.services).contains(version.as_str()))?;
         let mut writes = TransactionBuilder::default();
         writes.if_key_unchanged(keys::revision(id), Some(revision));
         set_if_missing(&mut writes, keys::secret_data(version), None, Some(data));

@@ -1,9 +1,8 @@
 //! Creates, changes and removes secrets and configs. Their data arrives here already encrypted.
 
-use std::collections::BTreeSet;
-
 use berth_wire::transaction::Transaction;
 
+use super::ownership::needed_versions;
 use super::{Secret, SecretKind, ServiceError, error, guard, keys};
 use crate::model::{State, TransactionBuilder};
 
@@ -109,9 +108,8 @@ pub(super) fn with_same_name<'a>(state: &'a State, secret: &Secret) -> Option<&'
 fn check_total_size(state: &State, secret: &Secret, sealed: &str) -> Result<(), ServiceError> {
     let services = &state.services;
     let others = services.secrets.values().filter(|other| other.id != secret.id);
-    let files = services.revisions.values().flat_map(|revision| &revision.spec.files);
-    let mut versions: BTreeSet<&str> = others.map(|other| other.version.as_str()).collect();
-    versions.extend(files.map(|file| file.version.as_str()));
+    let mut versions = needed_versions(services);
+    versions.extend(others.map(|other| other.version.as_str()));
     let kept = versions
         .into_iter()
         .filter_map(|version| services.secret_data.get(version));
@@ -125,7 +123,7 @@ fn check_total_size(state: &State, secret: &Secret, sealed: &str) -> Result<(), 
     Err(error(400, message))
 }
 
-/// Builds the transaction that removes a secret or config. Its data stays for as long as a revision names it.
+/// Builds the transaction that removes a secret or config. Its data stays for as long as a service needs it.
 ///
 /// # Errors
 /// If it does not exist, or a service uses it.

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::service::ContainerSpec;
 
-use super::{ID_LEN, Service, ServiceError, Task, error, swarm_id};
+use super::{Deployment, ID_LEN, Service, ServiceError, Task, error, swarm_id};
 use crate::model::State;
 
 /// Bounds how far a spec can grow by repeating a label. A template that uses a longer one is refused.
 const MAX_LABEL_BYTES: usize = 4096;
 /// The action that gives a literal `{{`.
 const ESCAPE: &str = r#""{{""#;
+
+/// Stands for a slot's number in a [`volume_pattern`]. No volume's name has it.
+pub(super) const ANY_SLOT: &str = "#";
 
 /// The values of the placeholders for one task.
 #[derive(Debug)]
@@ -31,6 +34,27 @@ pub(super) struct Context<'a> {
 pub(crate) fn expand(text: &str, state: &State, service: &Service, task: &Task, host: &str) -> String {
     let expanded = Context::new(state, service, task, host).expand(text);
     expanded.unwrap_or_else(|_| text.to_owned())
+}
+
+/// Expands a volume's name for all slots of a deployment. If the name depends on the task, no later task uses that
+/// volume, and the result matches none.
+pub(super) fn volume_pattern(
+    text: &str,
+    state: &State,
+    service: &Service,
+    deployment: &Deployment,
+    host: &str,
+) -> String {
+    let task = Task {
+        id: "?".repeat(ID_LEN),
+        ..Task::default()
+    };
+    let context = Context {
+        labels: &deployment.spec.labels,
+        slot: deployment.settings.replicas.map_or(host, |_| ANY_SLOT).to_owned(),
+        ..Context::new(state, service, &task, host)
+    };
+    context.expand(text).unwrap_or_else(|_| text.to_owned())
 }
 
 /// Whether a template of a valid `ContainerSpec` has an escape.

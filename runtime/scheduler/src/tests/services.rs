@@ -4,6 +4,7 @@ mod blame;
 mod jobs;
 mod lost_volumes;
 mod offline;
+mod ownership;
 mod placement;
 mod rebalance;
 mod redeploys;

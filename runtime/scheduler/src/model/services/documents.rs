@@ -43,6 +43,11 @@ impl Service {
         &self.current.spec.task_template.container_spec
     }
 
+    /// The deployments that the service can run or return to. It owns everything that they need.
+    pub fn kept_deployments(&self) -> impl Iterator<Item = &Deployment> {
+        std::iter::once(&self.current).chain(&self.previous)
+    }
+
     /// Whether the service only waits for its tasks to be removed.
     #[must_use]
     pub fn is_removed(&self) -> bool {

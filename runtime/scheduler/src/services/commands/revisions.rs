@@ -61,11 +61,13 @@ fn keep_missing_architectures(new: &mut Revision, current: &Revision) {
 
 /// The ID of the current or previous revision if it equals `wanted`, so that its tasks keep running.
 pub(super) fn find_equal_revision<'a>(state: &State, service: &'a Service, wanted: &Revision) -> Option<&'a String> {
-    let deployments = once(&service.current).chain(&service.previous);
-    deployments.map(|deployment| &deployment.revision).find(|id| {
-        let known = state.services.revision(id);
-        known.is_some_and(|known| known.spec == wanted.spec && image_ids(known) == image_ids(wanted))
-    })
+    service
+        .kept_deployments()
+        .map(|deployment| &deployment.revision)
+        .find(|id| {
+            let known = state.services.revision(id);
+            known.is_some_and(|known| known.spec == wanted.spec && image_ids(known) == image_ids(wanted))
+        })
 }
 
 #[cfg(test)]

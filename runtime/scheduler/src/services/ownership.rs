@@ -1,0 +1,113 @@
+//! What a service owns, also while it has no container: all that its kept deployments and unfinished tasks need.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::commands::images_of;
+use super::constraints::SlotId;
+use super::template::{ANY_SLOT, volume_pattern};
+use super::{Deployment, Desired, Revision, Service, ServiceState};
+use crate::model::State;
+
+/// The revisions that a task runs or may run, as pairs of service ID and revision ID. Other revisions are stored only
+/// to describe ended tasks.
+fn needed_revisions(services: &ServiceState) -> BTreeSet<(&str, &str)> {
+    let mut needed = BTreeSet::new();
+    for service in services.live() {
+        let kept = service.kept_deployments();
+        needed.extend(kept.map(|kept| (service.id.as_str(), kept.revision.as_str())));
+    }
+    let active = services.tasks.values().filter(|task| !task.is_retired());
+    let filled: BTreeSet<_> = active.map(|task| (&task.service, SlotId::of(task))).collect();
+    for one in services.tasks_where(|_| true) {
+        let task = one.task;
+        // A view shows a transaction key by key, and so may lack the successor that inherits the revision.
+        let may_have_successor =
+            task.desired == Desired::Shutdown && !filled.contains(&(&task.service, SlotId::of(task)));
+        if !task.is_retired() || !one.has_ended() || may_have_successor {
+            needed.insert((task.service.as_str(), task.revision.as_str()));
+        }
+    }
+    needed
+}
+
+/// The versions of secrets and configs whose data a task has or may get.
+pub(crate) fn needed_versions(services: &ServiceState) -> BTreeSet<&str> {
+    let revisions = needed_revisions(services).into_iter();
+    revisions
+        .filter_map(|(_, id)| services.revision(id))
+        .flat_map(|revision| &revision.spec.files)
+        .map(|file| file.version.as_str())
+        .collect()
+}
+
+/// The resources that services own on one host, whether or not it has them. A resource is a volume's name, or the ID
+/// of an image or network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owned {
+    /// The name of one owner, by resource.
+    resources: BTreeMap<String, String>,
+    /// The same for volumes that exist once per slot, with [`ANY_SLOT`] for its number.
+    slot_volumes: BTreeMap<String, String>,
+}
+
+impl Owned {
+    /// What services own on the host with this ID. This visits all tasks of the cluster.
+    #[must_use]
+    pub fn on_host(state: &State, host: &str) -> Self {
+        let (services, mut owned) = (&state.services, Self::default());
+        for (service, id) in needed_revisions(services) {
+            if let Some(service) = services.all.get(service).filter(|service| !service.is_removed())
+                && let Some(revision) = services.revision(id)
+            {
+                // A volume's name may depend on the labels of the deployment.
+                let kept = service.kept_deployments().filter(|kept| kept.revision == id);
+                for deployment in kept.chain([&service.current]) {
+                    owned.add_volumes(state, service, deployment, revision, host);
+                }
+                let images = images_of(revision).map(|(image, _)| &image.id);
+                for id in images.chain(revision.spec.overlays.keys()) {
+                    owned.resources.insert(id.clone(), service.name.clone());
+                }
+            }
+        }
+        owned
+    }
+
+    fn add_volumes(
+        &mut self,
+        state: &State,
+        service: &Service,
+        deployment: &Deployment,
+        revision: &Revision,
+        host: &str,
+    ) {
+        for volume in &revision.spec.volumes {
+            let pattern = volume_pattern(volume, state, service, deployment, host);
+            if pattern.contains(ANY_SLOT) {
+                self.slot_volumes.insert(pattern, service.name.clone());
+            } else {
+                self.resources.insert(pattern, service.name.clone());
+            }
+        }
+    }
+
+    /// The name of a service that owns the resource.
+    #[must_use]
+    pub fn owner(&self, resource: &str) -> Option<&str> {
+        let mut patterns = self.slot_volumes.iter();
+        let of_slot = || patterns.find_map(|(pattern, service)| matches_slot(pattern, resource).then_some(service));
+        self.resources.get(resource).or_else(of_slot).map(String::as_str)
+    }
+}
+
+/// Whether some slot's number turns `pattern` into `name`.
+fn matches_slot(pattern: &str, name: &str) -> bool {
+    let rest = pattern
+        .split_once(ANY_SLOT)
+        .and_then(|(prefix, _)| name.strip_prefix(prefix));
+    let rest = rest.unwrap_or_default();
+    let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+    (1..=digits).any(|length| pattern.replace(ANY_SLOT, &rest[..length]) == name)
+}

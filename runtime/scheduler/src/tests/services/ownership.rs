@@ -1,0 +1,65 @@
+//! What a service owns while it has no container, and what its ended tasks do not.
+
+use super::*;
+use crate::services::ownership::Owned;
+use crate::services::{self, FileMount};
+
+/// Those of the resources that `web` owns on the host `a`.
+fn owned(web: &Web, resources: &str) -> String {
+    let owned = Owned::on_host(&web.cluster.state, "a");
+    let all = resources.split(' ').filter(|one| owned.owner(one) == Some("web"));
+    all.collect::<Vec<_>>().join(" ")
+}
+
+/// Begins an update to an image and a version of a secret that are both called `name`.
+fn release(web: &mut Web, name: &str) {
+    web.cluster.put_json(&services::keys::secret_data(name), &"sealed");
+    web.spec.task.files = vec![FileMount {
+        version: name.to_owned(),
+        ..FileMount::default()
+    }];
+    web.set_image(name);
+}
+
+fn stored_versions(web: &Web) -> Vec<&String> {
+    web.cluster.state.services.secret_data.keys().collect()
+}
+
+#[test]
+fn service_without_tasks_owns_the_volumes_of_any_slot_until_it_is_removed() {
+    let mut web = Web::create(|spec| {
+        spec.settings.replicas = Some(0);
+        spec.task.volumes = ["old".to_owned()].into();
+    });
+    let volumes = ["d{{.Task.Slot}}0", "{{.Service.Name}}-{{.Node.ID}}", "t{{.Task.ID}}"];
+    web.update(|spec| spec.task.volumes = volumes.map(str::to_owned).into());
+    let resources = "v1 old d10 d120 d0 d11 dx0 web-a web-b t t1";
+    assert_eq!(owned(&web, resources), "v1 old d10 d120 web-a");
+    let remove = remove_service(&web.cluster.state, "web", 0).unwrap();
+    assert!(web.cluster.write(&remove));
+    assert_eq!(owned(&web, resources), "");
+}
+
+#[test]
+fn ended_tasks_own_neither_images_nor_secret_data() {
+    let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
+    for name in ["v2", "v3", "v4"] {
+        release(&mut web, name);
+        web.wait(MONITOR_MS);
+        web.wait(MONITOR_MS);
+    }
+    assert_eq!(web.task_count(), 4);
+    assert_eq!(owned(&web, "v1 v2 v3 v4"), "v3 v4");
+    assert_eq!(stored_versions(&web), ["v3", "v4"]);
+}
+
+#[test]
+fn running_task_keeps_what_it_needs_of_a_revision_that_was_overtaken() {
+    let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
+    release(&mut web, "v2");
+    web.spec.task.reserved.memory = 100 * GIB;
+    release(&mut web, "v3");
+    assert_eq!(web.images(), ["v2"]);
+    assert_eq!(owned(&web, "v1 v2 v3"), "v1 v2 v3");
+    assert_eq!(stored_versions(&web), ["v2", "v3"]);
+}
