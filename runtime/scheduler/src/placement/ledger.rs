@@ -154,6 +154,16 @@ impl<'a> HostUsage<'a> {
         }
     }
 
+    fn release(&mut self, reserved: &Reserved, ports: impl Iterator<Item = Cow<'a, str>>) {
+        self.memory = self.memory.saturating_sub(reserved.memory);
+        self.nano_cpus = self.nano_cpus.saturating_sub(reserved.nano_cpus);
+        for port in ports {
+            self.ports
+                .entry(port)
+                .and_modify(|holders| *holders = holders.saturating_sub(1));
+        }
+    }
+
     pub(crate) fn availability(&self) -> Availability {
         self.settings.map(|settings| settings.availability).unwrap_or_default()
     }
@@ -210,6 +220,8 @@ pub(crate) struct ResourceLedger<'a> {
     /// The cluster's containers, keyed by the Compose service replica that they run as.
     pub(crate) slots: BTreeMap<&'a str, Vec<&'a Container>>,
     pub(crate) topology: Topology<'a>,
+    /// The host and capacity of each [`Self::hold`], by task ID.
+    holds: BTreeMap<&'a str, (&'a str, &'a Reserved)>,
 }
 
 impl<'a> ResourceLedger<'a> {
@@ -219,6 +231,7 @@ impl<'a> ResourceLedger<'a> {
             accounts: state.hosts.values().map(|host| HostUsage::new(state, host)).collect(),
             slots: BTreeMap::new(),
             topology: Topology::new(state),
+            holds: BTreeMap::new(),
         };
         for (id, container) in &state.containers {
             for host in accounted_hosts(container) {
@@ -283,16 +296,25 @@ impl<'a> ResourceLedger<'a> {
         if let Some(resources) = TaskResources::of(self.state, task)
             && let Some(account) = self.host_usage_mut(&task.task.host)
         {
-            account.memory = account.memory.saturating_sub(resources.reserved.memory);
-            account.nano_cpus = account.nano_cpus.saturating_sub(resources.reserved.nano_cpus);
+            account.release(resources.reserved, resources.ports());
             account.task_count = account.task_count.saturating_sub(1);
-            for port in resources.ports() {
-                account
-                    .ports
-                    .entry(port)
-                    .and_modify(|holders| *holders = holders.saturating_sub(1));
-            }
         }
+    }
+
+    /// Keeps capacity on `host` for the slot of a task that occupies none.
+    pub(crate) fn hold(&mut self, task: &'a str, host: &'a str, reserved: &'a Reserved) {
+        if let Some(account) = self.host_usage_mut(host) {
+            account.reserve(reserved, reserved.ports.iter().map(Cow::from));
+            self.holds.insert(task, (host, reserved));
+        }
+    }
+
+    /// Undoes [`Self::hold`], and returns its arguments.
+    pub(crate) fn release_hold(&mut self, task: &'a str) -> Option<(&'a str, &'a str, &'a Reserved)> {
+        let (host, reserved) = self.holds.remove(task)?;
+        self.host_usage_mut(host)?
+            .release(reserved, reserved.ports.iter().map(Cow::from));
+        Some((task, host, reserved))
     }
 
     /// Records a task that the current pass has placed.

@@ -98,7 +98,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     }
 
     pub(super) fn ledger(&self) -> &ResourceLedger<'a> {
-        self.ledger.get_or_init(|| ResourceLedger::from_state(self.state))
+        self.ledger
+            .get_or_init(|| super::services::ledger_with_holds(self.state))
     }
 
     pub(super) fn ledger_mut(&mut self) -> &mut ResourceLedger<'a> {

@@ -12,6 +12,7 @@ mod jobs;
 mod placement;
 mod preview;
 mod replacement;
+mod reservations;
 mod rollout;
 mod slots;
 mod stranded;
@@ -33,6 +34,7 @@ use rollout::Rollout;
 use slots::{Demand, Slot};
 
 pub(super) use replacement::task_id;
+pub(super) use reservations::ledger_with_holds;
 
 /// The store allows 100 conditions and writes per transaction. Further writes wait for the next round.
 const MAX_WRITES: usize = 90;
@@ -131,7 +133,7 @@ impl<'a> SchedulingRound<'a, '_> {
             slot.follow_volume_moves(rollout);
             if slot.demand == Demand::Wanted {
                 slot.trim_history();
-                self.place_task(rollout.service, slots, index);
+                self.place_with_hold(rollout.service, slots, index);
                 slots[index].promote_task();
             }
             let of_slot = slots[index].writes(self.state);

@@ -55,7 +55,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 old.desire(Desired::Shutdown);
             }
             slot.push(task);
-            self.place_task(rollout.service, slots, index);
+            self.place_with_hold(rollout.service, slots, index);
             self.release_slot(&slots[index]);
         }
         match slots[index].newest() {

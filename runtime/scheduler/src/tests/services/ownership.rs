@@ -63,3 +63,21 @@ fn running_task_keeps_what_it_needs_of_a_revision_that_was_overtaken() {
     assert_eq!(owned(&web, "v1 v2 v3"), "v1 v2 v3");
     assert_eq!(stored_versions(&web), ["v2", "v3"]);
 }
+
+#[test]
+fn slot_keeps_its_reservation_for_as_long_as_it_restarts() {
+    let mut web = Web::create(|spec| {
+        (spec.task.reserved.memory, spec.settings.restart.max_attempts) = (3 * GIB, 1);
+    });
+    // A round visits this service first.
+    let mut rival = web.deploy();
+    (rival.parsed.name, rival.parsed.settings.replicas) = ("rival".to_owned(), Some(1));
+    let create = create_service(&web.cluster.state, "rival", &rival).unwrap();
+    assert!(web.cluster.write(&create));
+    web.settle();
+    for rivals in [0, 1] {
+        web.exit(2, "v1", 1);
+        assert_eq!(web.serving().count(), 3);
+        assert_eq!(web.serving().filter(|task| task.service == "rival").count(), rivals);
+    }
+}

@@ -1,0 +1,63 @@
+//! A slot keeps its reservations from one task to the next, so that nothing that waits for capacity takes them.
+
+use berth_wire::cluster::Reserved;
+
+use super::slots::Slot;
+use crate::model::State;
+use crate::placement::{Candidates, Demand, ResourceLedger};
+use crate::scheduler::round::SchedulingRound;
+use crate::services::constraints::restart::next_restart;
+use crate::services::{Service, TaskRef};
+
+/// The ledger, with the capacity held that slots need for their next task.
+pub(in crate::scheduler) fn ledger_with_holds(state: &State) -> ResourceLedger<'_> {
+    let mut ledger = ResourceLedger::from_state(state);
+    let mut tasks = state.services.tasks_where(|task| !task.is_retired());
+    tasks.retain(|one| awaits_start(state, *one));
+    // A slot that has just had the capacity goes before one that may never have had it.
+    tasks.sort_by_key(|one| !one.has_ended());
+    for TaskRef { task, .. } in tasks {
+        if let Some(revision) = state.services.revision(&task.revision)
+            && fits(&ledger, task.data_host(), &revision.spec.reserved)
+        {
+            ledger.hold(&task.id, task.data_host(), &revision.spec.reserved);
+        }
+    }
+    ledger
+}
+
+/// Whether an active task has ended and gets a successor, or is a replica that waits for the host of its volume.
+fn awaits_start(state: &State, one: TaskRef<'_>) -> bool {
+    let task = one.task;
+    if !one.has_ended() {
+        return task.slot != 0 && task.host.is_empty() && !task.home.is_empty();
+    }
+    let service = state.services.all.get(&task.service);
+    service.is_some_and(|service| next_restart(service, one).is_some())
+}
+
+/// Holds beyond a host's capacity would block each other for ever.
+fn fits(ledger: &ResourceLedger<'_>, host: &str, reserved: &Reserved) -> bool {
+    let mut candidates = Candidates::new(ledger.host_usage(host));
+    candidates.require_capacity(&Demand::of([reserved]));
+    !candidates.hosts.is_empty()
+}
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// Places the pending task of `slots[index]`, which alone may use the capacity that is held for its slot.
+    pub(super) fn place_with_hold(&mut self, service: &Service, slots: &mut [Slot<'a>], index: usize) {
+        let is_pending = |slot: &Slot<'a>| slot.newest().is_some_and(|task| task.host.is_empty());
+        let mut holds = Vec::new();
+        if is_pending(&slots[index]) {
+            for TaskRef { task, .. } in slots[index].stored_tasks() {
+                holds.extend(self.ledger_mut().release_hold(&task.id));
+            }
+        }
+        self.place_task(service, slots, index);
+        if is_pending(&slots[index]) {
+            for (task, host, reserved) in holds {
+                self.ledger_mut().hold(task, host, reserved);
+            }
+        }
+    }
+}
