@@ -10,7 +10,9 @@ use anyhow::{Context, bail};
 use berth_access::StoreConnector;
 use berth_cluster::{Api, ClientPorts, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
 use berth_docker_api::{AccessPortWatch, ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
-use berth_engine::{ClusterStartControl, Engine, FetchedImage, ImageSource, StartDecision};
+use berth_engine::{
+    ClusterStartControl, Engine, FetchedImage, ImageSource, Owner, Owners, OwnersFuture, StartDecision,
+};
 use berth_node::{HostInfoFuture, HostInfoHandler};
 use berth_sdk::EtcdClient;
 use berth_wire::network::ClusterNetwork;
@@ -241,6 +243,22 @@ impl ClusterStartControl for ClusterStartGate {
 
     fn is_protected_from_prune(&self, id: &str) -> bool {
         self.0.is_moving_or_starting(id)
+    }
+
+    fn owners(&self, confirms: bool) -> Option<OwnersFuture> {
+        let cluster = Arc::clone(&self.0);
+        Some(Box::pin(async move {
+            let ownership = cluster.ownership(confirms).await;
+            Box::new(move |resource: &str| match ownership.owned.owner(resource) {
+                Some(service) => Some(Owner::Service(service.to_owned())),
+                None if ownership.is_incomplete => Some(Owner::Unknown),
+                None => ownership.is_retained(resource).then_some(Owner::FormerCluster),
+            }) as Owners
+        }))
+    }
+
+    fn is_kept_for_logs(&self, id: &str) -> bool {
+        self.0.is_kept_for_logs(id)
     }
 
     fn is_moving_away(&self, id: &str) -> bool {

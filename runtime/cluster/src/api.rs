@@ -11,6 +11,7 @@ mod network;
 mod node_filters;
 mod nodes;
 mod overview;
+mod ownership;
 mod placement;
 mod secrets;
 mod service_logs;
@@ -75,6 +76,7 @@ impl Api {
             .route("/berth/network/local", get(network::local_report))
             .route("/berth/network/path", get(network::path))
             .route("/berth/abandoned-volumes", post(lost_volumes::abandon))
+            .route("/berth/owned/{host}", get(ownership::inspect))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))

@@ -64,10 +64,12 @@ mod local_keys;
 mod maintenance;
 mod member;
 mod network;
+mod ownership;
 mod renewal;
 
 pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
+pub use ownership::Ownership;
 
 /// Daemon settings that the cluster needs.
 #[derive(Debug, Clone)]

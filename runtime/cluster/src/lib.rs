@@ -52,7 +52,7 @@ pub use berth_scheduler::grants;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::{restore_warnings, writes_after_restore};
 pub use berth_volumes::VolumeSettings;
-pub use cluster::{Cluster, ClusterSettings, is_cloned_host, startup_store_role};
+pub use cluster::{Cluster, ClusterSettings, Ownership, is_cloned_host, startup_store_role};
 pub use error::ClusterError;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
 pub use local_engine::{EngineFuture, LocalEngine, VolumeUsers};

@@ -54,6 +54,7 @@ pub use model::lifecycle::StopGracePeriod;
 pub use model::names::SHORT_ID_LEN;
 pub use model::network_failure::NetworkFailure;
 pub use model::networks::{Ipv6NetworkConfig, Network, PSEUDO_NETWORKS, find_pseudo_network};
+pub use model::ownership::{Owner, Owners, OwnersFuture};
 pub use model::processes::PsFormatError;
 pub use model::registration::{
     InstanceState, RegisteredPort, Registration, RegistrationAckChannel, RegistrationAcker, Registrations,

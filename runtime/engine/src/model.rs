@@ -25,6 +25,7 @@ pub(crate) mod merge;
 pub(crate) mod names;
 pub(crate) mod network_failure;
 pub(crate) mod networks;
+pub(crate) mod ownership;
 pub(crate) mod processes;
 pub(crate) mod registration;
 pub(crate) mod restart;

@@ -30,7 +30,7 @@ const DENIED: &str = "
     /images/*/push /networks/*/connect /networks/*/disconnect
     /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey /berth/abandoned-volumes
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
-    /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans
+    /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";
 
 /// Other spellings of denied paths.

@@ -114,6 +114,7 @@ impl Cluster {
             timeout(SETTINGS_TIMEOUT, may_have_container_keys(&joined.store.client)),
         );
         let protection = protection.ok().and_then(Result::ok);
+        let last_view = joined.store.snapshot();
         let mut warning = None;
         let was_last = match self.deregister_local_host(&joined, force, discards_services).await {
             Ok(was_last) => was_last,
@@ -131,6 +132,11 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
+        let unprotected = if discards_services {
+            None
+        } else {
+            self.retain_owned(&joined, &last_view).await
+        };
         let tasks = self.remove_tasks(&joined).await;
         let forgotten = self.remember_id(&joined);
         let alone = self.become_standalone(&joined, was_last).await;
@@ -141,6 +147,7 @@ impl Cluster {
             .into_iter()
             .chain(warning)
             .chain(forgotten)
+            .chain(unprotected)
             .chain(self.kept_services_note())
             .chain(kept);
         if let Err(error) = alone {

@@ -110,7 +110,12 @@ impl ClusterDir {
 
     /// The directory for what a host keeps of the clusters that it has left.
     pub(crate) fn former_in(data_dir: &Path) -> Self {
-        Self(data_dir.join("former-cluster"))
+        Self::in_data_dir(data_dir).former()
+    }
+
+    /// Like [`Self::former_in`], from the `cluster` directory.
+    pub(crate) fn former(&self) -> Self {
+        Self(self.0.with_file_name("former-cluster"))
     }
 
     pub(crate) fn subdir(&self, name: &str) -> Self {

@@ -230,7 +230,8 @@ impl Engine<'_> {
         self.post("/volumes/create", body).await.map(drop)
     }
 
+    /// Removes a volume that no container uses, even if a service owns its name.
     pub(crate) async fn remove_volume(self, name: &str) -> Result<(), ClusterError> {
-        self.delete(&format!("/volumes/{}", url_encode(name))).await
+        self.delete(&format!("/volumes/{}?force=1", url_encode(name))).await
     }
 }

@@ -89,6 +89,7 @@ fn engine_error_status(failure: &EngineFailure) -> StatusCode {
         EngineFailure::NameTaken { .. }
         | EngineFailure::StartPaused
         | EngineFailure::VolumeInUse { .. }
+        | EngineFailure::Owned { .. }
         | EngineFailure::VolumeMoving { .. }
         | EngineFailure::VolumeMoved { .. }
         | EngineFailure::VolumeBusy(_)
@@ -126,7 +127,9 @@ fn engine_error_status(failure: &EngineFailure) -> StatusCode {
         | EngineFailure::Exec(_)
         | EngineFailure::Record(_)
         | EngineFailure::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        EngineFailure::Stopping | EngineFailure::TooManyExecs(_) => StatusCode::SERVICE_UNAVAILABLE,
+        EngineFailure::Stopping | EngineFailure::TooManyExecs(_) | EngineFailure::OwnerUnknown { .. } => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
     }
 }
 

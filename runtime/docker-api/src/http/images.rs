@@ -38,6 +38,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let (since, before) = (limit("since")?, limit("before")?);
     let until = until_filter(&filters)?;
     let parents = api.engine.images().parents().await?;
+    let is_owned = super::prune::ownership_check(api, &filters).await;
     let with_children: BTreeSet<&String> = parents.values().collect();
     // Intermediate images: untagged parents of other images.
     let is_intermediate = |image: &Image| is_dangling(image) && with_children.contains(&image.id);
@@ -50,8 +51,8 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         .filter(|image| {
             // An image with only a digest reference matches both `dangling=true` and `dangling=false`.
             filters.any("dangling", |dangling| match dangling.as_str() {
-                "true" | "1" => image.names.is_empty(),
-                _ => !is_dangling(image),
+                "true" | "1" => image.names.is_empty() && !is_owned(&image.id),
+                _ => !is_dangling(image) || is_owned(&image.id),
             })
         })
         .filter(|image| filters.matches_labels(&image.config.labels))

@@ -42,6 +42,15 @@ pub(super) fn parse_until_filter(filters: &Filters) -> Result<Option<i64>, Failu
     timestamp.map(Some).ok_or_else(|| Failure::Time(text.clone()))
 }
 
+/// Whether a resource has an owner, for the `dangling` filter of a listing, with which scripts prune.
+pub(super) async fn ownership_check(api: &Arc<Api>, filters: &Filters) -> impl Fn(&str) -> bool + Send + use<> {
+    let mut owners = None;
+    if filters.values("dangling").is_some() {
+        owners = Some(api.engine.owners(false).await);
+    }
+    move |resource: &str| owners.as_ref().is_some_and(|owners| owners(resource).is_some())
+}
+
 pub(crate) async fn prune_containers(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &CONTAINER_FILTERS)?;
     let until = parse_until_filter(&filters)?;

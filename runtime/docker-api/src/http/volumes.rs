@@ -39,9 +39,10 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &LIST_FILTERS)?;
     filters.check_flag("dangling")?;
     let used = api.engine.volumes().containers_by_volume().await?;
+    let is_owned = super::prune::ownership_check(api, &filters).await;
     let volumes = api.engine.volumes().list();
     let matches_filters = |volume: &&Volume| {
-        let dangling = !used.contains_key(&volume.name);
+        let dangling = !used.contains_key(&volume.name) && !is_owned(&volume.name);
         filters.any("name", |part| volume.name.contains(part.as_str()))
             && filters.any("driver", |driver| driver == VOLUME_DRIVER)
             && filters.any("dangling", |value| matches!(value.as_str(), "true" | "1") == dangling)
@@ -76,7 +77,7 @@ pub(crate) async fn inspect(api: &Arc<Api>, name: &str, params: &Params) -> ApiR
 }
 
 pub(crate) async fn remove(api: &Arc<Api>, name: &str, params: &Params) -> ApiResult {
-    match api.engine.volumes().remove(name).await {
+    match api.engine.volumes().remove(name, params.flag("force")).await {
         Err(EngineFailure::NoSuchVolume(_)) if params.flag("force") => {}
         removed => removed?,
     }

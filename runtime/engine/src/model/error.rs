@@ -183,6 +183,17 @@ pub enum Failure {
     NoSuchVolume(String),
     #[error("remove {name}: volume is in use - [{}]", users.join(", "))]
     VolumeInUse { name: String, users: Vec<String> },
+    #[error("remove {name}: {kind} is in use by service {service}: remove the service first, or use --force")]
+    Owned {
+        kind: &'static str,
+        name: String,
+        service: String,
+    },
+    #[error(
+        "a service may need {kind} {name}, and this host cannot read the cluster's current state: check berth hosts \
+         and try again, or remove it by name with --force"
+    )]
+    OwnerUnknown { kind: &'static str, name: String },
     #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
     VolumeMoving { name: String, is_incoming: bool },
     #[error(

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::model::ownership::OwnersFuture;
+
 /// A future that resolves to whether a container whose start was deferred may start.
 pub type StartDecision = Pin<Box<dyn Future<Output = bool> + Send>>;
 
@@ -27,6 +29,17 @@ pub trait ClusterStartControl: Debug + Send + Sync {
     /// Whether `docker container prune` must keep a stopped container because it is moving to another host or
     /// waiting to start.
     fn is_protected_from_prune(&self, id: &str) -> bool;
+
+    /// What services own. With `confirms`, this covers every acknowledged deploy and may take seconds; otherwise it is
+    /// what the host knows already.
+    fn owners(&self, _confirms: bool) -> Option<OwnersFuture> {
+        None
+    }
+
+    /// Whether the container is an ended task, which never starts again.
+    fn is_kept_for_logs(&self, _id: &str) -> bool {
+        false
+    }
 
     /// Whether the container is being stopped for a move to another host, and so must not start here.
     fn is_moving_away(&self, id: &str) -> bool;

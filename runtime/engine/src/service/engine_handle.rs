@@ -8,6 +8,7 @@ mod files;
 mod images;
 mod layer_jobs;
 mod networks;
+mod ownership;
 mod pull;
 mod push;
 mod volumes;

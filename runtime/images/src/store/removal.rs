@@ -11,7 +11,7 @@ use crate::reference::Reference;
 const SHORT_ID_LEN: usize = 12;
 
 /// A container that uses an image.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerUsingImage {
     /// The container's short ID.
     pub container: String,

@@ -15,11 +15,13 @@ use berth_wire::oci::Platform;
 use tokio::sync::RwLockWriteGuard;
 
 use super::EngineHandle;
+use super::ownership::{check_removal, unowned};
 use crate::model::clock;
 use crate::model::container::Container;
 use crate::model::error::Failure;
 use crate::model::image_names::ImageNames;
 use crate::model::names::SHORT_ID_LEN;
+use crate::model::ownership::Owners;
 
 /// Removal options for prune. Forcing is safe, because prune selects only untagged or unused images.
 const FORCE_REMOVAL: RemoveImageOptions = RemoveImageOptions {
@@ -183,11 +185,19 @@ impl Images<'_> {
     /// Untags or removes an image.
     ///
     /// # Errors
-    /// If a container uses the image, or it has several tags.
+    /// If a container uses the image, a service may own it, or it has several tags.
     pub async fn remove(self, reference: &str, options: RemoveImageOptions) -> Result<Vec<RemovedImageItem>, Failure> {
+        let owners = self.0.owners(!options.force).await;
         let guard = self.0.removal_lock.write().await;
-        let used = containers_by_image(&self.0.handle.list().await?);
+        let mut used = self.users(&owners).await?;
         let id = self.find(reference).await?.id;
+        let error = check_removal("image", reference, owners(&id).filter(|_| !options.force)).err();
+        // An owner counts like a stopped container: further names may go, and a child does not take the image along.
+        let parents = self.parents().await?.into_values();
+        let kept = parents.filter(|parent| *parent != id && owners(parent).is_some());
+        for kept in kept.chain(error.is_some().then(|| id.clone())) {
+            used.entry(kept).or_default();
+        }
         let name = reference.to_owned();
         let removed = self
             .0
@@ -195,7 +205,12 @@ impl Images<'_> {
             .with_image_store(move |images| images.remove(&name, options, |id| used.get(id).cloned()))
             .await;
         drop(guard);
-        let removed = removed?;
+        let removed = match (removed, error) {
+            (Err(Failure::Image(ImageError::InUse { .. } | ImageError::NameInUse { .. })), Some(error)) => {
+                return Err(error);
+            }
+            (removed, _) => removed?,
+        };
         self.empty_trash().await?;
         for removed in &removed {
             self.emit_removed(&id, removed);
@@ -206,39 +221,55 @@ impl Images<'_> {
     /// Removes unused images that match `should_prune`. Returns the removals and the bytes reclaimed.
     ///
     /// # Errors
-    /// On I/O errors.
+    /// On I/O errors, or if the engine cannot find out what services own.
     pub async fn prune(
         self,
         should_prune: impl Fn(&Image) -> bool + Send,
     ) -> Result<(Vec<RemovedImageItem>, u64), Failure> {
+        let owners = self.0.owners(true).await;
         let guard = self.0.removal_lock.write().await;
         let mut candidates = self.list().await?;
         candidates.retain(should_prune);
-        let (removed, reclaimed) = self.remove_unused(guard, candidates).await?;
+        let (removed, reclaimed) = self.remove_unused(guard, candidates, &owners).await?;
         self.0.emit_pruned("image", reclaimed);
         Ok((removed, reclaimed))
     }
 
     /// Removes the built-in images of earlier engine versions.
     pub(crate) async fn remove_outdated_builtins(self) -> Result<(), Failure> {
+        let owners = self.0.owners(false).await;
         let guard = self.0.removal_lock.write().await;
-        let outdated = self.0.actions.with_image_store(ImageStore::outdated_builtins).await?;
+        let mut outdated = self.0.actions.with_image_store(ImageStore::outdated_builtins).await?;
+        outdated.retain(|image| owners(&image.id).is_none());
         if !outdated.is_empty() {
-            self.remove_unused(guard, outdated).await?;
+            self.remove_unused(guard, outdated, &owners).await?;
         }
         Ok(())
     }
 
-    /// Removes the candidate images that no container uses. The caller must select them while holding the
+    /// Maps each image in use to one of its containers. An ended task uses its image only while that has an owner.
+    async fn users(self, owners: &Owners) -> Result<BTreeMap<String, ContainerUsingImage>, Failure> {
+        let mut containers = self.0.handle.list().await?;
+        if let Some(gate) = &self.0.actions.shared.gate {
+            containers.retain(|one| {
+                one.run.status.counts_as_running() || !gate.is_kept_for_logs(&one.id) || owners(&one.image_id).is_some()
+            });
+        }
+        Ok(containers_by_image(&containers))
+    }
+
+    /// Removes the candidate images without a user or owner. The caller must select them while holding the
     /// removal lock, or an image could be tagged in between. Returns the removed items and the bytes
     /// reclaimed.
     async fn remove_unused(
         self,
         guard: RwLockWriteGuard<'_, ()>,
         mut candidates: Vec<Image>,
+        owners: &Owners,
     ) -> Result<(Vec<RemovedImageItem>, u64), Failure> {
-        let used = containers_by_image(&self.0.handle.list().await?);
+        let used = self.users(owners).await?;
         candidates.retain(|image| !used.contains_key(&image.id));
+        let candidates = unowned("image", candidates, owners, |image| image.id.as_str())?;
         let (removed, reclaimed) = self
             .0
             .actions

@@ -178,6 +178,10 @@ impl Networks<'_> {
             let network = &view.network;
             !network.is_default_bridge() && view.rows.is_empty() && !is_referenced(network) && should_prune(network)
         });
+        if candidates.iter().any(|view| view.network.is_overlay()) {
+            let owners = self.0.owners(true).await;
+            candidates.retain(|view| !view.network.is_overlay() || owners(&view.network.id).is_none());
+        }
         let mut deleted = Vec::new();
         for NetworkWithContainers { network, .. } in candidates {
             // Skip networks that have come into use in the meantime.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::EngineHandle;
+use super::ownership::{check_removal, unowned};
 use crate::host::random::new_id;
 use crate::host::volumes::{self, RemovedVolume, Volume, check_options};
 use crate::model::error::Failure;
@@ -71,10 +72,14 @@ impl Volumes<'_> {
     /// Removes a volume and its files.
     ///
     /// # Errors
-    /// If there is no such volume, it is moving, or a container uses it.
-    pub async fn remove(self, name: &str) -> Result<(), Failure> {
+    /// If there is no such volume, it is moving, a container uses it or, without `force`, a service may own it.
+    pub async fn remove(self, name: &str, force: bool) -> Result<(), Failure> {
         if let Some(volume) = self.0.actions.shared.volumes.get(name) {
             volume.check_unmarked()?;
+            if !force {
+                let owners = self.0.owners(true).await;
+                check_removal("volume", name, owners(name))?;
+            }
         }
         // Block the creation of containers that might use the volume.
         let guard = self.0.removal_lock.write().await;
@@ -96,14 +101,16 @@ impl Volumes<'_> {
     /// Removes unused volumes that match `should_prune`. Returns their names and the bytes reclaimed.
     ///
     /// # Errors
-    /// If the engine is shutting down.
+    /// If the engine is shutting down, or cannot find out what services own.
     pub async fn prune(self, should_prune: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
+        let owners = self.0.owners(true).await;
         // While holding the lock, only rename the volumes' directories; their files are deleted after the
         // lock is released.
         let guard = self.0.removal_lock.write().await;
         let used = self.containers_by_volume().await?;
         let mut candidates = self.list();
         candidates.retain(|volume| !used.contains_key(&volume.name) && volume.is_prunable() && should_prune(volume));
+        let candidates = unowned("volume", candidates, &owners, |volume| volume.name.as_str())?;
         let removed = self
             .run_blocking(move |volumes| Ok(volumes.remove_all(&candidates)))
             .await?;

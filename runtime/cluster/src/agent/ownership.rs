@@ -1,0 +1,141 @@
+//! Finds out what services own on this host, and remembers it when the host leaves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_discovery::follow::index_from_not_found_error;
+use berth_scheduler::Feature;
+use berth_scheduler::services::keys;
+use berth_scheduler::services::ownership::Owned;
+use berth_sdk::KeysCall;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{AgentState, RETRY_INTERVAL};
+use crate::error::ClusterError;
+use crate::identity::local_host::ClusterDir;
+use crate::state::view::View;
+use crate::state::{ClusterStore, QUORUM_TIMEOUT};
+
+/// How long a host waits for its own view, before it also asks the members.
+const OWN_VIEW_TIMEOUT: Duration = Duration::from_millis(500);
+const RETAINED_FILE: &str = "retained.json";
+
+/// A view that has `host` and every acknowledged change of a service; `None` after [`QUORUM_TIMEOUT`].
+pub(crate) async fn complete_view(store: &ClusterStore, host: &str) -> Option<Arc<View>> {
+    let call = KeysCall::get(&keys::guard(), false, false, true);
+    let read = async {
+        let index = loop {
+            match store.writer.send(&call).await {
+                Ok(response) => break response.event.node.modified_index,
+                Err(failures) if index_from_not_found_error(&failures).is_some() => break 0,
+                Err(_) => {}
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+        let is_complete = |view: &View| {
+            // A restored store lacks services until their hosts have written them back.
+            let is_restoring = view.restored.keys().any(|id| id == host || view.is_host_ready(id));
+            (view.index >= index && view.hosts.contains_key(host) && !is_restoring).then_some(())
+        };
+        store.wait_for_cached_state(QUORUM_TIMEOUT, is_complete).await
+    };
+    timeout(QUORUM_TIMEOUT, read).await.ok()??;
+    Some(store.snapshot())
+}
+
+impl AgentState {
+    /// False only if this host has loaded a state in which the cluster has never had a service.
+    pub(crate) fn may_have_services(&self) -> bool {
+        let view = self.store.snapshot();
+        !view.is_synced || Feature::Services.is_used(&view)
+    }
+
+    /// What services own here, as a majority confirms. A member with a full disk cannot follow the store, and needs its
+    /// prune most, so the other members are asked too.
+    pub(crate) async fn confirm_owned(self: &Arc<Self>) -> Option<Owned> {
+        let (agent, mut lookups) = (Arc::clone(self), JoinSet::new());
+        lookups.spawn(async move {
+            let view = complete_view(&agent.store, &agent.identity.id).await?;
+            Some(Owned::on_host(&view, &agent.identity.id))
+        });
+        for host in self.store.snapshot().hosts.values() {
+            if host.is_member && host.id != self.identity.id {
+                lookups.spawn(Arc::clone(self).ask_for_owned(host.id.clone()));
+            }
+        }
+        let first = async {
+            loop {
+                if let Ok(Some(owned)) = lookups.join_next().await? {
+                    return Some(owned);
+                }
+            }
+        };
+        let limit = if self.may_have_services() {
+            QUORUM_TIMEOUT
+        } else {
+            OWN_VIEW_TIMEOUT
+        };
+        timeout(limit, first).await.ok()?
+    }
+
+    async fn ask_for_owned(self: Arc<Self>, member: String) -> Option<Owned> {
+        sleep(OWN_VIEW_TIMEOUT).await;
+        let target = format!("/berth/owned/{}", self.identity.id);
+        let response = self.engines.get(&member, &target, QUORUM_TIMEOUT).await.ok()?;
+        response.error_for_status().ok()?.json().ok()
+    }
+
+    /// Whether the container is a task whose end has been reported.
+    pub(crate) fn is_kept_for_logs(&self, id: &str) -> bool {
+        self.tasks.contains(id) && !self.tasks.is_unreleased(id)
+    }
+}
+
+/// The volumes and images that services owned, or may have owned, when this host left their cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Retained {
+    volumes: BTreeSet<String>,
+    images: BTreeSet<String>,
+}
+
+impl Retained {
+    pub(crate) fn read(cluster: &ClusterDir) -> Result<Self, ClusterError> {
+        let dir = cluster.former();
+        if !dir.files()?.iter().any(|file| file == RETAINED_FILE) {
+            return Ok(Self::default());
+        }
+        let action = format!("reading {}", dir.path(RETAINED_FILE).display());
+        serde_json::from_str(&dir.read(RETAINED_FILE)?).map_err(|error| ClusterError::internal(&action, &error))
+    }
+
+    pub(crate) fn contains(&self, resource: &str) -> bool {
+        self.volumes.contains(resource) || self.images.contains(resource)
+    }
+
+    fn update(cluster: &ClusterDir, change: impl FnOnce(&mut Self)) -> Result<(), ClusterError> {
+        let old = Self::read(cluster)?;
+        let mut new = old.clone();
+        change(&mut new);
+        if new == old {
+            return Ok(());
+        }
+        let text = serde_json::to_string(&new).unwrap_or_default();
+        cluster.former().write(RETAINED_FILE, &text)
+    }
+
+    /// Adds what services own according to `view`, or all that the host has if that was never loaded.
+    pub(crate) async fn add(agent: &AgentState, view: &View) -> Result<(), ClusterError> {
+        let (engine, owned) = (agent.engines.local(), Owned::on_host(view, &agent.identity.id));
+        let (volumes, images) = (engine.volume_names().await?, engine.images(true).await?);
+        let may_be_owned = |resource: &String| !view.is_synced || owned.owner(resource).is_some();
+        Self::update(&agent.identity.dir, |retained| {
+            retained.volumes.extend(volumes.into_iter().filter(may_be_owned));
+            retained
+                .images
+                .extend(images.into_iter().map(|image| image.id).filter(may_be_owned));
+        })
+    }
+}

@@ -1,0 +1,15 @@
+//! API handler for a host that cannot read by itself what services own on it.
+
+use axum::extract::Path;
+use berth_scheduler::services::ownership::Owned;
+
+use super::{ApiResult, InCluster, json_response};
+use crate::agent::ownership::complete_view;
+use crate::error::ClusterError;
+
+pub(super) async fn inspect(InCluster(joined): InCluster, Path(host): Path<String>) -> ApiResult {
+    let view = complete_view(&joined.store, &host).await;
+    let view = view
+        .ok_or_else(|| ClusterError::unavailable(format!("host {host:?}: the store has not confirmed its services")))?;
+    json_response(&Owned::on_host(&view, &host))
+}

@@ -1,0 +1,67 @@
+//! Gives the engine the owners of its volumes, images and networks, inside a cluster and after leaving one.
+
+use berth_scheduler::services::ownership::Owned;
+
+use super::{Cluster, JoinedHost};
+use crate::agent::ownership::Retained;
+use crate::state::view::View;
+
+/// What services own on this host.
+#[derive(Debug)]
+pub struct Ownership {
+    /// What the services of its cluster are known to own.
+    pub owned: Owned,
+    /// Whether they may own anything else too.
+    pub is_incomplete: bool,
+    /// `None` if the record cannot be read.
+    retained: Option<Retained>,
+}
+
+impl Ownership {
+    /// Whether a cluster that the host has left may need the resource again.
+    #[must_use]
+    pub fn is_retained(&self, resource: &str) -> bool {
+        self.retained.as_ref().is_none_or(|all| all.contains(resource))
+    }
+}
+
+impl Cluster {
+    /// What services own on this host. With `confirms`, the result is complete only if a majority responds.
+    pub async fn ownership(&self, confirms: bool) -> Ownership {
+        let retained = Retained::read(&self.dir);
+        let retained = retained.inspect_err(|error| tracing::warn!(reason = %error, "nothing can be pruned"));
+        let mut ownership = Ownership {
+            owned: Owned::default(),
+            is_incomplete: false,
+            retained: retained.ok(),
+        };
+        let Some(joined) = self.joined() else { return ownership };
+        if confirms && let Some(owned) = joined.agent.confirm_owned().await {
+            ownership.owned = owned;
+        } else {
+            let view = joined.store.snapshot();
+            ownership.owned = Owned::on_host(&view, &joined.identity.id);
+            ownership.is_incomplete = (confirms || !view.is_synced) && joined.agent.may_have_services();
+        }
+        ownership
+    }
+
+    /// Whether the container is an ended task, which never starts again.
+    #[must_use]
+    pub fn is_kept_for_logs(&self, id: &str) -> bool {
+        self.joined().is_some_and(|joined| joined.agent.is_kept_for_logs(id))
+    }
+
+    /// Keeps prunes away from what the services in `view` own, for a host that leaves and may return with its disk.
+    /// Returns a note for the operator if that fails.
+    pub(super) async fn retain_owned(&self, joined: &JoinedHost, view: &View) -> Option<String> {
+        if view.is_synced && view.services.all.is_empty() {
+            return None;
+        }
+        self.stop_agents().await;
+        let error = Retained::add(&joined.agent, view).await.err()?;
+        Some(format!(
+            "do not prune here, since that would remove the volumes and images of services: {error}"
+        ))
+    }
+}

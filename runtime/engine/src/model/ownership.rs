@@ -1,0 +1,20 @@
+//! The volumes, images and networks that the cluster's services need although no container uses them.
+
+use std::pin::Pin;
+
+/// Why a resource must stay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Owner {
+    /// The service with this name owns it.
+    Service(String),
+    /// A cluster that the host has left may need it again. It is removed only by name.
+    FormerCluster,
+    /// The host cannot find out whether a service owns it.
+    Unknown,
+}
+
+/// Finds the owner of a volume by its name, and that of an image or network by its ID.
+pub type Owners = Box<dyn Fn(&str) -> Option<Owner> + Send + Sync>;
+
+/// A pending lookup of [`Owners`].
+pub type OwnersFuture = Pin<Box<dyn Future<Output = Owners> + Send>>;

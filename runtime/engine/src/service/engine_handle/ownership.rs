@@ -1,0 +1,47 @@
+//! Keeps removals and prunes away from what services own. Every socket's requests pass through here.
+
+use super::EngineHandle;
+use crate::model::error::Failure;
+use crate::model::ownership::{Owner, Owners};
+
+impl EngineHandle {
+    /// See [`crate::ClusterStartControl::owners`].
+    pub async fn owners(&self, confirms: bool) -> Owners {
+        let lookup = self.actions.shared.gate.as_ref().and_then(|gate| gate.owners(confirms));
+        match lookup {
+            Some(owners) => owners.await,
+            None => Box::new(|_: &str| None),
+        }
+    }
+}
+
+/// Checks a removal by name that is not forced.
+pub(super) fn check_removal(kind: &'static str, name: &str, owner: Option<Owner>) -> Result<(), Failure> {
+    let name = name.to_owned();
+    match owner {
+        Some(Owner::Service(service)) => Err(Failure::Owned { kind, name, service }),
+        Some(Owner::Unknown) => Err(Failure::OwnerUnknown { kind, name }),
+        Some(Owner::FormerCluster) | None => Ok(()),
+    }
+}
+
+/// The candidates of a prune that have no owner. Fails if that is unknown for one.
+pub(super) fn unowned<T>(
+    kind: &'static str,
+    candidates: Vec<T>,
+    owners: &Owners,
+    key: fn(&T) -> &str,
+) -> Result<Vec<T>, Failure> {
+    let mut unowned = Vec::new();
+    for candidate in candidates {
+        match owners(key(&candidate)) {
+            None => unowned.push(candidate),
+            Some(Owner::Service(_) | Owner::FormerCluster) => {}
+            Some(Owner::Unknown) => {
+                let name = key(&candidate).to_owned();
+                return Err(Failure::OwnerUnknown { kind, name });
+            }
+        }
+    }
+    Ok(unowned)
+}
