@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use berth_cluster::{EngineFuture, LocalEngine, Mark, VolumeSettings, VolumeUsers};
 use berth_engine::{EngineHandle, IdMap, MoveMark};
@@ -24,6 +25,16 @@ impl LocalEngine for InProcessEngine {
         let map = self.0.host_info().users;
         map.map_or(Some((uid, gid)), |map| {
             map.users.to_host(uid).zip(map.groups.to_host(gid))
+        })
+    }
+
+    fn remove_superseded_image<'a>(&'a self, id: &'a str, tagged: Option<SystemTime>) -> EngineFuture<'a, ()> {
+        Box::pin(async move {
+            self.0
+                .images()
+                .remove_superseded(id, tagged)
+                .await
+                .map_err(io::Error::other)
         })
     }
 

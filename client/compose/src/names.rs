@@ -24,7 +24,7 @@ pub const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 /// Label: the unique ID of a `compose run` container.
 pub const ONE_OFF_ID_LABEL: &str = "com.docker.compose.slug";
 /// Label: the digest of what a stack's image was built from.
-pub const BUILD_DIGEST_LABEL: &str = "berth.compose.context";
+pub const BUILD_DIGEST_LABEL: &str = berth_wire::labels::COMPOSE_BUILD_LABEL;
 /// Label: a network's name in the Compose files.
 const NETWORK_LABEL: &str = "com.docker.compose.network";
 /// Label: a volume's name in the Compose files.

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 pub const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 /// The label with a container's Compose service.
 pub const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
+/// On an image that `berth compose` has built: the digest of its inputs.
+pub const COMPOSE_BUILD_LABEL: &str = "berth.compose.context";
 /// `True` for a container created by `compose run`, which is not an instance of its service.
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// A Compose service's dependencies, as `NAME:CONDITION:RESTART,…`.

@@ -36,6 +36,7 @@ pub(crate) mod events;
 pub(crate) mod fencing;
 pub(crate) mod images;
 mod observer;
+pub(crate) mod old_images;
 pub(crate) mod ownership;
 mod ports;
 pub(crate) mod records;

@@ -403,6 +403,7 @@ impl Cluster {
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::tasks::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
+        agents.spawn(agent::old_images::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::service_events::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
             Arc::clone(&joined.identity),

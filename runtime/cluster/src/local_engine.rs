@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use berth_scheduler::volumes::mover::Mark;
 use berth_volumes::VolumeSettings;
@@ -27,6 +28,9 @@ pub trait LocalEngine: Debug + Send + Sync {
 
     /// The host's UID and GID for those of a container; `None` if they exceed the range of `--userns-remap`.
     fn host_ids(&self, uid: u32, gid: u32) -> Option<(u32, u32)>;
+
+    /// Removes an image, unless it is in use or has a tag other than the one that it got at `tagged`.
+    fn remove_superseded_image<'a>(&'a self, id: &'a str, tagged: Option<SystemTime>) -> EngineFuture<'a, ()>;
 
     /// The directory in which volumes are created.
     fn volumes_dir(&self) -> PathBuf;

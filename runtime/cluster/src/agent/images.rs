@@ -9,7 +9,7 @@ use berth_scheduler::{Container, Image};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::AgentState;
+use super::{AgentState, old_images};
 use crate::error::ClusterError;
 
 /// Retry delay after a failed image prefetch.
@@ -48,6 +48,7 @@ pub(super) async fn fetch_from(
     let mut sources = hosts_with_image(agent, image, holders, fallback).into_iter();
     let mut may_pull = !image.digest.is_empty();
     while !exists_locally(agent, &image.id).await? {
+        old_images::record_copy(agent, &image.id).await;
         let fetched = match sources.next() {
             Some(source) => agent.engines.local().copy_image(&source, &image.id).await,
             None if std::mem::take(&mut may_pull) => agent.engines.local().pull(&image.digest).await,
@@ -136,6 +137,7 @@ pub(super) async fn tag_fetched_image(
 /// exists on this host, or means another image elsewhere.
 pub(super) async fn tag_unless_taken(agent: &AgentState, image: &Image) -> Result<(), ClusterError> {
     let name = familiar_name(&image.name);
+    let _guard = agent.fetching.lock(&image.id).await;
     if name.contains('@') || exists_locally(agent, &name).await? {
         return Ok(());
     }
@@ -150,7 +152,9 @@ pub(super) async fn tag_unless_taken(agent: &AgentState, image: &Image) -> Resul
         return Ok(());
     }
     // Ignore a tagging error: the container is created from the image ID anyway.
-    drop(agent.engines.local().tag(&image.id, &image.name).await);
+    if agent.engines.local().tag(&image.id, &image.name).await.is_ok() {
+        old_images::record_tag(agent, &image.id).await;
+    }
     Ok(())
 }
 

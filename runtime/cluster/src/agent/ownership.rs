@@ -126,6 +126,25 @@ impl Retained {
         cluster.former().write(RETAINED_FILE, &text)
     }
 
+    /// Forgets the volumes that are gone or have an owner again, and all images once a service shows that the host is
+    /// back in its cluster.
+    pub(super) async fn release(agent: &AgentState, owned: &Owned) -> Result<(), ClusterError> {
+        let engine = agent.local_engine().await;
+        Self::update(&agent.identity.dir, |retained| {
+            if retained
+                .volumes
+                .iter()
+                .chain(&retained.images)
+                .any(|one| owned.owner(one).is_some())
+            {
+                retained.images.clear();
+            }
+            retained
+                .volumes
+                .retain(|name| owned.owner(name).is_none() && engine.volume(name).is_some());
+        })
+    }
+
     /// Adds what services own according to `view`, or all that the host has if that was never loaded.
     pub(crate) async fn add(agent: &AgentState, view: &View) -> Result<(), ClusterError> {
         let (engine, owned) = (agent.engines.local(), Owned::on_host(view, &agent.identity.id));

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::time::SystemTime;
 
 use super::{ImageStore, State, digest_hex};
 use crate::error::ImageError;
@@ -62,6 +63,37 @@ impl ImageStore {
     ) -> Result<Vec<RemovedImageItem>, ImageError> {
         self.ensure_builtin_for(Some(reference))?;
         let _write_guard = self.lock_for_write();
+        self.remove_locked(reference, options, in_use)
+    }
+
+    /// Removes an unused image, unless it has children, or has a tag and was not last tagged at `tagged`.
+    ///
+    /// # Errors
+    /// If there is no such image, or on an I/O error.
+    pub fn remove_unless_retagged(
+        &self,
+        id: &str,
+        tagged: Option<SystemTime>,
+    ) -> Result<Vec<RemovedImageItem>, ImageError> {
+        let _write_guard = self.lock_for_write();
+        let has_tag = self.state().names_of(id).any(|name| name.tag().is_some());
+        let is_retagged = has_tag && self.last_tag_time(id)? != tagged;
+        if is_retagged || self.state().has_children(id) {
+            return Ok(Vec::new());
+        }
+        let options = RemoveImageOptions {
+            force: true,
+            keep_parents: true,
+        };
+        self.remove_locked(id, options, |_| None)
+    }
+
+    fn remove_locked(
+        &self,
+        reference: &str,
+        options: RemoveImageOptions,
+        in_use: impl Fn(&str) -> Option<ContainerUsingImage>,
+    ) -> Result<Vec<RemovedImageItem>, ImageError> {
         let RemovalPlan {
             id,
             names,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_images::{
     ArchiveLimits, BuildCacheEntry, ContainerUsingImage, Image, ImageError, ImageHistoryEntry, ImageStore, PackMode,
@@ -233,6 +233,27 @@ impl Images<'_> {
         let (removed, reclaimed) = self.remove_unused(guard, candidates, &owners).await?;
         self.0.emit_pruned("image", reclaimed);
         Ok((removed, reclaimed))
+    }
+
+    /// Removes an image that the cluster has put here, unless it has a user or owner, or a tag other than the one that
+    /// the cluster gave it at `tagged`.
+    ///
+    /// # Errors
+    /// If there is no such image, or on I/O errors.
+    pub async fn remove_superseded(self, id: &str, tagged: Option<SystemTime>) -> Result<(), Failure> {
+        let guard = self.0.removal_lock.write().await;
+        let owners = self.0.owners(false).await;
+        if owners(id).is_some() || self.users(&owners).await?.contains_key(id) {
+            return Ok(());
+        }
+        let image = id.to_owned();
+        let remove = move |images: &ImageStore| images.remove_unless_retagged(&image, tagged);
+        let removed = self.0.actions.with_image_store(remove).await?;
+        drop(guard);
+        for removed in &removed {
+            self.emit_removed(id, removed);
+        }
+        self.empty_trash().await
     }
 
     /// Removes the built-in images of earlier engine versions.

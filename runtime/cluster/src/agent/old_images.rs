@@ -1,0 +1,171 @@
+//! Removes the images that Berth has copied or built for a service, once later ones have superseded them.
+//!
+//! Each such image has a record on its host's disk. An image without one is never removed, so a lost record is safe.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use berth_scheduler::services::commands::images_of;
+use berth_scheduler::services::ownership::Owned;
+use berth_scheduler::{Feature, State};
+use berth_wire::clock::parse_rfc3339;
+use berth_wire::docker::ImageSummary;
+use berth_wire::labels::COMPOSE_BUILD_LABEL;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::AgentState;
+use super::ownership::{Retained, complete_view};
+use crate::error::ClusterError;
+use crate::state::view::View;
+
+/// What a listing shows for an image without a tag.
+const NO_TAG: &str = "<none>:<none>";
+const RECORDS_DIR: &str = "images";
+/// The deploys within this time share one pass.
+const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Without a deploy, a pass runs this often, since tasks end and tags move at any time.
+const MAX_PASS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The file that is named after an image's ID.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct ImageRecord {
+    /// The name of the service for which the image came here.
+    service: String,
+    /// The ID of the other host on which the deploy found the image; otherwise empty.
+    origin: String,
+    /// When this host gave its copy its only tag, in Unix nanoseconds.
+    tagged: Option<u64>,
+}
+
+impl ImageRecord {
+    fn read(agent: &AgentState, id: &str) -> Option<Self> {
+        serde_json::from_str(&agent.identity.dir.subdir(RECORDS_DIR).read(id).ok()?).ok()
+    }
+
+    async fn write(self, agent: &AgentState, id: &str) {
+        let (dir, file) = (agent.identity.dir.subdir(RECORDS_DIR), id.to_owned());
+        let write = move || dir.write(&file, &serde_json::to_string(&self).unwrap_or_default());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::debug!(image = id, reason = %error, "cannot save the image record");
+        }
+    }
+}
+
+/// Records an image that this host is about to fetch, if a service owns it.
+pub(super) async fn record_copy(agent: &AgentState, id: &str) {
+    let (view, own) = (agent.store.snapshot(), &agent.identity.id);
+    if ImageRecord::read(agent, id).is_none()
+        && let Some(service) = Owned::on_host(&view, own).owner(id)
+    {
+        let record = ImageRecord {
+            service: service.to_owned(),
+            origin: origin_of(&view, id).filter(|host| host != own).unwrap_or_default(),
+            tagged: None,
+        };
+        record.write(agent, id).await;
+    }
+}
+
+fn origin_of(state: &State, id: &str) -> Option<String> {
+    let mut images = state
+        .services
+        .revisions
+        .values()
+        .flat_map(|revision| images_of(revision));
+    images
+        .find(|(image, _)| image.id == id)
+        .map(|(_, host)| host.to_owned())
+}
+
+/// Records that the tag which an image has just got is not a user's.
+pub(super) async fn record_tag(agent: &AgentState, id: &str) {
+    if let Some(record) = ImageRecord::read(agent, id)
+        && let Ok(Some(image)) = agent.engines.local().image(id).await
+        && image.repo_tags.len() == 1
+    {
+        let tagged = tag_time(&image.metadata.last_tag_time);
+        ImageRecord { tagged, ..record }.write(agent, id).await;
+    }
+}
+
+fn tag_time(text: &str) -> Option<u64> {
+    parse_rfc3339(text)?.try_into().ok()
+}
+
+/// Runs until the host leaves or the daemon exits.
+pub(crate) async fn run(agent: Arc<AgentState>) {
+    let last_deploy = |state: &State| state.guards.get(&Feature::Services).map(|guard| guard.index);
+    let mut seen = None;
+    loop {
+        let has_changed = |view: &View| (last_deploy(&view.state) != seen).then_some(());
+        agent.store.wait_for_cached_state(MAX_PASS_INTERVAL, has_changed).await;
+        seen = last_deploy(&agent.store.snapshot().state);
+        if seen.is_some()
+            && let Err(error) = make_pass(&agent).await
+        {
+            tracing::debug!(reason = %error, "cannot remove the old images of services");
+        }
+        sleep(MIN_PASS_INTERVAL).await;
+    }
+}
+
+async fn make_pass(agent: &AgentState) -> Result<(), ClusterError> {
+    let Some(view) = complete_view(&agent.store, &agent.identity.id).await else {
+        return Ok(());
+    };
+    let owned = Owned::on_host(&view, &agent.identity.id);
+    let dir = agent.identity.dir.subdir(RECORDS_DIR);
+    let mut recorded = BTreeSet::from_iter(dir.files()?);
+    for image in agent.engines.local().images(true).await? {
+        match (owned.owner(&image.id), recorded.remove(&image.id)) {
+            (Some(service), false) if image.labels.contains_key(COMPOSE_BUILD_LABEL) => {
+                let record = ImageRecord {
+                    service: service.to_owned(),
+                    ..ImageRecord::default()
+                };
+                record.write(agent, &image.id).await;
+            }
+            (None, true) => remove_if_superseded(agent, &view, &image).await,
+            _ => {}
+        }
+    }
+    // The host lacks the remaining images, but may be fetching them for a later deploy than `view` has.
+    let latest = agent.store.snapshot();
+    for id in recorded.iter().filter(|id| origin_of(&latest, id).is_none()) {
+        dir.remove_file(id)?;
+    }
+    Retained::release(agent, &owned).await
+}
+
+/// Removes a recorded image that no service owns. That of a removed service stays, since nothing has superseded it.
+async fn remove_if_superseded(agent: &AgentState, state: &State, image: &ImageSummary) {
+    let id = &image.id;
+    let Some(record) = ImageRecord::read(agent, id) else {
+        return;
+    };
+    // Without its origin, the copy may be all that is left of what a user has tagged there.
+    let tagged = record.tagged.filter(|_| state.is_host_ready(&record.origin));
+    let has_users_tag = tagged.is_none() && image.repo_tags.iter().any(|tag| tag != NO_TAG);
+    if has_users_tag || !has_service(state, &record.service) || is_for_container(state, id) {
+        return;
+    }
+    let tagged = tagged.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
+    if let Err(error) = agent.local_engine().await.remove_superseded_image(id, tagged).await {
+        tracing::warn!(image = id, reason = %error, "cannot remove an old image of a service");
+    }
+}
+
+fn has_service(state: &State, name: &str) -> bool {
+    state.services.live().any(|service| service.name == name)
+}
+
+/// Whether a placed container has the image, and so may need it here after a failover.
+fn is_for_container(state: &State, id: &str) -> bool {
+    let mut requests = state
+        .containers
+        .values()
+        .filter_map(|container| container.request.as_ref());
+    requests.any(|request| request.image.id == id)
+}
