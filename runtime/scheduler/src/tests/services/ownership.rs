@@ -81,3 +81,18 @@ fn slot_keeps_its_reservation_for_as_long_as_it_restarts() {
         assert_eq!(web.serving().filter(|task| task.service == "rival").count(), rivals);
     }
 }
+
+#[test]
+fn secret_of_the_previous_revision_stays_until_the_update_has_completed() {
+    let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
+    release(&mut web, "v2");
+    web.wait(MONITOR_MS);
+    web.wait(MONITOR_MS);
+    web.update(|spec| spec.task.files.clear());
+    let check =
+        |web: &Web| services::secrets::check_no_rollback_needs(&web.cluster.state, &services::Secret::default());
+    assert!(check(&web).unwrap_err().message.contains("service: web"));
+    web.wait(MONITOR_MS);
+    web.wait(MONITOR_MS);
+    assert_eq!(check(&web), Ok(()));
+}
