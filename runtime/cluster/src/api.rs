@@ -112,6 +112,11 @@ impl Api {
     }
 }
 
+fn is_docker_cli(headers: &http::HeaderMap) -> bool {
+    let client = headers.get(header::USER_AGENT);
+    client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"))
+}
+
 /// Converts Axum's own errors: an unknown route or method becomes `None`, and plain text is wrapped in JSON.
 /// Docker's routes keep Docker's format, which has no `code`.
 async fn to_json_error(response: Response, has_code: bool) -> Option<Response> {

@@ -82,6 +82,7 @@ fn stack_is_deployed_changed_removed_and_deployed_again() {
     let changed = deploy(&cluster, "two");
     if cluster.is_berth() {
         changed.ok();
+        deploy(&cluster, "").assert_fails("its file must not be empty");
         let updated = cluster.expect_replaced("shop_web", &web);
         cluster.expect_update_state("shop_web", "completed");
         for name in ["shop_web", "shop_web.berth", "shop.web.berth"] {

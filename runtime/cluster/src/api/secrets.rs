@@ -16,12 +16,12 @@ use berth_scheduler::services::{Secret, SecretKind, swarm_id};
 use berth_wire::clock;
 use berth_wire::docker::nullable;
 use berth_wire::labels::has_label;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
+use super::{ApiResult, BoolQueryParam, InCluster, is_docker_cli, json_response, parse, parse_filters};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
@@ -212,6 +212,7 @@ async fn update(
     Extension(kind): Extension<SecretKind>,
     Path(reference): Path<String>,
     Query(query): Query<UpdateQuery>,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Result<StatusCode, ClusterError> {
     let (spec, data) = parse_spec(&body)?;
@@ -219,6 +220,11 @@ async fn update(
     let old = view.services.find_secret(kind, &reference)?;
     if old.generation != query.version {
         return Err(ClusterError::Internal("update out of sequence".to_owned()));
+    }
+    // Other clients omit the data to change only labels. Docker's omits it for an empty file.
+    if data.is_empty() && is_docker_cli(&headers) {
+        let message = format!("{} {:?}: its file must not be empty", kind.as_str(), old.name);
+        return Err(ClusterError::bad_request(message));
     }
     // `docker stack deploy` sends the data each time, and a new version would replace the tasks.
     let is_new = !data.is_empty() && !has_data(&joined, &view, old, &data).await?;

@@ -17,7 +17,7 @@ use berth_scheduler::services::parse::{ParsedSpec, parse_spec};
 use berth_scheduler::services::writers::writer_warnings;
 use berth_scheduler::services::{ServiceError, guard, swarm_id};
 use berth_wire::transaction::Transaction;
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -84,8 +84,7 @@ async fn inspect(
 
 async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>, headers: HeaderMap) -> ApiResult {
     let view = joined.agent.with_refused_reports(joined.store.services_view().await?);
-    let client = headers.get(header::USER_AGENT);
-    let is_docker_cli = client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"));
+    let is_docker_cli = super::is_docker_cli(&headers);
     let filters = parse_filters(&query.filters)?;
     let tasks = docker::list_tasks(&view, &filters, is_docker_cli)?;
     let tasks: Vec<_> = tasks.into_iter().map(|task| with_time_of_loss(&view, task)).collect();
