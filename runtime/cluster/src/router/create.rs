@@ -11,7 +11,6 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::images::ImageSearch;
 use super::pins::HostPinningResult;
 use super::request::parse_create_request;
 use super::request_head::RequestHead;
@@ -55,7 +54,7 @@ impl Router {
         let name = head.parameter("name").unwrap_or_default();
         stacks::check_name(&self.store.snapshot(), name.trim_start_matches('/'))?;
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
-        let resolved = self.resolve_image_and_host(&parsed.config.image, ImageSearch::ByReports);
+        let resolved = self.resolve_image_and_host(&parsed.config.image);
         let Some((image, source)) = resolved.await? else {
             // If the image name looks like a short ID, return "No such image" without asking the local
             // engine, which could match it to the wrong image's ID. The intended image may be on an

@@ -19,18 +19,37 @@ use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::{BufferedResponse, image_path, url_encode};
 
-/// Which other hosts are asked for an image name that this host has too.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ImageSearch {
-    /// Only if one has reported another image of that name, or has not reported yet.
-    ByReports,
-    /// All that are ready, since a report lags behind a build.
-    AllHosts,
-}
-
 /// When the image was last tagged.
 pub(super) fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
+}
+
+/// Of the hosts' images of one name, the one that got it last.
+fn tagged_last(mut images: Vec<(String, ImageInspect)>) -> Option<(String, ImageInspect)> {
+    // Hosts of different CPU architectures may have different images under one name. Keep those matching
+    // the first result, which is this host's if it has the image.
+    let architecture = images.first().map(|(_, image)| image.architecture.clone());
+    images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
+    let latest = images
+        .iter()
+        .max_by_key(|(_, image)| last_tag_time(image))
+        .map(|(_, image)| image.id.clone());
+    images.into_iter().find(|(_, image)| Some(&image.id) == latest.as_ref())
+}
+
+/// The image that a client means by `name`.
+pub(super) fn resolved_image(name: &str, image: ImageInspect) -> Image {
+    let is_id = image
+        .id
+        .trim_start_matches("sha256:")
+        .starts_with(name.trim_start_matches("sha256:"));
+    Image {
+        tagged: last_tag_time(&image).and_then(|time| time.unix_timestamp_nanos().try_into().ok()),
+        name: if is_id { image.id.clone() } else { name.to_owned() },
+        id: image.id,
+        digest: image.repo_digests.into_iter().next().unwrap_or_default(),
+        architecture: image.architecture,
+    }
 }
 
 /// The normalized repository name, without the tag.
@@ -236,7 +255,7 @@ impl Router {
         let mut images = Vec::new();
         for name in names {
             images.extend(
-                self.find_latest_image(&name, ImageSearch::ByReports)
+                self.find_latest_image(&name)
                     .await?
                     .map(|(host, image)| (name, host, image.id)),
             );
@@ -248,7 +267,7 @@ impl Router {
     pub(super) async fn save_images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut images = Vec::new();
         for name in head.parameters("names").collect::<Vec<_>>() {
-            let Some((host, image)) = self.find_latest_image(&name, ImageSearch::ByReports).await? else {
+            let Some((host, image)) = self.find_latest_image(&name).await? else {
                 // Let the local engine produce the not-found error.
                 let target = format!(
                     "/images/get?names={}",
@@ -300,7 +319,7 @@ impl Router {
 
     /// Copies the named image from another host if needed and returns its ID. See [`crate::Cluster::fetch_image`].
     pub(crate) async fn fetch_image(self: &Arc<Self>, name: &str) -> Result<Option<String>, ClusterError> {
-        let Some((host, image)) = self.find_latest_image(name, ImageSearch::ByReports).await? else {
+        let Some((host, image)) = self.find_latest_image(name).await? else {
             return Ok(None);
         };
         if self.engines.local().image(&image.id).await?.is_none() {
@@ -314,9 +333,47 @@ impl Router {
     pub(super) async fn find_latest_image(
         self: &Arc<Self>,
         name: &str,
-        search: ImageSearch,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
-        let (found, view) = (self.find_latest_tag(name, search).await?, self.store.snapshot());
+        self.restore_lost_tag(name, self.find_latest_tag(name).await?).await
+    }
+
+    /// Resolves a name by asking every host, since a report lags behind a build. Also returns the names of the ready
+    /// hosts that have not responded.
+    pub(crate) async fn resolve_on_all_hosts(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<(Option<(Image, String)>, Vec<String>), ClusterError> {
+        let (target, view) = (
+            image_path(&self.disambiguate_image(name).await?, "json"),
+            self.store.snapshot(),
+        );
+        let is_selected = |host: &str| host == self.identity.id || view.is_host_ready(host);
+        let (mut images, mut silent) = (Vec::new(), Vec::new());
+        for (host, response) in self.query_hosts(&target, is_selected, RESPONSE_TIMEOUT).await {
+            match response {
+                Ok(response) if response.status.is_success() => {
+                    images.extend(
+                        response
+                            .json::<ImageInspect>()
+                            .ok()
+                            .map(|image| (host.id.clone(), image)),
+                    );
+                }
+                Ok(response) if response.status.is_client_error() => {}
+                Err(error) if host.id == self.identity.id => return Err(error),
+                Ok(_) | Err(_) => silent.push(host.name.clone()),
+            }
+        }
+        let found = self.restore_lost_tag(name, tagged_last(images)).await?;
+        Ok((found.map(|(host, image)| (resolved_image(name, image), host)), silent))
+    }
+
+    async fn restore_lost_tag(
+        &self,
+        name: &str,
+        found: Option<(String, ImageInspect)>,
+    ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
+        let view = self.store.snapshot();
         let Some((host, id)) = find_lost_tag(&view, name, found.as_ref().map(|(_, image)| image)) else {
             return Ok(found);
         };
@@ -325,11 +382,7 @@ impl Router {
         Ok(engine.image(name).await?.map(|image| (host.to_owned(), image)))
     }
 
-    async fn find_latest_tag(
-        self: &Arc<Self>,
-        name: &str,
-        search: ImageSearch,
-    ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
+    async fn find_latest_tag(self: &Arc<Self>, name: &str) -> Result<Option<(String, ImageInspect)>, ClusterError> {
         let target = image_path(&self.disambiguate_image(name).await?, "json");
         let read = |(host, image): (_, Verbatim<_>)| Some((host, Option::clone(&image)?));
         let holders = self.locate_object(&target, |_| false).await?;
@@ -349,7 +402,7 @@ impl Router {
                 .keys()
                 .any(|host| with_same_tag(host).any(|(id, _)| *id != own.id));
             let is_selected = |host: &str| {
-                let is_unknown = search == ImageSearch::AllHosts || !view.status.contains_key(host);
+                let is_unknown = !view.status.contains_key(host);
                 is_contested && with_same_tag(host).next().is_some()
                     || is_unknown && host != self.identity.id && view.is_host_ready(host)
             };
@@ -365,15 +418,7 @@ impl Router {
                 ))
             }));
         }
-        // Hosts of different CPU architectures may have different images under one name. Keep those matching
-        // the first result, which is this host's if it has the image.
-        let architecture = images.first().map(|(_, image)| image.architecture.clone());
-        images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
-        let latest = images
-            .iter()
-            .max_by_key(|(_, image)| last_tag_time(image))
-            .map(|(_, image)| image.id.clone());
-        Ok(images.into_iter().find(|(_, image)| Some(&image.id) == latest.as_ref()))
+        Ok(tagged_last(images))
     }
 
     /// The most recently tagged image with this name and architecture, and a ready host that has it.
@@ -398,7 +443,7 @@ impl Router {
 
     /// The host that has an image; this one if none has it.
     pub(super) async fn find_image(self: &Arc<Self>, image: &str) -> String {
-        match self.find_latest_image(image, ImageSearch::ByReports).await {
+        match self.find_latest_image(image).await {
             Ok(Some((host, _))) => host,
             Ok(None) | Err(_) => self.identity.id.clone(),
         }

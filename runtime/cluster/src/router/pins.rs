@@ -11,7 +11,7 @@ use berth_wire::reasons::Pin;
 use berth_wire::verbatim::Verbatim;
 use serde::de::DeserializeOwned;
 
-use super::images::{ImageSearch, last_tag_time};
+use super::images::resolved_image;
 use super::networks::network_id_in;
 use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
@@ -82,22 +82,9 @@ impl Router {
     pub(crate) async fn resolve_image_and_host(
         self: &Arc<Self>,
         name: &str,
-        search: ImageSearch,
     ) -> Result<Option<(Image, String)>, ClusterError> {
-        Ok(self.find_latest_image(name, search).await?.map(|(host, image)| {
-            let is_id = image
-                .id
-                .trim_start_matches("sha256:")
-                .starts_with(name.trim_start_matches("sha256:"));
-            let image = Image {
-                tagged: last_tag_time(&image).and_then(|time| time.unix_timestamp_nanos().try_into().ok()),
-                name: if is_id { image.id.clone() } else { name.to_owned() },
-                id: image.id,
-                digest: image.repo_digests.into_iter().next().unwrap_or_default(),
-                architecture: image.architecture,
-            };
-            (image, host)
-        }))
+        let found = self.find_latest_image(name).await?;
+        Ok(found.map(|(host, image)| (resolved_image(name, image), host)))
     }
 
     /// Restricts a new container's placement to the hosts that have the containers, networks, volumes and

@@ -12,7 +12,6 @@ use http_body_util::Full;
 use crate::agent::images::familiar_name;
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
-use crate::router::images::ImageSearch;
 use crate::transport::http::{send, url_encode};
 
 const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
@@ -54,9 +53,26 @@ pub(super) async fn resolve(
     service: Option<&Service>,
     pull: Pull<'_>,
 ) -> Result<Images, ClusterError> {
+    let (found, silent) = joined.router.resolve_on_all_hosts(&without_pinned_tag(name)).await?;
+    let mut images = complete(joined, name, found, service, pull).await?;
+    // A digest means the same on every host.
+    if !name.contains("sha256:") {
+        let warn = |host| format!("host {host} has not responded: if it has a newer {name}, deploy again");
+        images.warnings.extend(silent.into_iter().map(warn));
+    }
+    Ok(images)
+}
+
+/// Pulls the image unless a host has it, and adds those for other architectures.
+async fn complete(
+    joined: &JoinedHost,
+    name: &str,
+    found: Option<(Image, String)>,
+    service: Option<&Service>,
+    pull: Pull<'_>,
+) -> Result<Images, ClusterError> {
     let reference = without_pinned_tag(name);
-    let find = || joined.router.resolve_image_and_host(&reference, ImageSearch::AllHosts);
-    if let Some(found) = find().await? {
+    if let Some(found) = found {
         let main = later_deployed(&joined.store.snapshot(), &found.0).unwrap_or(found);
         return Ok(with_other_architectures(joined, main, pull).await);
     }
@@ -64,7 +80,7 @@ pub(super) async fn resolve(
         return Ok(Images::unknown());
     };
     let cause = match pull_on(joined, &joined.identity.id, &reference, headers).await {
-        Ok(()) => match find().await? {
+        Ok(()) => match joined.router.resolve_on_all_hosts(&reference).await?.0 {
             Some(main) => return Ok(with_other_architectures(joined, main, pull).await),
             None => "it was removed after the pull".to_owned(),
         },
