@@ -10,6 +10,7 @@ mod lifecycle;
 mod lost_volumes;
 mod mesh;
 mod names;
+mod ownership;
 mod placement;
 mod secrets;
 mod stacks;
