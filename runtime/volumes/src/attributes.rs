@@ -16,6 +16,8 @@ use crate::walk::{Entry, proc_path};
 const MAX_XATTR_BYTES: usize = 64 << 10;
 /// These belong to the host: its SELinux label, and the second names under which XFS lists ACLs.
 const HOST_XATTRS: [&[u8]; 3] = [b"security.selinux", b"trusted.SGI_ACL_FILE", b"trusted.SGI_ACL_DEFAULT"];
+/// The namespaces of properties, such as compression, that say how one file system stores a file. No other has them.
+const PROPERTY_PREFIXES: [&[u8]; 3] = [b"btrfs.", b"bcachefs.", b"bcachefs_effective."];
 
 /// Unix seconds and nanoseconds.
 type Time = (i64, i64);
@@ -157,9 +159,13 @@ fn xattr_names(path: &str) -> io::Result<Vec<Vec<u8>>> {
     }
     let names = list.split(|byte| *byte == 0);
     Ok(names
-        .filter(|name| !name.is_empty() && !HOST_XATTRS.contains(name))
+        .filter(|name| !name.is_empty() && !belongs_to_host(name))
         .map(<[u8]>::to_vec)
         .collect())
+}
+
+fn belongs_to_host(name: &[u8]) -> bool {
+    HOST_XATTRS.contains(&name) || PROPERTY_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 fn xattr_error(action: &str, name: &[u8], error: Errno) -> io::Error {
@@ -167,4 +173,16 @@ fn xattr_error(action: &str, name: &[u8], error: Errno) -> io::Error {
         error.kind(),
         format!("{action} the extended attribute {}: {error}", name.escape_ascii()),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn properties_of_a_file_system_are_not_copied() {
+        assert!(belongs_to_host(b"btrfs.compression"));
+        assert!(!belongs_to_host(b"user.btrfs.compression"));
+        assert!(!belongs_to_host(b"system.posix_acl_access"));
+    }
 }
