@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use berth_cluster::{EngineFuture, LocalEngine, Mark, VolumeSettings, VolumeUsers};
 use berth_engine::{EngineHandle, IdMap, MoveMark};
-use berth_wire::docker::VolumeKind;
+use berth_wire::docker::{CreateRequest, VolumeKind};
 
 #[derive(Debug)]
 pub(super) struct InProcessEngine(pub(super) EngineHandle);
@@ -58,6 +58,16 @@ impl LocalEngine for InProcessEngine {
 
     fn volume_users(&self) -> EngineFuture<'_, VolumeUsers> {
         Box::pin(async move { self.0.volumes().containers_by_volume().await.map_err(io::Error::other) })
+    }
+
+    fn check_create<'a>(&'a self, image: &'a str, request: &'a CreateRequest) -> EngineFuture<'a, ()> {
+        Box::pin(async move {
+            self.0
+                .containers()
+                .check_create(image, request)
+                .await
+                .map_err(io::Error::other)
+        })
     }
 
     fn marks(&self) -> BTreeMap<String, Mark> {

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use berth_scheduler::volumes::mover::Mark;
 use berth_volumes::VolumeSettings;
+use berth_wire::docker::CreateRequest;
 use tokio::sync::watch;
 
 /// The result of an asynchronous call of the [`LocalEngine`].
@@ -43,6 +44,9 @@ pub trait LocalEngine: Debug + Send + Sync {
 
     /// Lists the users of all volumes.
     fn volume_users(&self) -> EngineFuture<'_, VolumeUsers>;
+
+    /// Fails if the engine would reject this container, or the host lacks one of its paths or devices.
+    fn check_create<'a>(&'a self, image: &'a str, request: &'a CreateRequest) -> EngineFuture<'a, ()>;
 
     /// The marks on disk, by volume.
     fn marks(&self) -> BTreeMap<String, Mark>;

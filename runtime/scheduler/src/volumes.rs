@@ -13,6 +13,7 @@ pub mod commands;
 pub mod mover;
 pub mod orders;
 pub(crate) mod records;
+pub mod users;
 
 pub use crate::model::slot_volumes::{SlotVolumes, VolumeCopy, VolumeUser};
 pub use crate::model::volumes::*;

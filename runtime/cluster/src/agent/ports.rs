@@ -15,13 +15,13 @@ use crate::error::ClusterError;
 /// Maximum number of ports to test by binding them. The rest of a large port range is not checked.
 const MAX_PROBED_PORTS: usize = 100;
 
-fn is_bound(address: IpAddr, port: u16, protocol: &str) -> bool {
+fn bind_fails(address: IpAddr, port: u16, protocol: &str, cause: ErrorKind) -> bool {
     let error = match protocol {
         "tcp" => TcpListener::bind((address, port)).err(),
         "udp" => UdpSocket::bind((address, port)).err(),
         _ => None,
     };
-    error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
+    error.is_some_and(|error| error.kind() == cause)
 }
 
 /// Forgets the ports that the engine of a container's last host chose and that are taken here, so that it gets others.
@@ -31,7 +31,7 @@ pub(super) fn drop_taken_ports(plan: Option<&Plan>, chosen: &mut BTreeMap<String
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         number
             .parse()
-            .is_ok_and(|number| is_bound(Ipv4Addr::UNSPECIFIED.into(), number, protocol))
+            .is_ok_and(|number| bind_fails(Ipv4Addr::UNSPECIFIED.into(), number, protocol, ErrorKind::AddrInUse))
     };
     if plan.is_some_and(|plan| plan.keeps_ports && plan.insists_on_ports)
         && let Some(port) = chosen.values().find(|port| is_taken(port))
@@ -42,8 +42,8 @@ pub(super) fn drop_taken_ports(plan: Option<&Plan>, chosen: &mut BTreeMap<String
     Ok(())
 }
 
-/// The host ports in `bindings` that cannot currently be bound, with their protocols.
-fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
+/// The host ports in `bindings` that cannot currently be bound for this `cause`, with their protocols.
+pub(super) fn unavailable_ports(bindings: &PortMap, cause: ErrorKind) -> Vec<(u16, &str)> {
     let wanted = bindings.iter().flat_map(|(inner, bindings)| {
         let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
         bindings.iter().flatten().filter_map(move |binding| {
@@ -57,7 +57,7 @@ fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
     });
     wanted
         .take(MAX_PROBED_PORTS)
-        .filter(|&(address, port, protocol)| is_bound(address, port, protocol))
+        .filter(|&(address, port, protocol)| bind_fails(address, port, protocol, cause))
         .map(|(_, port, protocol)| (port, protocol))
         .collect()
 }
@@ -76,7 +76,7 @@ pub(super) async fn find_port_conflict(agent: &AgentState, container: &Container
 pub(super) async fn find_taken_port(agent: &AgentState, body: &Value) -> Option<String> {
     let bindings = body["HostConfig"]["PortBindings"].clone();
     let bindings: PortMap = serde_json::from_value(bindings).ok()?;
-    let bound = ports_in_use(&bindings);
+    let bound = unavailable_ports(&bindings, ErrorKind::AddrInUse);
     if bound.is_empty() {
         return None;
     }

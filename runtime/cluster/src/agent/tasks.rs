@@ -31,6 +31,7 @@ use observer::TaskObserver;
 use offline::OfflineRestarts;
 use records::{ServiceRecords, TaskRecords};
 use registration::AwaitedRegistrations;
+pub(super) use steps::wait_for_overlays;
 
 /// The task agent's state, which outlives a restart of its loop.
 #[derive(Debug)]

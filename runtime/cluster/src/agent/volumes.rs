@@ -1,5 +1,6 @@
 //! The mover: executes this host's steps in volume moves, which [`plan_steps`] chooses (ADR 30).
 
+mod dry_run;
 mod incoming;
 mod outgoing;
 

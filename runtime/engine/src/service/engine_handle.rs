@@ -3,6 +3,7 @@
 mod commit;
 mod containers;
 mod distribution;
+mod dry_run;
 mod execs;
 mod files;
 mod images;

@@ -121,7 +121,11 @@ async fn require_free_ports(agent: &AgentState, task: &Task, body: &Value) -> Re
     Ok(())
 }
 
-async fn wait_for_overlays(agent: &AgentState, state: &State, revision: &Revision) -> Result<(), ClusterError> {
+pub(in crate::agent) async fn wait_for_overlays(
+    agent: &AgentState,
+    state: &State,
+    revision: &Revision,
+) -> Result<(), ClusterError> {
     let deadline = Instant::now() + OVERLAY_TIMEOUT;
     for id in revision.spec.overlays.keys() {
         while agent.engines.local().network(id).await?.is_none() {

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use berth_scheduler::volumes::{MovePhase, VolumeMove};
 use berth_volumes::{Connection, Offer, Receiver, check_space};
+use tokio::runtime::Handle;
 
+use super::dry_run::check_tasks;
 use super::run_blocking;
 use crate::agent::{AgentState, images};
 use crate::local_engine::LocalEngine;
@@ -52,10 +54,11 @@ async fn find_move(agent: &AgentState, offer: &Offer, source: &str) -> io::Resul
     expected.ok_or_else(|| io::Error::other(format!("{} does not expect this move", agent.identity.name())))
 }
 
-async fn accept(agent: &Arc<AgentState>, moving: &VolumeMove, receiver: Receiver<UnixStream>) -> io::Result<()> {
+async fn accept(agent: &Arc<AgentState>, moving: &Arc<VolumeMove>, receiver: Receiver<UnixStream>) -> io::Result<()> {
     let engine = agent.local_engine().await;
     let prepared = prepare(agent, &*engine, moving, receiver.offer()).await;
     let guard = agent.mover.incoming_lock(&moving.id).read_owned().await;
+    let receiver = receiver.with_check(blocking_check(Arc::clone(agent), Arc::clone(moving)));
     let agent = Arc::clone(agent);
     run_blocking(move || {
         // The thread holds the lock, because it outlives a cancelled caller.
@@ -65,6 +68,21 @@ async fn accept(agent: &Arc<AgentState>, moving: &VolumeMove, receiver: Receiver
         receiver.run(roots)
     })
     .await
+}
+
+/// [`check_tasks`] for the receiver's thread. A copy can take hours, in which the services and this host change.
+fn blocking_check(agent: Arc<AgentState>, moving: Arc<VolumeMove>) -> impl Fn() -> io::Result<()> {
+    let runtime = Handle::current();
+    move || {
+        let (agent, moving) = (Arc::clone(&agent), Arc::clone(&moving));
+        let check = runtime.spawn(async move {
+            tokio::select! {
+                checked = check_tasks(&agent, &moving) => checked,
+                () = agent.wait_for_end_of_move(&moving.id) => Err(io::Error::other("the move was aborted")),
+            }
+        });
+        runtime.block_on(check)?
+    }
 }
 
 async fn prepare(agent: &AgentState, engine: &dyn LocalEngine, moving: &VolumeMove, offer: &Offer) -> io::Result<()> {
@@ -81,7 +99,7 @@ async fn prepare(agent: &AgentState, engine: &dyn LocalEngine, moving: &VolumeMo
             .await
             .map_err(io::Error::other)?;
     }
-    Ok(())
+    check_tasks(agent, moving).await
 }
 
 /// Returns their data directories. A move is accepted only once, because a second connection finds the names taken.

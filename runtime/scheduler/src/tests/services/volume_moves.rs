@@ -3,6 +3,7 @@
 use super::*;
 use crate::services::constraints::bound_replica_on;
 use crate::volumes::commands::drain_with_volumes;
+use crate::volumes::users::future_tasks;
 use crate::volumes::{MovePhase, VolumeMove};
 
 /// Two replicas that share the volume `data` on `a`.
@@ -171,4 +172,26 @@ fn no_volume_is_created_until_all_hosts_have_reported_after_a_restore() {
     web.cluster.revive("b");
     web.wait(MONITOR_MS);
     assert_eq!(web.hosts(), ["b", "b"]);
+}
+
+#[test]
+fn the_target_checks_running_waiting_and_future_tasks() {
+    let checked = |web: &Web| -> Vec<String> {
+        let tasks = future_tasks(&web.cluster.state, &web.cluster.state.volume_moves["a"]);
+        assert!(
+            tasks
+                .iter()
+                .all(|task| task.body["Labels"]["com.docker.swarm.node.id"] == "b")
+        );
+        tasks.iter().map(|task| task.revision.image.id.clone()).collect()
+    };
+    let mut web = with_shared_volume();
+    begin_move(&mut web);
+    assert_eq!(checked(&web), ["v1"; 2]);
+    advance(&mut web, MovePhase::Copied);
+    assert_eq!(checked(&web), ["v1"; 2]);
+    web.set_image("v2");
+    assert!(checked(&web).contains(&"v2".to_owned()));
+    web.update(|spec| spec.settings.replicas = Some(0));
+    assert_eq!(checked(&web), ["v2"]);
 }

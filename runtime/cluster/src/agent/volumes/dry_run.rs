@@ -1,0 +1,49 @@
+//! A move's target checks that it can create the tasks that follow the volumes, which are placed only after the
+//! commit. Placed containers need no check, since their handover creates them before it.
+
+use std::io::{self, ErrorKind};
+
+use berth_scheduler::State;
+use berth_scheduler::volumes::VolumeMove;
+use berth_scheduler::volumes::users::{FutureTask, future_tasks};
+use berth_wire::docker::CreateRequest;
+
+use crate::agent::ports::unavailable_ports;
+use crate::agent::tasks::wait_for_overlays;
+use crate::agent::{AgentState, images};
+use crate::transport::http::from_value;
+
+/// Fails with the first thing that this host lacks. Fetches missing images.
+pub(super) async fn check_tasks(agent: &AgentState, moving: &VolumeMove) -> io::Result<()> {
+    let view = agent.store.snapshot();
+    for task in future_tasks(&view, moving) {
+        let checked = check_task(agent, &view, &task, &moving.source).await;
+        checked.map_err(|error| io::Error::other(format!("service {}: {error}", task.service)))?;
+    }
+    Ok(())
+}
+
+async fn check_task(agent: &AgentState, state: &State, task: &FutureTask<'_>, source: &str) -> io::Result<()> {
+    let host = state.hosts.get(&agent.identity.id);
+    let architecture = host.and_then(|host| host.facts.get("architecture"));
+    let Some((image, holder)) = task.revision.image_for(architecture.map(String::as_str)) else {
+        return Err(io::Error::other("no image for the host's architecture"));
+    };
+    images::fetch_from(agent, image, &[source, holder], None)
+        .await
+        .map_err(io::Error::other)?;
+    wait_for_overlays(agent, state, task.revision)
+        .await
+        .map_err(io::Error::other)?;
+    let request: CreateRequest = from_value(&task.body)?;
+    for (cause, problem) in [
+        (ErrorKind::AddrInUse, "is in use"),
+        (ErrorKind::AddrNotAvailable, "needs an address that the host lacks"),
+    ] {
+        if let Some((port, protocol)) = unavailable_ports(&request.host_config.port_bindings, cause).first() {
+            return Err(io::Error::other(format!("port {port}/{protocol} {problem}")));
+        }
+    }
+    let engine = agent.local_engine().await;
+    engine.check_create(&image.id, &request).await
+}

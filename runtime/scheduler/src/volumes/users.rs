@@ -1,0 +1,82 @@
+//! The tasks that use a volume, or will once their service runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::VolumeMove;
+use crate::model::State;
+use crate::services::constraints::{meets_constraints, task_volumes};
+use crate::services::render::create_body;
+use crate::services::{Revision, Service, Task};
+
+/// A task that a move's target will have to create.
+#[derive(Debug)]
+pub struct FutureTask<'a> {
+    /// The name of its service.
+    pub service: &'a str,
+    /// What it runs.
+    pub revision: &'a Revision,
+    /// Its create request, without the files of secrets and configs, which the agent supplies.
+    pub body: Value,
+}
+
+/// The tasks that follow a move's volumes. During an update, a slot may go on with either revision.
+#[must_use]
+pub fn future_tasks<'a>(state: &'a State, moving: &VolumeMove) -> Vec<FutureTask<'a>> {
+    let mut found = BTreeMap::new();
+    for (service, mut task) in users_of(state, &moving.volumes, &moving.source) {
+        let is_idle = task.id.is_empty();
+        if task.data_host() != moving.source || is_idle && !meets_constraints(state, service, &moving.source) {
+            continue;
+        }
+        task.host.clone_from(&moving.target);
+        for id in [&task.revision, &service.current.revision] {
+            let Some(revision) = state.services.revision(id) else {
+                continue;
+            };
+            found.entry((id.clone(), task.slot)).or_insert_with(|| {
+                let mut without_files = revision.clone();
+                without_files.spec.files.clear();
+                FutureTask {
+                    service: &service.name,
+                    revision,
+                    body: create_body(state, service, &without_files, &task, ""),
+                }
+            });
+        }
+    }
+    found.into_values().collect()
+}
+
+/// The active replicas that stay with one of `volumes`. For a service that has none, a task without an ID stands for
+/// its first slot on `host`.
+pub(super) fn users_of<'a>(state: &'a State, volumes: &BTreeSet<String>, host: &str) -> Vec<(&'a Service, Task)> {
+    let (by_service, mut users) = (state.services.tasks_by_service(), Vec::new());
+    for stored in state.services.live() {
+        let service: &Service = stored;
+        let settings = &service.current.settings;
+        if settings.is_stateless || settings.replicas.is_none() {
+            continue;
+        }
+        let first = Task {
+            service: service.id.clone(),
+            slot: 1,
+            revision: service.current.revision.clone(),
+            home: host.to_owned(),
+            iteration: settings.job.as_ref().map(|_| 0),
+            ..Task::default()
+        };
+        let all = by_service.get(service.id.as_str()).into_iter().flatten();
+        let mut tasks: Vec<&Task> = all
+            .map(|one| &*one.task.value)
+            .filter(|task| !task.is_retired())
+            .collect();
+        if tasks.is_empty() {
+            tasks.push(&first);
+        }
+        tasks.retain(|task| !task_volumes(state, task).is_disjoint(volumes));
+        users.extend(tasks.into_iter().map(|task| (service, task.clone())));
+    }
+    users
+}
