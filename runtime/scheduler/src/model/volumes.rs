@@ -137,6 +137,9 @@ pub struct VolumeDrain {
     pub failed: BTreeMap<String, BTreeMap<String, String>>,
     /// Why each remaining volume cannot move.
     pub stays: BTreeMap<String, String>,
+    /// The volumes, besides `moved`, of which the host has had only an old copy during this drain.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub departed: BTreeSet<String>,
     /// Whether no further volume can move now.
     pub is_finished: bool,
 }

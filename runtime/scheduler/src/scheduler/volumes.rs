@@ -16,7 +16,7 @@ use crate::containers::group::ColocationGroup;
 use crate::model::{State, Stored, keys};
 use crate::services::constraints::slots_have_followed;
 use crate::volumes::commands::{current_drain, main_volume};
-use crate::volumes::{MAX_INVENTORY_ITEMS, MovePhase, VolumeDrain, VolumeMove};
+use crate::volumes::{MAX_INVENTORY_ITEMS, MovePhase, VolumeDrain, VolumeMove, original_name};
 use sets::{Obstacle, VolumeSet, volume_sets};
 
 /// A change of a host's move.
@@ -53,6 +53,10 @@ impl<'a> SchedulingRound<'a, '_> {
                 Vec::new()
             };
             let mut drain = current_drain(state, source);
+            let departed = departed_volumes(state, source).into_iter();
+            drain
+                .departed
+                .extend(departed.filter(|name| !drain.moved.contains_key(name)));
             let next = self.assess_volume_sets(source, &sets, &in_transit, &mut drain);
             let change = match state.volume_moves.get(source) {
                 Some(moving) if moving.phase >= MovePhase::Committed => complete_move(state, moving, &mut drain),
@@ -186,6 +190,16 @@ impl<'a> SchedulingRound<'a, '_> {
 
 fn is_draining(state: &State, host: &str) -> bool {
     state.drains_volumes(host) && state.hosts.contains_key(host)
+}
+
+/// The volumes of which the host has only an old copy, and which are not on their way back.
+fn departed_volumes(state: &State, host: &str) -> Vec<String> {
+    let Some(listed) = state.status.get(host).map(|status| &status.inventory.volumes) else {
+        return Vec::new();
+    };
+    let originals = listed.iter().filter_map(|name| original_name(name));
+    let departed = originals.filter(|name| !listed.contains(*name) && state.move_of_volume(name).is_none());
+    departed.map(str::to_owned).collect()
 }
 
 fn new_move(state: &State, source: &str, target: &str, set: &VolumeSet<'_>) -> VolumeMove {

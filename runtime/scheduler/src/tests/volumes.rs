@@ -391,3 +391,17 @@ fn an_anonymous_volume_of_a_local_container_is_reported_as_staying() {
         "container shell of its own socket"
     );
 }
+
+#[test]
+fn a_volume_that_reappears_beside_its_old_copy_stays_until_the_next_command() {
+    let mut drain = Drain::with_volume("data");
+    drain.list_volume("a", &old_copy_name("lost", "0123456789ab"));
+    drain.start();
+    drain.assert_ends_on("b");
+    drain.list_volume("a", "lost");
+    drain.settle();
+    assert_eq!(drain.holders("lost"), ["a"]);
+    drain.start();
+    drain.settle();
+    assert!(drain.cluster.state.volume_drains["a"].moved.contains_key("lost"));
+}

@@ -29,6 +29,13 @@ impl<'a> SchedulingRound<'a, '_> {
         if let Some(obstacle) = &set.obstacle {
             return Err(obstacle.clone());
         }
+        // A volume that reappears is being recovered, and may still be empty.
+        let had_left = |name: &&String| drain.moved.contains_key(*name) || drain.departed.contains(*name);
+        if let Some(name) = set.volumes.iter().find(had_left) {
+            return Err(Obstacle::Stays(format!(
+                "{name} was created or promoted after the drain; repeat berth drain --volumes to move it"
+            )));
+        }
         if set.groups.iter().any(|group| self.has_pending_member(group)) {
             return Err(Obstacle::Waits);
         }
