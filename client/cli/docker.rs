@@ -8,6 +8,7 @@ pub(crate) mod groups;
 pub(crate) mod hints;
 pub(crate) mod images;
 pub(crate) mod output;
+mod promote;
 pub(crate) mod proxies;
 pub(crate) mod prune;
 pub(crate) mod registry;

@@ -150,6 +150,21 @@ pub(crate) enum VolumeCommand {
     /// List volumes
     #[command(visible_alias = "list")]
     Ls(ListArgs),
+    /// Make the old copy that a move has left behind the current volume again
+    ///
+    /// Renames NAME.moved-ID to NAME on the host that has it. Nothing is overwritten or deleted, and the command fails
+    /// while a newer copy may exist.
+    Promote {
+        /// The old copy, as shown by berth -H cluster volume ls
+        #[arg(value_name = "NAME.moved-ID")]
+        name: String,
+        /// Turn the current volume into an old copy first; its users must be stopped
+        #[arg(long)]
+        replace: bool,
+        /// Promote it although a newer copy may exist
+        #[arg(short, long)]
+        force: bool,
+    },
     /// Remove unused anonymous volumes, or all unused volumes with --all
     Prune(PruneArgs),
     /// Remove volumes

@@ -108,6 +108,17 @@ impl LocalEngine for InProcessEngine {
             .map_err(io::Error::other)
     }
 
+    fn check_promotable(&self, old_copy: &str, is_forced: bool) -> io::Result<()> {
+        self.0
+            .volumes()
+            .check_promotable(old_copy, is_forced)
+            .map_err(io::Error::other)
+    }
+
+    fn promote(&self, old_copy: &str, is_forced: bool) -> io::Result<()> {
+        self.0.volumes().promote(old_copy, is_forced).map_err(io::Error::other)
+    }
+
     fn discard(&self, volume: &str, move_id: &str) -> io::Result<()> {
         self.0.volumes().discard(volume, move_id).map_err(io::Error::other)
     }

@@ -122,6 +122,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
             inspect(&args, fetch).await
         }
         VolumeCommand::Ls(args) => list_volumes(global, args).await,
+        VolumeCommand::Promote { name, replace, force } => super::promote::promote(global, &name, replace, force).await,
         VolumeCommand::Prune(args) => prune(global, &args, PruneKind::Volumes).await,
         VolumeCommand::Rm(RemoveArgs { names, force }) => {
             let client = engine_client(global)?;

@@ -10,6 +10,7 @@ mod metrics;
 mod network;
 mod node_filters;
 mod nodes;
+mod old_copies;
 mod overview;
 mod ownership;
 mod placement;
@@ -82,6 +83,7 @@ impl Api {
             .route("/berth/machines/{name}", delete(machines::remove))
             .merge(grants::routes())
             .merge(container_access::routes())
+            .merge(old_copies::routes())
             .merge(services::routes())
             .merge(service_logs::routes())
             .merge(secrets::routes())

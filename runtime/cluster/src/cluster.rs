@@ -185,7 +185,7 @@ pub struct Cluster {
     odd_voters: Arc<AtomicBool>,
     deadlines: watch::Sender<KillDeadlines>,
     local_network: Arc<LocalNetwork>,
-    engine_slot: EngineSlot,
+    pub(crate) engine_slot: EngineSlot,
     docker_access_port: watch::Sender<Option<AccessPort>>,
     this: Weak<Cluster>,
 }

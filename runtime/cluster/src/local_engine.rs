@@ -72,6 +72,18 @@ pub trait LocalEngine: Debug + Send + Sync {
     /// If it lacks this mark, or on I/O errors.
     fn set_aside(&self, volume: &str, mark: &Mark) -> io::Result<()>;
 
+    /// Checks that an old copy can be promoted once its original name is free.
+    ///
+    /// # Errors
+    /// If it is missing or in use or, unless `is_forced`, may be incomplete.
+    fn check_promotable(&self, old_copy: &str, is_forced: bool) -> io::Result<()>;
+
+    /// Durably gives an old copy its original name.
+    ///
+    /// # Errors
+    /// As [`Self::check_promotable`], if that name is taken, or on I/O errors.
+    fn promote(&self, old_copy: &str, is_forced: bool) -> io::Result<()>;
+
     /// Removes an incoming volume.
     ///
     /// # Errors

@@ -12,6 +12,7 @@
 pub mod commands;
 pub mod mover;
 pub mod orders;
+pub mod promotion;
 pub(crate) mod records;
 pub mod users;
 

@@ -210,9 +210,13 @@ impl Engine<'_> {
         self.delete(&format!("/networks/{id}")).await
     }
 
-    pub(crate) async fn volume_names(self) -> Result<Vec<String>, ClusterError> {
+    pub(crate) async fn volumes(self) -> Result<Vec<VolumeResource>, ClusterError> {
         let list: VolumeList = self.get("/volumes").await?.unwrap_or_default();
-        Ok(list.volumes.into_iter().map(|volume| volume.name).collect())
+        Ok(list.volumes)
+    }
+
+    pub(crate) async fn volume_names(self) -> Result<Vec<String>, ClusterError> {
+        Ok(self.volumes().await?.into_iter().map(|volume| volume.name).collect())
     }
 
     /// Whether the host has a volume with this `KEY=VALUE` label.

@@ -100,7 +100,7 @@ impl Volumes {
                 .and_then(|bytes| serde_json::from_slice::<Volume>(&bytes).ok());
             match volume {
                 Some(volume) if moves::original_name(&name) == Some(volume.name.as_str()) => {
-                    by_name.insert(name.clone(), volume.to_old_copy(name));
+                    by_name.insert(name.clone(), volume.to_old_copy(name, &entry.path()));
                 }
                 Some(mut volume) if volume.name == name => {
                     volume.mark = MoveMark::read(&entry.path()).map_err(failed("reading a volume in"))?;

@@ -197,7 +197,8 @@ pub enum Failure {
     #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
     VolumeMoving { name: String, is_incoming: bool },
     #[error(
-        "volume {name} has moved to another host; remove its old copy {old_copy}, or create the volume, to get an empty one"
+        "volume {name} has moved to another host; berth volume promote {old_copy} returns to its old copy, and \
+         berth volume create {name} makes an empty one"
     )]
     VolumeMoved { name: String, old_copy: String },
     #[error("volume {0} is still in use")]

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::{RemovedVolume, Volume, Volumes};
+use super::{METADATA_FILE, RemovedVolume, Volume, Volumes};
 use crate::model::error::Failure;
 
 const OLD_COPY_INFIX: &str = ".moved-";
@@ -80,11 +81,14 @@ impl Volume {
         }
     }
 
-    /// An old copy has no labels, by which tools such as Compose would find and remove it.
-    pub(super) fn to_old_copy(&self, name: String) -> Self {
+    /// An old copy has no labels, by which tools such as Compose would find and remove it. Its creation time is
+    /// that of the mark in its `directory`, and so that of its data.
+    pub(super) fn to_old_copy(&self, name: String, directory: &Path) -> Self {
+        let mark = MoveMark::read(directory).ok().flatten();
+        let marked = mark.and_then(|mark| fs::metadata(directory.join(mark.file_name())).ok());
         Self {
             name,
-            created: self.created,
+            created: marked.map_or(self.created, |file| file.mtime().saturating_mul(1_000_000_000)),
             labels: BTreeMap::new(),
             anonymous: false,
             options: BTreeMap::new(),
@@ -150,13 +154,44 @@ impl Volumes {
     pub(crate) fn set_aside(&self, name: &str, mark: &MoveMark) -> Result<String, Failure> {
         let mut by_name = self.lock_volume_map();
         let new_name = format!("{name}{OLD_COPY_INFIX}{}", mark.move_id);
-        let old_copy = find_marked(&mut by_name, name, mark)?.to_old_copy(new_name.clone());
+        let old_copy = find_marked(&mut by_name, name, mark)?.to_old_copy(new_name.clone(), &self.root.join(name));
         ignore_missing(fs::rename(self.root.join(name), self.root.join(&new_name)))
             .and_then(|()| sync_directory(&self.root))
             .map_err(failure(name, "setting it aside"))?;
         by_name.remove(name);
         by_name.insert(new_name.clone(), old_copy);
         Ok(new_name)
+    }
+
+    /// The volume that an old copy was. Fails if that is in use or, unless `is_forced`, may be incomplete.
+    pub(crate) fn check_promotable(&self, old_copy: &str, is_forced: bool) -> Result<Volume, Failure> {
+        if self.mount_users.is_used(old_copy) {
+            return Err(Failure::VolumeBusy(old_copy.to_owned()));
+        }
+        read_original(&self.root, old_copy, is_forced).map_err(failure(old_copy, "promoting it"))
+    }
+
+    /// Gives an old copy its original name and labels with one rename, and returns that name. Fails if it is taken.
+    pub(crate) fn promote(&self, old_copy: &str, is_forced: bool) -> Result<String, Failure> {
+        let mut by_name = self.lock_volume_map();
+        let volume = self.check_promotable(old_copy, is_forced)?;
+        let (name, directory) = (volume.name.clone(), self.root.join(old_copy));
+        let rename = || {
+            if by_name.contains_key(&name) {
+                return Err(io::Error::other(format!("this host has a volume {name}")));
+            }
+            // The mark goes first: under the original name, an incoming one would get the volume discarded.
+            while let Some(mark) = MoveMark::read(&directory)? {
+                fs::remove_file(directory.join(mark.file_name()))?;
+            }
+            sync_directory(&directory)?;
+            fs::rename(&directory, self.root.join(&name))
+        };
+        rename().map_err(failure(old_copy, "promoting it"))?;
+        by_name.remove(old_copy);
+        by_name.insert(name.clone(), volume);
+        sync_directory(&self.root).map_err(failure(old_copy, "promoting it"))?;
+        Ok(name)
     }
 
     /// Removes an incoming volume without fsync; after a host crash it may reappear, with its mark.
@@ -171,6 +206,20 @@ impl Volumes {
 pub(super) fn original_name(name: &str) -> Option<&str> {
     let (volume, id) = name.rsplit_once(OLD_COPY_INFIX)?;
     is_move_id(id).then_some(volume)
+}
+
+fn read_original(root: &Path, old_copy: &str, is_forced: bool) -> io::Result<Volume> {
+    let directory = root.join(old_copy);
+    let volume: Volume = serde_json::from_slice(&fs::read(directory.join(METADATA_FILE))?)?;
+    if original_name(old_copy) != Some(volume.name.as_str()) {
+        return Err(io::Error::other("no move has left this volume behind"));
+    }
+    if !is_forced && MoveMark::read(&directory)?.is_some_and(|mark| mark.is_incoming) {
+        return Err(io::Error::other(
+            "its host left the cluster while receiving it, so it may be incomplete; --force promotes it anyway",
+        ));
+    }
+    Ok(volume)
 }
 
 fn is_move_id(id: &str) -> bool {
@@ -285,6 +334,31 @@ mod tests {
         assert!(volumes.create("data", (&NONE, &NONE), false).unwrap().1);
         assert!(!volumes.create("data", (&compose, &NONE), false).unwrap().1);
         volumes.remove(&name).unwrap();
+    }
+
+    #[test]
+    fn promotion_restores_the_volume_and_replaces_nothing() {
+        for is_incoming in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let volumes = Volumes::open(root.path()).unwrap();
+            let labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
+            let (original, _) = volumes.create("data", (&labels, &NONE), false).unwrap();
+            fs::write(volumes.data_dir("data").join("file"), "12345").unwrap();
+            volumes.mark_outgoing("data", mark(is_incoming)).unwrap();
+            let name = volumes.set_aside("data", &mark(is_incoming)).unwrap();
+            assert_eq!(volumes.check_promotable(&name, false).is_err(), is_incoming);
+
+            volumes.create("data", (&NONE, &NONE), false).unwrap();
+            assert!(volumes.promote(&name, true).is_err());
+            volumes.remove("data").unwrap();
+            volumes.acquire(&name, "shell").unwrap();
+            assert!(matches!(volumes.promote(&name, true), Err(Failure::VolumeBusy(_))));
+            volumes.release("shell");
+
+            volumes.promote(&name, is_incoming).unwrap();
+            assert_eq!((volumes.list(), volumes.size("data")), (vec![original], 5));
+            assert_eq!(Volumes::open(root.path()).unwrap().list(), volumes.list());
+        }
     }
 
     #[test]

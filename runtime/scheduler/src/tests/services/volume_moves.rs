@@ -3,6 +3,7 @@
 use super::*;
 use crate::services::constraints::bound_replica_on;
 use crate::volumes::commands::drain_with_volumes;
+use crate::volumes::promotion::{Listings, PromoteOptions, check_not_awaited, plan_promotion};
 use crate::volumes::users::future_tasks;
 use crate::volumes::{MovePhase, VolumeMove};
 
@@ -194,4 +195,56 @@ fn the_target_checks_running_waiting_and_future_tasks() {
     assert!(checked(&web).contains(&"v2".to_owned()));
     web.update(|spec| spec.settings.replicas = Some(0));
     assert_eq!(checked(&web), ["v2"]);
+}
+
+const OLD_COPY: &str = "data.moved-0123456789ab";
+
+/// Promotes the old copy on `b`, which is from time 5, while `a` is silent or has one volume. Returns the notes.
+fn promote(web: &Web, on_a: Option<(&str, i64)>, force: bool, replace: bool) -> Result<String, String> {
+    let volumes = [("a", on_a), ("b", Some((OLD_COPY, 5)))].into_iter();
+    let listings: Listings = volumes
+        .filter_map(|(host, one)| one.map(|(name, time)| (host.to_owned(), BTreeMap::from([(name.to_owned(), time)]))))
+        .collect();
+    let plan = plan_promotion(
+        &web.cluster.state,
+        &listings,
+        OLD_COPY,
+        PromoteOptions { force, replace },
+    );
+    let plan = plan.map_err(|error| error.message)?;
+    assert_eq!(
+        (plan.host.as_str(), plan.replaced_on.as_deref()),
+        ("b", replace.then_some("a"))
+    );
+    Ok(plan.notes.join("\n"))
+}
+
+#[test]
+fn an_old_copy_is_not_promoted_while_a_newer_one_may_exist() {
+    let (mut web, other) = (with_shared_volume(), "data.moved-ffffffffffff");
+    for (on_a, doubt) in [
+        (None, "a does not respond"),
+        (Some(("data", 1)), "exists on a"),
+        (Some((other, 6)), "on a is a newer old copy"),
+    ] {
+        assert!(promote(&web, on_a, false, false).unwrap_err().contains(doubt));
+        assert!(promote(&web, on_a, true, false).unwrap().contains(doubt));
+    }
+    assert_eq!(promote(&web, Some((other, 4)), false, false).unwrap(), "");
+    assert_eq!(promote(&web, Some(("data", 9)), false, true).unwrap(), "");
+    begin_move(&mut web);
+    assert!(promote(&web, None, true, false).unwrap_err().contains("is moving"));
+}
+
+#[test]
+fn no_empty_volume_is_created_for_a_waiting_replica() {
+    let mut web = with_shared_volume();
+    assert!(check_not_awaited(&web.cluster.state, "data", "b").is_ok());
+    web.cluster.lose_hosts(&["a"]);
+    assert_eq!(
+        check_not_awaited(&web.cluster.state, "data", "b").unwrap_err().status,
+        409
+    );
+    web.update(|spec| spec.settings.replicas = Some(0));
+    assert!(check_not_awaited(&web.cluster.state, "data", "b").is_ok());
 }

@@ -108,6 +108,38 @@ impl Volumes<'_> {
         Ok(())
     }
 
+    /// Whether only an old copy of the volume is left.
+    #[must_use]
+    pub fn has_moved(self, name: &str) -> bool {
+        self.0.actions.shared.volumes.check_not_moved(name).is_err()
+    }
+
+    /// Checks an old copy itself as [`Self::promote`] does. May block.
+    ///
+    /// # Errors
+    /// If it is missing or in use or, unless `is_forced`, may be incomplete.
+    pub fn check_promotable(self, old_copy: &str, is_forced: bool) -> Result<(), Failure> {
+        self.find(old_copy)?;
+        self.0
+            .actions
+            .shared
+            .volumes
+            .check_promotable(old_copy, is_forced)
+            .map(drop)
+    }
+
+    /// Renames `NAME.moved-ID` to `NAME`. May block.
+    ///
+    /// # Errors
+    /// As [`Self::check_promotable`], if the name is taken, or on I/O errors.
+    pub fn promote(self, old_copy: &str, is_forced: bool) -> Result<(), Failure> {
+        self.find(old_copy)?;
+        let name = self.0.actions.shared.volumes.promote(old_copy, is_forced)?;
+        self.emit("destroy", old_copy);
+        self.emit("create", &name);
+        Ok(())
+    }
+
     /// Removes an incoming volume, even if stopped containers use it. No client has seen it, so there is no event. May
     /// block.
     ///

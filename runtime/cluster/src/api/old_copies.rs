@@ -1,0 +1,177 @@
+//! API handlers for `berth volume promote`. The host that is asked decides, and sends steps to those with the copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use berth_scheduler::volumes::mover::Mark;
+use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, check_not_awaited, plan_promotion};
+use berth_scheduler::volumes::{VolumeMove, is_volume_reported, old_copy_name, original_name};
+use berth_wire::clock::parse_rfc3339;
+use http::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::{ApiResult, json_response, parse};
+use crate::agent::volumes::run_blocking;
+use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::identity::random_id;
+use crate::state::QUORUM_TIMEOUT;
+use crate::state::view::View;
+use crate::transport::engines::LOCAL_TIMEOUT;
+use crate::transport::http::url_encode;
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/berth/copies/{name}/promote", post(promote))
+        .route("/berth/copies/{name}/steps", post(serve_step))
+        .route("/berth/copies/{name}/check-create", get(check_create))
+}
+
+/// What one host does with one of its volumes.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Step {
+    Check { force: bool },
+    SetAside { move_id: String },
+    Promote { force: bool },
+}
+
+async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<String>, body: Bytes) -> ApiResult {
+    let options: PromoteOptions = parse(&body)?;
+    let force = options.force;
+    let Some(joined) = cluster.joined() else {
+        return promote_without_cluster(&cluster, &old_copy, options).await;
+    };
+    joined.identity.require_not_cloned()?;
+    joined.store.require_majority("volume", &old_copy, false).await?;
+    // A move hides its volume from both hosts for a moment, so none may begin or end while they are asked.
+    let before = joined.store.snapshot();
+    let listings = list_volumes(&joined).await;
+    plan_promotion(&before, &listings, &old_copy, options)?;
+    let view = joined.store.snapshot();
+    let mut plan = plan_promotion(&view, &listings, &old_copy, options)?;
+    if let Some(holder) = &plan.replaced_on {
+        let move_id = new_move_id()?;
+        let kept = old_copy_name(&plan.volume, &move_id);
+        send_step(&joined, &plan.host, &old_copy, Step::Check { force }).await?;
+        send_step(&joined, holder, &plan.volume, Step::SetAside { move_id }).await?;
+        plan.notes.push(format!(
+            "the replaced volume stays on {} as {kept}",
+            view.host_name(holder)
+        ));
+    }
+    send_step(&joined, &plan.host, &old_copy, Step::Promote { force }).await?;
+    let is_recorded = |view: &View| is_volume_reported(view, &plan.host, &plan.volume).then_some(());
+    if joined
+        .store
+        .wait_for_cached_state(QUORUM_TIMEOUT, is_recorded)
+        .await
+        .is_none()
+    {
+        plan.notes
+            .push("the cluster's store has not yet recorded where the volume is".to_owned());
+    }
+    json_response(&json!({ "volume": plan.volume, "host": view.host_name(&plan.host), "notes": plan.notes }))
+}
+
+async fn promote_without_cluster(cluster: &Cluster, old_copy: &str, options: PromoteOptions) -> ApiResult {
+    let PromoteOptions { force, replace } = options;
+    run_step(cluster, old_copy, Step::Check { force }).await?;
+    if !force {
+        return Err(ClusterError::Conflict(format!(
+            "this host has left its cluster, which may have a newer copy; --force promotes {old_copy} anyway"
+        )));
+    }
+    let (volume, mut notes) = (original_name(old_copy).unwrap_or_default(), Vec::new());
+    if replace && cluster.engine_slot.wait().await.volume(volume).is_some() {
+        let move_id = new_move_id()?;
+        notes.push(format!(
+            "the replaced volume stays as {}",
+            old_copy_name(volume, &move_id)
+        ));
+        run_step(cluster, volume, Step::SetAside { move_id }).await?;
+    }
+    run_step(cluster, old_copy, Step::Promote { force }).await?;
+    json_response(&json!({ "volume": volume, "host": "this host", "notes": notes }))
+}
+
+fn new_move_id() -> Result<String, ClusterError> {
+    Ok(random_id()?[..VolumeMove::ID_LEN].to_owned())
+}
+
+/// Asks the engines, since the hosts' reports may be stale or truncated.
+async fn list_volumes(joined: &JoinedHost) -> Listings {
+    let mut calls = JoinSet::new();
+    for host in joined.store.snapshot().hosts.keys().cloned() {
+        let engines = Arc::clone(&joined.engines);
+        calls.spawn(async move {
+            let volumes = engines.for_host(&host).volumes().await.ok()?.into_iter();
+            let times = volumes.map(|volume| (volume.name, parse_rfc3339(&volume.created_at).unwrap_or(0)));
+            Some((host, times.collect::<BTreeMap<_, _>>()))
+        });
+    }
+    calls.join_all().await.into_iter().flatten().collect()
+}
+
+async fn send_step(joined: &JoinedHost, host: &str, name: &str, step: Step) -> Result<(), ClusterError> {
+    let (target, body) = (format!("/berth/copies/{}/steps", url_encode(name)), json!(step));
+    let response = joined
+        .engines
+        .send(host, (Method::POST, &target), &body, LOCAL_TIMEOUT)
+        .await?;
+    if response.status == StatusCode::NOT_FOUND {
+        let view = joined.store.snapshot();
+        let host = view.host_name(host);
+        return Err(ClusterError::Conflict(format!(
+            "{host} cannot rename its volume {name}: upgrade berth there"
+        )));
+    }
+    response.error_for_status().map(drop)
+}
+
+async fn serve_step(State(cluster): State<Arc<Cluster>>, Path(name): Path<String>, body: Bytes) -> ApiResult {
+    json_response(&run_step(&cluster, &name, parse(&body)?).await?)
+}
+
+async fn run_step(cluster: &Cluster, name: &str, step: Step) -> Result<(), ClusterError> {
+    let (engine, name) = (cluster.engine_slot.wait().await, name.to_owned());
+    let conflict = |error: std::io::Error| ClusterError::Conflict(error.to_string());
+    if let Step::SetAside { move_id } = &step {
+        if engine.volume(&name).is_some_and(|volume| volume.has_options) {
+            return Err(ClusterError::Conflict(format!("volume {name} has driver options")));
+        }
+        engine
+            .mark_outgoing(&BTreeSet::from([name.clone()]), move_id)
+            .await
+            .map_err(conflict)?;
+    }
+    let change = move || match step {
+        Step::Check { force } => engine.check_promotable(&name, force),
+        Step::Promote { force } => engine.promote(&name, force),
+        Step::SetAside { move_id } => {
+            let mark = Mark {
+                move_id,
+                is_incoming: false,
+            };
+            engine
+                .set_aside(&name, &mark)
+                .inspect_err(|_| drop(engine.unmark(&name, &mark)))
+        }
+    };
+    run_blocking(change).await.map_err(conflict)
+}
+
+/// The engine asks this before it creates a volume of which it has only an old copy.
+async fn check_create(State(cluster): State<Arc<Cluster>>, Path(name): Path<String>) -> ApiResult {
+    if let Some(joined) = cluster.joined() {
+        let view = joined.store.services_view().await?;
+        check_not_awaited(&view, &name, &joined.identity.id)?;
+    }
+    json_response(&())
+}

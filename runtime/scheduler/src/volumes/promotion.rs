@@ -1,0 +1,221 @@
+//! Decides whether an old copy may become the current volume again, and what its users still need then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::Availability;
+use serde::{Deserialize, Serialize};
+
+use super::commands::volume_moving_error;
+use super::users::users_of;
+use super::{is_volume_reported, original_name};
+use crate::model::State;
+use crate::services::constraints::meets_constraints;
+use crate::services::{ServiceError, error};
+
+/// For each host that has responded, the creation times of its volumes by name. That of an old copy is when it was
+/// last current.
+pub type Listings = BTreeMap<String, BTreeMap<String, i64>>;
+
+/// The flags of `berth volume promote`.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PromoteOptions {
+    /// Go ahead although a newer copy may exist.
+    pub force: bool,
+    /// Turn the current volume into an old copy first.
+    pub replace: bool,
+}
+
+/// How an old copy is promoted.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Promotion {
+    /// The original name.
+    pub volume: String,
+    /// The host of the old copy.
+    pub host: String,
+    /// The host whose volume of that name is set aside first.
+    pub replaced_on: Option<String>,
+    /// What the operator still has to do or know.
+    pub notes: Vec<String>,
+}
+
+/// Plans the promotion of `old_copy`.
+///
+/// # Errors
+/// 400 for another kind of name, 404 or 503 if no host has shown it, and 409 while a newer copy may exist.
+pub fn plan_promotion(
+    state: &State,
+    listings: &Listings,
+    old_copy: &str,
+    options: PromoteOptions,
+) -> Result<Promotion, ServiceError> {
+    let Some(volume) = original_name(old_copy) else {
+        return Err(error(
+            400,
+            format!("volume {old_copy} is not an old copy: expected NAME.moved-ID"),
+        ));
+    };
+    if state.move_of_volume(volume).is_some() {
+        return Err(volume_moving_error(volume));
+    }
+    let copies = Copies {
+        state,
+        listings,
+        volume,
+        old_copy,
+    };
+    let (host, time) = copies.locate()?;
+    let mut holders: Vec<&String> = listings
+        .keys()
+        .filter(|id| listings[*id].contains_key(volume))
+        .collect();
+    let is_taken = holders.contains(&host);
+    let replaced_on = match holders[..] {
+        _ if !options.replace => None,
+        [only] => Some(only),
+        _ => is_taken.then_some(host),
+    };
+    holders.retain(|holder| Some(*holder) != replaced_on);
+    let names = Vec::from_iter(holders.iter().map(|holder| state.host_name(holder))).join(", ");
+    let exists = format!("volume {volume} exists on {names}, and may be newer");
+    if holders.contains(&host) || holders.len() == 1 && !options.force && !options.replace {
+        return Err(error(
+            409,
+            format!("{exists}: once its users are stopped, --replace keeps it as an old copy"),
+        ));
+    }
+    let mut notes = copies.doubts(time);
+    notes.extend((!holders.is_empty()).then_some(exists));
+    if !notes.is_empty() && !options.force {
+        return Err(error(
+            409,
+            format!("{}; --force promotes {old_copy} anyway", notes.join("; ")),
+        ));
+    }
+    notes.extend(copies.remaining_steps(host));
+    Ok(Promotion {
+        volume: volume.to_owned(),
+        host: host.clone(),
+        replaced_on: replaced_on.cloned(),
+        notes,
+    })
+}
+
+/// Checks that an empty `volume` may be created beside its old copy on `host`.
+///
+/// # Errors
+/// 409 if a replica waits for the volume, and would start before anything is copied into it.
+pub fn check_not_awaited(state: &State, volume: &str, host: &str) -> Result<(), ServiceError> {
+    let users = users_of(state, &BTreeSet::from([volume.to_owned()]), host);
+    let waiting = users.iter().find(|(service, task)| {
+        service.current.settings.replicas != Some(0) && !task.id.is_empty() && !state.is_host_ready(&task.host)
+    });
+    let Some((service, _)) = waiting else {
+        return Ok(());
+    };
+    let listed = state
+        .status
+        .get(host)
+        .into_iter()
+        .flat_map(|status| &status.inventory.volumes);
+    let mut old_copies = listed
+        .map(String::as_str)
+        .filter(|name| original_name(name) == Some(volume));
+    let (service, old_copy) = (&service.name, old_copies.next().unwrap_or("NAME.moved-ID"));
+    let message = format!(
+        "service {service} waits for volume {volume}, and would start with an empty one: run berth volume promote \
+         {old_copy}, or scale the service to 0 first"
+    );
+    Err(error(409, message))
+}
+
+/// What is known about the copies of one volume.
+struct Copies<'a> {
+    state: &'a State,
+    listings: &'a Listings,
+    volume: &'a str,
+    old_copy: &'a str,
+}
+
+impl<'a> Copies<'a> {
+    fn silent_hosts(&self) -> Vec<&'a String> {
+        self.state
+            .hosts
+            .keys()
+            .filter(|host| !self.listings.contains_key(*host))
+            .collect()
+    }
+
+    /// The old copy's host and time. If both hosts of a move have kept one, the source's is later, and complete.
+    fn locate(&self) -> Result<(&'a String, i64), ServiceError> {
+        let (state, old_copy) = (self.state, self.old_copy);
+        let found = self
+            .listings
+            .iter()
+            .filter_map(|(host, volumes)| Some((host, *volumes.get(old_copy)?)));
+        found.max_by_key(|(_, time)| *time).ok_or_else(|| {
+            let holder = self
+                .silent_hosts()
+                .into_iter()
+                .find(|host| is_volume_reported(state, host, old_copy));
+            match holder.map(|host| state.host_name(host)) {
+                Some(host) => error(503, format!("volume {old_copy} is on {host}, which does not respond")),
+                None => error(404, format!("no host has a volume {old_copy}")),
+            }
+        })
+    }
+
+    /// The old copies that are no older than `time`, and the silent hosts that may have any copy.
+    fn doubts(&self, time: i64) -> Vec<String> {
+        let (state, volume, mut doubts) = (self.state, self.volume, Vec::new());
+        let is_other_copy = |name: &String| name != self.old_copy && original_name(name) == Some(volume);
+        for (host, volumes) in self.listings {
+            let newer = volumes
+                .iter()
+                .filter(|(name, other)| is_other_copy(name) && **other >= time);
+            doubts.extend(newer.map(|(name, _)| format!("{name} on {} is a newer old copy", state.host_name(host))));
+        }
+        for host in self.silent_hosts() {
+            let status = state.status.get(host).filter(|_| !state.restored.contains_key(host));
+            if is_volume_reported(state, host, volume)
+                || status.is_none_or(|status| status.inventory.volumes.iter().any(is_other_copy))
+            {
+                let host = state.host_name(host);
+                doubts.push(format!(
+                    "{host} does not respond, and may have a newer copy of volume {volume}: wait for it or, if it is \
+                     gone for good, run berth hosts rm --force {host}"
+                ));
+            }
+        }
+        doubts
+    }
+
+    /// What keeps the volume's users from running on `host`.
+    fn remaining_steps(&self, host: &str) -> BTreeSet<String> {
+        let (state, mut steps) = (self.state, BTreeSet::new());
+        let name = state.host_name(host);
+        if state.availability(host) != Availability::Active {
+            steps.insert(format!(
+                "{name} is drained or paused: berth drain --undo {name} lets new containers use the volume there, and \
+                 berth drain --volumes {name} moves it on"
+            ));
+        }
+        for (user, _) in users_of(state, &BTreeSet::from([self.volume.to_owned()]), host) {
+            let service = &user.name;
+            if user.current.settings.replicas == Some(0) {
+                steps.insert(format!(
+                    "service {service} has no replica: docker service scale {service}=1 starts one"
+                ));
+            }
+            if !meets_constraints(state, user, host) {
+                steps.insert(format!("the constraints of service {service} exclude {name}"));
+            }
+        }
+        let suffix = &self.old_copy[self.volume.len()..];
+        let others = self.listings[host]
+            .keys()
+            .filter(|other| other.ends_with(suffix) && *other != self.old_copy);
+        steps.extend(others.map(|other| format!("another volume moved with it: berth volume promote {other}")));
+        steps
+    }
+}
