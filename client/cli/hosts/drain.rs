@@ -1,12 +1,14 @@
 //! `berth drain` and `berth rebalance`. The scheduler moves the containers; these commands report its progress.
 
+mod leftovers;
+mod restart;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_sdk::EngineClient;
-use berth_wire::cluster::{Availability, HostRow, MoveRow, PlacementRow, SettingsChange};
+use berth_wire::cluster::{Availability, HostDocument, HostRow, MoveRow, PlacementRow, SettingsChange};
 use berth_wire::reasons::{MoveNote, Pin, Stay, Wait};
 use tokio::time::sleep;
 
@@ -22,58 +24,136 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_EMPTY_HOST_POLLS: usize = 30;
 /// Outlasts an election. After this time without quorum, the wait for a container fails.
 const QUORUM_GRACE_SECONDS: u64 = 30;
+/// A drain waits for this many restarts. At the next, it reports what stays.
+const MAX_RESTARTS: usize = 5;
+
+/// One run of `berth drain`.
+struct Drain<'a> {
+    engine: &'a EngineClient,
+    host: HostDocument,
+    moves_volumes: bool,
+    /// The placements from before the drain.
+    before: Vec<PlacementRow>,
+    /// For how many more restarts it waits.
+    restarts: usize,
+    /// The IDs of the containers and slots whose outcome is known.
+    followed: Vec<String>,
+    /// The old copies that have been printed.
+    old_copies: BTreeSet<String>,
+}
 
 pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
-    let engine = engine_client(global)?;
-    if args.volumes {
-        return drain_with_volumes(&engine, &args.name).await;
-    }
-    let change = SettingsChange {
-        availability: Some(if args.undo {
-            Availability::Active
-        } else {
-            Availability::Drain
-        }),
-        ..SettingsChange::default()
-    };
+    let engine = &engine_client(global)?;
     let before = engine.placements(None).await?;
-    engine.change_host(&args.name, &change).await?;
-    let name = find_host(&engine, &args.name).await?.host.name;
+    let hosts = engine.hosts().await?;
+    let Some(row) = resolve_host(&hosts, &args.name) else {
+        // The daemon knows whether the host or the cluster is missing.
+        engine.change_host(&args.name, &SettingsChange::default()).await?;
+        return Err(Failure::usage(format!("node {} not found: see berth hosts", args.name)));
+    };
+    let (id, name) = (&row.host.id, &row.host.name);
     if args.undo {
+        set_availability(engine, id, Availability::Active).await?;
         eprint_line(&format!(
             "{name} gets containers again; berth rebalance moves some there"
         ));
         return Ok(0);
     }
-    let code = report_drain(&engine, &name, before).await?;
-    let has_volume = |row: &PlacementRow| row.host == name && matches!(Pin::parse(&row.stays), Some(Pin::Volume(_)));
-    if engine.placements(None).await?.iter().any(has_volume) {
-        eprint_line(&format!(
-            "berth drain --volumes {name} also moves volumes, with what uses them"
-        ));
+    let at_start = leftovers::fetch(engine, id).await?;
+    leftovers::warn(&at_start, |_| true);
+    let mut drain = Drain {
+        engine,
+        host: row.host.clone(),
+        moves_volumes: args.volumes,
+        before,
+        restarts: if row.silent.is_none() { MAX_RESTARTS } else { 0 },
+        followed: Vec::new(),
+        old_copies: BTreeSet::new(),
+    };
+    let code = drain.run().await?;
+    let at_end = leftovers::monitor(engine, id, &at_start, &drain.followed).await?;
+    let new_problem = at_end.problem.iter().filter(|_| at_start.problem.is_none());
+    for message in new_problem.chain(&at_end.remaining) {
+        eprint_line(message);
     }
-    Ok(code)
+    Ok(if at_end.ended.is_empty() { code } else { FAILED })
 }
 
-async fn drain_with_volumes(engine: &EngineClient, reference: &str) -> Outcome {
-    let host = resolve_host(&engine.hosts().await?, reference).map(|row| row.host.clone());
-    let host = host.ok_or_else(|| Failure::usage(format!("node {reference} not found: see berth hosts")))?;
-    let before = engine.placements(None).await?;
-    let have_all_moved = volumes::move_volumes(engine, &host).await?;
-    let code = report_drain(engine, &host.name, before).await?;
-    if have_all_moved {
-        return Ok(code);
-    }
-    eprint_line(&format!(
-        "not all volumes have left {}; repeat the command to try again",
-        host.name
-    ));
-    Ok(FAILED)
+async fn set_availability(engine: &EngineClient, host: &str, availability: Availability) -> Result<(), Failure> {
+    let change = SettingsChange {
+        availability: Some(availability),
+        ..SettingsChange::default()
+    };
+    engine.change_host(host, &change).await?;
+    Ok(())
 }
 
-/// Follows the containers and slots of a drained host, given the placements from `before` the drain.
-async fn report_drain(engine: &EngineClient, name: &str, before: Vec<PlacementRow>) -> Outcome {
-    let followed = follow_drain(engine, name, before).await?;
+impl Drain<'_> {
+    async fn run(&mut self) -> Outcome {
+        self.order().await?;
+        loop {
+            match self.follow().await {
+                Err(failure) if self.restarts > 0 && restart::is_interruption(&failure) => self.restarts -= 1,
+                outcome => return outcome,
+            }
+            if !restart::wait_for_host(self.engine, &self.host).await? {
+                self.restarts = 0;
+                continue;
+            }
+            if self.moves_volumes {
+                volumes::report_moved(self).await?;
+            }
+            // Only a new order retries what the restart has made fail or stay.
+            self.order().await?;
+        }
+    }
+
+    async fn order(&self) -> Result<(), Failure> {
+        if self.moves_volumes {
+            volumes::order(self.engine, &self.host.id).await
+        } else {
+            set_availability(self.engine, &self.host.id, Availability::Drain).await
+        }
+    }
+
+    async fn follow(&mut self) -> Outcome {
+        let have_volumes_moved = !self.moves_volumes || volumes::follow(self).await?;
+        follow_drain(self).await?;
+        let (code, name) = (report_drain(self).await?, &self.host.name);
+        if !have_volumes_moved {
+            eprint_line(&format!(
+                "not all volumes have left {name}; repeat the command to try again"
+            ));
+            return Ok(FAILED);
+        }
+        let has_volume =
+            |row: &PlacementRow| row.host == *name && matches!(Pin::parse(&row.stays), Some(Pin::Volume(_)));
+        if !self.moves_volumes && self.engine.placements(None).await?.iter().any(has_volume) {
+            eprint_line(&format!(
+                "berth drain --volumes {name} also moves volumes, with what uses them"
+            ));
+        }
+        Ok(code)
+    }
+
+    /// Interrupts [`Self::follow`] if the host may be restarting.
+    fn check_silence(&self, is_silent: bool) -> Result<(), Failure> {
+        if is_silent && self.restarts > 0 {
+            return Err(restart::HostSilent.into());
+        }
+        Ok(())
+    }
+
+    async fn host_row(&self) -> Result<HostRow, Failure> {
+        let row = find_host(self.engine, &self.host.name).await?;
+        self.check_silence(row.silent.is_some())?;
+        Ok(row)
+    }
+}
+
+/// Reports the containers and slots that have failed to move, or else whether any still runs on the host.
+async fn report_drain(drain: &Drain<'_>) -> Outcome {
+    let (engine, name, followed) = (drain.engine, drain.host.name.as_str(), &drain.followed);
     let mut rows = engine.placements(None).await?;
     // Find containers that failed to move in the scheduler's placement records, because the host's own list
     // of running containers is stale right after an aborted move.
@@ -90,7 +170,7 @@ async fn report_drain(engine: &EngineClient, name: &str, before: Vec<PlacementRo
         eprint_line(&format!("{} {}", row.name, row.waits));
     }
     if rows.is_empty() {
-        return report_remaining_containers(engine, name).await;
+        return report_remaining_containers(drain).await;
     }
     eprint_line(&format!(
         "{name} is drained, but not all of its containers run elsewhere: see berth why {}",
@@ -99,26 +179,29 @@ async fn report_drain(engine: &EngineClient, name: &str, before: Vec<PlacementRo
     Ok(FAILED)
 }
 
-/// Prints, for each container of a drained host, whether it moved or stays. Returns their IDs.
-async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementRow>) -> Result<Vec<String>, Failure> {
+/// Prints, for each container of a drained host, whether it moved or stays.
+async fn follow_drain(drain: &mut Drain<'_>) -> Result<(), Failure> {
+    let (engine, name, mut all) = (drain.engine, drain.host.name.as_str(), drain.before.clone());
     let mut pending: BTreeMap<String, MoveStatusPrinter> = BTreeMap::new();
-    let mut done = Vec::new();
     // Also track containers that an earlier command already started moving off this host.
     let is_leaving = |row: &PlacementRow| {
         let note = row.reasons.first().and_then(|reason| MoveNote::parse(reason));
         row.host == name || !row.is_settled && matches!(note, Some(MoveNote::Origin(host, _)) if host == name)
     };
     loop {
-        for row in all.iter().filter(|row| is_leaving(row) && !done.contains(&row.id)) {
+        for row in all
+            .iter()
+            .filter(|row| is_leaving(row) && !drain.followed.contains(&row.id))
+        {
             pending.entry(row.id.clone()).or_default();
         }
         if pending.is_empty() {
-            return Ok(done);
+            return Ok(());
         }
         require_quorum(&engine.hosts().await?, QUORUM_GRACE_SECONDS)?;
         sleep(POLL_INTERVAL).await;
         all = engine.placements(None).await?;
-        let drained = find_host(engine, name).await?;
+        let drained = drain.host_row().await?;
         if drained.settings.availability != Availability::Drain {
             let begun = all
                 .iter()
@@ -135,6 +218,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
         }
         for (id, mut progress) in std::mem::take(&mut pending) {
             let Some(row) = all.iter().find(|row| row.id == id) else {
+                drain.followed.push(id);
                 continue;
             };
             match unmovable_reason(row, &drained).filter(|_| row.host == name) {
@@ -155,7 +239,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
                     continue;
                 }
             }
-            done.push(id);
+            drain.followed.push(id);
         }
     }
 }
@@ -192,10 +276,10 @@ fn volumes_left_behind_note(row: &PlacementRow) -> String {
 }
 
 /// Reports whether containers still run on a drained host.
-async fn report_remaining_containers(engine: &EngineClient, name: &str) -> Outcome {
-    let mut running = 0;
+async fn report_remaining_containers(drain: &Drain<'_>) -> Outcome {
+    let (name, mut running) = (&drain.host.name, 0);
     for _ in 0..MAX_EMPTY_HOST_POLLS {
-        let drained = find_host(engine, name).await?;
+        let drained = drain.host_row().await?;
         running = drained.running;
         // An unreachable host's container count is unreliable: it excludes containers rescheduled elsewhere,
         // which a partitioned host may still be running.
@@ -268,7 +352,15 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
             .map(|one| vec![one.names.join(", "), one.from.clone(), one.to.clone()]);
         print(&output::format_table(&["CONTAINERS", "FROM", "TO"], lines))?;
     }
-    let question = "Each container is stopped and recreated on the other host, losing the files that it has written.\n";
+    let mut sources = Vec::new();
+    for name in moves.iter().map(|one| &one.from).collect::<BTreeSet<_>>() {
+        let id = find_host(&engine, name).await?.host.id;
+        let before = leftovers::fetch(&engine, &id).await?;
+        leftovers::warn(&before, |slot| moves.iter().any(|one| one.names.contains(slot)));
+        sources.push((id, before));
+    }
+    let question = "Each container is stopped and recreated on the other host, losing the files that it has written, \
+                    also those in anonymous volumes.\n";
     if moves.is_empty() || args.dry_run || !args.force && !confirm(question, "nothing was moved")? {
         return Ok(0);
     }
@@ -280,7 +372,12 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
             return Ok(FAILED);
         }
     }
-    Ok(0)
+    let Some((host, before)) = sources.iter().max_by_key(|(_, before)| before.monitor_ms) else {
+        return Ok(0);
+    };
+    let moved: Vec<String> = moves.iter().map(|one| one.id.clone()).collect();
+    let after = leftovers::monitor(&engine, host, before, &moved).await?;
+    Ok(if after.ended.is_empty() { 0 } else { FAILED })
 }
 
 /// Asks the scheduler to move containers to another host and waits for the result. Returns false if the move failed.
@@ -304,14 +401,15 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
                 ));
                 return Ok(false);
             }
-            Err(row) => {
-                row.into_iter().for_each(|row| {
+            Err(_) => {
+                for row in &rows {
                     eprint_line(&format!(
-                        "{names} moved to {}{}",
+                        "{} moved to {}{}",
+                        row.name,
                         row.host,
                         volumes_left_behind_note(row)
-                    ))
-                });
+                    ));
+                }
                 let troubled = rows.iter().find(|row| !row.waits.is_empty());
                 troubled.into_iter().for_each(|row| progress.report(row));
                 return Ok(troubled.is_none());

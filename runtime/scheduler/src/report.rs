@@ -3,6 +3,7 @@
 mod containers;
 mod deploy;
 pub mod docker;
+pub mod leftovers;
 pub mod metrics;
 mod rebalance;
 mod slots;

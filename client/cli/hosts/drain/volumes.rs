@@ -1,21 +1,20 @@
 //! The first half of `berth drain --volumes`: starts the drain, and reports where each volume goes.
 
-use std::collections::BTreeSet;
-
 use berth_sdk::EngineClient;
-use berth_wire::cluster::HostDocument;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{POLL_INTERVAL, require_quorum};
+use super::{Drain, POLL_INTERVAL, QUORUM_GRACE_SECONDS, require_quorum};
 use crate::docker::output::format_size;
 use crate::exit::Failure;
 use crate::terminal::{eprint_line, print_line};
 
 /// The response of `GET /berth/drains/{host}`.
 #[derive(Debug, Deserialize)]
-struct Progress {
+pub(super) struct Progress {
+    #[serde(default)]
+    is_silent: bool,
     is_draining: bool,
     is_finished: bool,
     moving: Option<Moving>,
@@ -63,27 +62,39 @@ impl Moving {
     }
 }
 
-/// Drains `host` with its volumes, and waits until no further one can move. Returns whether all have moved.
-pub(super) async fn move_volumes(engine: &EngineClient, host: &HostDocument) -> Result<bool, Failure> {
-    let (path, name) = (format!("/berth/drains/{}", host.id), &host.name);
-    let started = engine.post_value(&path, &json!({})).await;
+/// Drains a host with its volumes.
+pub(super) async fn order(engine: &EngineClient, host_id: &str) -> Result<(), Failure> {
+    let started = engine.post_value(&format!("/berth/drains/{host_id}"), &json!({})).await;
     if started.as_ref().is_err_and(|error| error.engine_status() == Some(404)) {
         return Err(Failure::usage(
             "this daemon cannot move volumes: upgrade berth on every host".to_owned(),
         ));
     }
     started?;
-    let (mut reported, mut last_status) = (BTreeSet::new(), String::new());
-    loop {
-        let progress: Progress = serde_json::from_value(engine.get_value(&path).await?)?;
-        for Moved { volume, to, old_copy } in &progress.moved {
-            if reported.insert(old_copy.clone()) {
-                print_line(&format!(
-                    "volume {volume} moved to {to}; its old copy stays on {name} as {old_copy}"
-                ))?;
-            }
+    Ok(())
+}
+
+/// Reads the progress, and prints the volumes that have moved since the last call.
+pub(super) async fn report_moved(drain: &mut Drain<'_>) -> Result<Progress, Failure> {
+    let (path, name) = (format!("/berth/drains/{}", drain.host.id), &drain.host.name);
+    let progress: Progress = serde_json::from_value(drain.engine.get_value(&path).await?)?;
+    for Moved { volume, to, old_copy } in &progress.moved {
+        if drain.old_copies.insert(old_copy.clone()) {
+            print_line(&format!(
+                "volume {volume} moved to {to}; its old copy stays on {name} as {old_copy}"
+            ))?;
         }
-        require_progress(&progress, name)?;
+    }
+    Ok(progress)
+}
+
+/// Waits until no further volume can move. Returns whether all have moved.
+pub(super) async fn follow(drain: &mut Drain<'_>) -> Result<bool, Failure> {
+    let mut last_status = String::new();
+    loop {
+        let progress = report_moved(drain).await?;
+        drain.check_silence(progress.is_silent)?;
+        require_progress(&progress, &drain.host.name)?;
         if progress.is_finished {
             for Staying { volume, reason } in &progress.stays {
                 print_line(&format!("volume {volume} stays: {reason}"))?;
@@ -96,7 +107,7 @@ pub(super) async fn move_volumes(engine: &EngineClient, host: &HostDocument) -> 
             eprint_line(&status);
             last_status = status;
         }
-        require_quorum(&engine.hosts().await?, 0)?;
+        require_quorum(&drain.engine.hosts().await?, QUORUM_GRACE_SECONDS)?;
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,15 +1,20 @@
-//! API handlers for `berth drain --volumes`.
+//! API handlers for `berth drain`.
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::Path;
+use axum::extract::{Path, Query};
 use axum::routing::get;
 use berth_scheduler::State;
+use berth_scheduler::report::leftovers::{Leftovers, leftovers};
 use berth_scheduler::volumes::commands::{drain_progress, drain_with_volumes};
+use berth_wire::cluster::HostDetails;
+use serde::Deserialize;
 
-use super::{ApiResult, InCluster, json_response};
-use crate::cluster::Cluster;
+use super::{ApiResult, BoolQueryParam, InCluster, json_response};
+use crate::cluster::{Cluster, JoinedHost};
+use crate::membership::monitor::is_full;
+use crate::transport::engine_api::RESPONSE_TIMEOUT;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new().route("/berth/drains/{host}", get(inspect).post(start))
@@ -22,8 +27,49 @@ async fn start(InCluster(joined): InCluster, Path(host): Path<String>) -> ApiRes
     json_response(&joined.store.commit_guarded(&decide).await?)
 }
 
-async fn inspect(InCluster(joined): InCluster, Path(host): Path<String>) -> ApiResult {
+#[derive(Debug, Deserialize)]
+struct InspectQuery {
+    #[serde(default)]
+    leftovers: BoolQueryParam,
+}
+
+async fn inspect(
+    InCluster(joined): InCluster,
+    Path(host): Path<String>,
+    Query(query): Query<InspectQuery>,
+) -> ApiResult {
     joined.store.wait_for_initial_sync().await;
     let id = joined.host_row(&host)?.host.id;
+    if query.leftovers.0 {
+        return json_response(&find_leftovers(&joined, &id).await);
+    }
     json_response(&drain_progress(&joined.store.snapshot(), &id))
+}
+
+async fn find_leftovers(joined: &JoinedHost, host: &str) -> Leftovers {
+    // Only the engine lists anonymous volumes.
+    let engine = joined.engines.for_host(host);
+    let (listed, containers) = tokio::join!(engine.volume_names(), engine.containers());
+    let view = joined.store.snapshot();
+    let is_cut_off = listed.is_ok() && !(view.is_host_ready(host) && joined.is_state_current());
+    let reported = view.status.get(host).map(|status| &status.inventory.volumes);
+    let volumes = listed.unwrap_or_else(|_| reported.into_iter().flatten().cloned().collect());
+    let mut report = leftovers(&view, host, &volumes, &containers.unwrap_or_default());
+    if is_cut_off && has_full_disk(joined, host).await {
+        report.problem = Some(format!(
+            "the disk of {} is full, so it cannot use the cluster's store, and no volume can leave it: free some space \
+             there, and repeat the command",
+            view.host_name(host)
+        ));
+    }
+    report
+}
+
+/// Asks the host itself, since a member with a full disk cannot report that.
+async fn has_full_disk(joined: &JoinedHost, host: &str) -> bool {
+    let Ok(response) = joined.engines.get(host, "/berth/hosts", RESPONSE_TIMEOUT).await else {
+        return false;
+    };
+    let rows: Vec<HostDetails> = response.json().unwrap_or_default();
+    rows.iter().any(|one| one.row.is_own && one.disk.is_some_and(is_full))
 }

@@ -2,6 +2,7 @@
 
 mod blame;
 mod jobs;
+mod leftovers;
 mod lost_volumes;
 mod offline;
 mod ownership;

@@ -102,7 +102,10 @@ pub fn drain_progress(state: &State, host: &str) -> Value {
         .map(|(volume, reason)| json!({ "volume": volume, "reason": reason }));
     let (moved, stays): (Value, Value) = (moved.collect(), stays.collect());
     let is_finished = moving.is_none() && (drain.is_finished || !is_draining);
-    json!({ "is_draining": is_draining, "is_finished": is_finished, "moving": moving, "moved": moved, "stays": stays })
+    json!({
+        "is_draining": is_draining, "is_finished": is_finished, "is_silent": !state.is_host_ready(host),
+        "moving": moving, "moved": moved, "stays": stays,
+    })
 }
 
 /// What holds up a move indefinitely. Before the commit, the same causes abort it.

@@ -1,0 +1,32 @@
+//! What drains and deploys report about data that stays behind, and about replicas that stop.
+
+use super::*;
+use crate::report::leftovers::leftovers;
+
+#[test]
+fn only_the_last_task_of_a_global_service_is_reported() {
+    let mut web = Web::create(|spec| spec.settings.replicas = None);
+    let losses = |web: &Web| {
+        Vec::from_iter(
+            leftovers(&web.cluster.state, "a", &[], &[])
+                .losses
+                .into_values()
+                .flatten(),
+        )
+    };
+    web.drain("b");
+    assert!(losses(&web).is_empty());
+    web.drain("c");
+    assert_eq!(losses(&web), ["global service web stops: its last task is on a"]);
+}
+
+#[test]
+fn a_replica_that_is_not_restarted_is_monitored_and_reported() {
+    for (condition, monitor_ms, count) in [(RestartCondition::Any, 0, 0), (RestartCondition::Never, MONITOR_MS, 1)] {
+        let mut web = Web::create(|spec| spec.settings.restart.condition = condition);
+        assert_eq!(leftovers(&web.cluster.state, "a", &[], &[]).monitor_ms, monitor_ms);
+        web.drain("a");
+        web.exit(1, "v1", 3);
+        assert_eq!(leftovers(&web.cluster.state, "a", &[], &[]).ended.len(), count);
+    }
+}
