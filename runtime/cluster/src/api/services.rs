@@ -11,6 +11,7 @@ use axum::extract::{Path, Query};
 use axum::routing::{get, post};
 use berth_scheduler::State;
 use berth_scheduler::network::ambiguous_names;
+use berth_scheduler::report::leftovers::bind_warning;
 use berth_scheduler::report::{docker, plan_deploy};
 use berth_scheduler::services::commands::{self, Deploy};
 use berth_scheduler::services::parse::{ParsedSpec, parse_spec};
@@ -226,8 +227,15 @@ async fn deploy_spec(
         .await?;
     let decide = |state: &State| command(state, &request.prepare(state, &images)?);
     joined.store.commit_guarded(&decide).await?;
+    let binds = Vec::from_iter(bind_warning(&view, id, &dry_run.parsed));
     let view = joined.store.snapshot();
-    Ok([images.warnings, writer_warnings(&view, id), ambiguous_names(&view, id)].concat())
+    Ok([
+        images.warnings,
+        binds,
+        writer_warnings(&view, id),
+        ambiguous_names(&view, id),
+    ]
+    .concat())
 }
 
 /// A spec as the client sent it.

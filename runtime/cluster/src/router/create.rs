@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::report::leftovers::failover_warning;
 use berth_scheduler::{LocalResource, Request, submit_create_request, withdraw_request};
 use berth_wire::docker::CreateRequest;
 use http::StatusCode;
@@ -77,6 +78,7 @@ impl Router {
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
         let (id, host, more) = self.schedule_container(&request).await?;
         warnings.extend(more);
+        warnings.extend(self.store.snapshot().containers.get(&id).and_then(failover_warning));
         for pin in &request.pins {
             if let berth_scheduler::LocalResource::Volume(name) = &pin.tie
                 && !self.wait_for_volume_report(&host, name).await

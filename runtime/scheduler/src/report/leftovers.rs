@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::cluster::Availability;
+use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::host_paths::holds_files;
 use serde::{Deserialize, Serialize};
 
-use crate::model::State;
+use crate::model::{Container, ReschedulePolicy, State};
 use crate::services::constraints::restart::{exit_reason, has_given_up, has_succeeded};
+use crate::services::parse::ParsedSpec;
 use crate::services::{RestartCondition, Service, Task};
 use crate::volumes::{is_anonymous_volume, original_name};
 
@@ -131,4 +132,51 @@ fn describe_remaining(state: &State, host: &str, volumes: &[String]) -> Vec<Stri
         format!("{kind} left on {}: {}", state.host_name(host), shown.join(", "))
     };
     kinds.into_iter().map(describe).collect()
+}
+
+/// The warning for a new container that would fail over without its anonymous volumes.
+#[must_use]
+pub fn failover_warning(container: &Container) -> Option<String> {
+    let (status, policy) = (container.reported_status()?, &container.request.as_ref()?.reschedule);
+    let moves = *policy == ReschedulePolicy::Always || status.restarts && *policy != ReschedulePolicy::Never;
+    (moves && status.requirements.bound.is_none() && !status.anonymous_volumes.is_empty()).then(|| {
+        format!(
+            "after a failover or move, the anonymous volume at {} is empty: name the volume, or set -e reschedule:no",
+            status.anonymous_volumes.join(", ")
+        )
+    })
+}
+
+/// The warning for a deploy of the service `id` whose replicas may leave the host paths that they write to.
+#[must_use]
+pub fn bind_warning(state: &State, id: &str, spec: &ParsedSpec) -> Option<String> {
+    let (settings, mounts) = (&spec.settings, &spec.task.template.container_spec.mounts);
+    let written = mounts
+        .iter()
+        .filter(|mount| mount.kind == "bind" && !mount.read_only && holds_files(&mount.source));
+    let paths = Vec::from_iter(written.map(|mount| mount.source.as_str())).join(", ");
+    if paths.is_empty() || settings.is_stateless || settings.replicas.is_none() {
+        return None;
+    }
+    let fits = |host: &HostDocument| settings.constraints.iter().all(|one| one.holds_on(state, host));
+    let tasks = state
+        .services
+        .tasks_where(|task| task.service == id && !task.is_retired());
+    if let Some(host) = tasks
+        .iter()
+        .filter_map(|one| state.hosts.get(&one.task.host))
+        .find(|host| !fits(host))
+    {
+        return Some(format!(
+            "the constraints exclude {}, and the files in {paths} stay there",
+            host.name
+        ));
+    }
+    let is_free = settings.constraints.is_empty() || state.hosts.values().filter(|host| fits(host)).count() > 1;
+    (is_free && spec.task.volumes.is_empty()).then(|| {
+        format!(
+            "a task may start on another host, without the files in {paths}: add a constraint node.hostname==HOST, or \
+             the label berth.stateless=true if every host has them"
+        )
+    })
 }

@@ -1,7 +1,7 @@
 //! What drains and deploys report about data that stays behind, and about replicas that stop.
 
 use super::*;
-use crate::report::leftovers::leftovers;
+use crate::report::leftovers::{bind_warning, leftovers};
 
 #[test]
 fn only_the_last_task_of_a_global_service_is_reported() {
@@ -28,5 +28,25 @@ fn a_replica_that_is_not_restarted_is_monitored_and_reported() {
         web.drain("a");
         web.exit(1, "v1", 3);
         assert_eq!(leftovers(&web.cluster.state, "a", &[], &[]).ended.len(), count);
+    }
+}
+
+#[test]
+fn a_deploy_warns_unless_a_written_bind_stays_on_one_host() {
+    let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
+    assert_eq!(web.hosts(), ["a"]);
+    for (source, is_read_only, constraint, start) in [
+        ("/srv", false, "node.hostname!=c", Some("a task may start")),
+        ("/srv", false, "node.hostname==b", Some("the constraints exclude a")),
+        ("/srv", false, "node.hostname==a", None),
+        ("/srv", true, "node.hostname!=c", None),
+        ("/run/docker.sock", false, "node.hostname!=c", None),
+    ] {
+        let mount = json!({ "Type": "bind", "Source": source, "ReadOnly": is_read_only });
+        web.spec.task.template = json!({ "ContainerSpec": { "Mounts": [mount] } }).try_into().unwrap();
+        web.spec.settings.constraints = vec![parse_constraint(constraint).unwrap()];
+        let warning = bind_warning(&web.cluster.state, "web", &web.spec);
+        assert_eq!(warning.is_some(), start.is_some(), "{source}, {constraint}");
+        assert!(warning.unwrap_or_default().starts_with(start.unwrap_or_default()));
     }
 }
