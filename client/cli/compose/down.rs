@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use berth_cluster::KeyCount;
 use berth_compose::names::PROJECT_LABEL;
-use berth_compose::{DownOptions, ImageRemoval, Plan, service_name_of};
-use berth_wire::docker::VolumeResource;
+use berth_compose::stack::is_task;
+use berth_compose::{DownOptions, ImageRemoval, Plan, host_path_warnings, kept_volume_warning, service_name_of};
+use berth_wire::docker::{ContainerSummary, VolumeResource};
 use tokio::time::timeout;
 
 use super::executor::PlanExecutor;
@@ -45,11 +46,31 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .with_stop_timeout(args.timeout)
         .execute(plan)
         .await?;
+    for warning in host_path_warnings(&removed_containers(context, &state, args)) {
+        print_diagnostic(&format!("warning: {warning}"));
+    }
     if args.volumes && args.services.is_empty() {
         report_remaining_keys(context).await;
         report_remaining_volumes(context, &state, args).await?;
     }
     Ok(0)
+}
+
+/// The plain containers and tasks that the command removes.
+fn removed_containers<'a>(
+    context: &ProjectContext,
+    state: &'a ProjectState,
+    args: &DownArgs,
+) -> Vec<&'a ContainerSummary> {
+    let is_removed = |service: &str| {
+        if args.services.is_empty() {
+            args.remove_orphans || context.project.as_ref().is_none_or(|project| project.defines(service))
+        } else {
+            args.services.iter().any(|name| name == service)
+        }
+    };
+    let all = state.tasks.iter().chain(&state.plain.containers);
+    all.filter(|container| is_removed(service_name_of(container))).collect()
 }
 
 /// An engine without this route gives a project no keys.
@@ -76,18 +97,21 @@ async fn report_remaining_volumes(
     args: &DownArgs,
 ) -> Result<(), Failure> {
     let prefix = format!("{}_", context.name);
-    let is_removed =
-        |service: &str| args.remove_orphans || context.project.as_ref().is_none_or(|project| project.defines(service));
-    let mounted = state
-        .tasks
+    let removed = removed_containers(context, state, args);
+    let mounted = removed
         .iter()
-        .filter(|task| is_removed(service_name_of(task)))
+        .filter(|container| is_task(container))
         .flat_map(|task| &task.mounts)
         .map(|mount| &mount.name);
     let mut names: BTreeSet<&String> = mounted.filter(|name| name.starts_with(&prefix)).collect();
     if let Some(project) = &context.project {
         names.extend(project.volumes.values().map(|volume| &volume.create.name));
         names.retain(|name| !project.is_external("volumes", name));
+    }
+    for volume in context.client.volumes(&[]).await? {
+        if let Some(warning) = kept_volume_warning(&volume, &context.name, &names, &removed) {
+            print_diagnostic(&format!("warning: {warning}"));
+        }
     }
     // Without files, only the label tells the project's volumes from external ones.
     let is_own = |volume: &VolumeResource| {

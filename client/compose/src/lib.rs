@@ -32,6 +32,7 @@ pub use definitions::{ConfigOrSecret, ConfigOrSecretSource, Network, Volume};
 pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};
 pub use mounts::FileUpload;
+pub use plan::leftovers::{host_path_warnings, kept_volume_warning};
 pub use plan::{
     ContainerAction, DownOptions, EngineCall, ExistingResources, ImageRemoval, OneOffOptions, Plan, RecreatePolicy,
     Step, UpOptions, has_unknown_state, replica_number, service_name_of,

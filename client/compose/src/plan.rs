@@ -3,6 +3,7 @@
 mod container;
 mod engine_state;
 mod existing;
+pub(crate) mod leftovers;
 mod one_off;
 mod up;
 

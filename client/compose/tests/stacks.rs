@@ -302,6 +302,72 @@ fn driver_options_do_not_release_a_service_from_its_local_volume() {
     assert!(error.contains("shop_nfs exists without driver_opts"), "{error}");
 }
 
+fn with_volume(volume: Value) -> ExistingResources {
+    ExistingResources {
+        volumes: vec![serde_json::from_value(volume).expect("a volume")],
+        ..ExistingResources::default()
+    }
+}
+
+fn stack_warnings(project: &Project, existing: &ExistingResources) -> String {
+    let plan = project.plan_stack(&status(&[]), existing, &BTreeMap::new(), &UpOptions::default());
+    plan.expect("a plan").networks.warnings.concat()
+}
+
+#[test]
+fn up_names_the_volume_that_a_rename_or_conversion_leaves_behind() {
+    let before = web_with("volumes: [/data]");
+    let mount = &specs(&before, &status(&[]))["web"]["TaskTemplate"]["ContainerSpec"]["Mounts"][0];
+    let existing = with_volume(json!({ "Name": "first", "Labels": mount["VolumeOptions"]["Labels"] }));
+    assert_eq!(stack_warnings(&before, &existing), "");
+    for renamed in [
+        web_with("volumes: [/srv]"),
+        project("app: {image: app, volumes: [/data]}"),
+    ] {
+        assert!(stack_warnings(&renamed, &existing).starts_with("the volume first has the data"));
+    }
+    assert_eq!(
+        before.plan_up(&existing, &UpOptions::default()).unwrap().warnings.len(),
+        1
+    );
+}
+
+#[test]
+fn up_says_that_new_driver_options_are_ignored() {
+    for (device, is_ignored) in [(":/x", false), (":/old", true)] {
+        let existing = with_volume(json!({ "Name": "shop_nfs", "Options": { "type": "nfs", "device": device } }));
+        let warnings = stack_warnings(&web_with("volumes: ['nfs:/data']"), &existing);
+        assert_eq!(warnings.contains("shop_nfs does not match"), is_ignored);
+    }
+}
+
+#[test]
+fn down_names_the_data_that_it_leaves_behind() {
+    let (anonymous, declared) = ("f".repeat(64), "shop_data".to_owned());
+    let container: ContainerSummary = serde_json::from_value(json!({
+        "Labels": { names::SERVICE_LABEL: "db", names::HOST_LABEL: "b" },
+        "Mounts": [{ "Type": "volume", "Name": anonymous }, { "Type": "bind", "Source": "/srv/db", "RW": true }],
+    }))
+    .unwrap();
+    let paths = berth_compose::host_path_warnings(&[&container]);
+    assert!(paths.first().unwrap().contains("/srv/db stay on b"));
+    for (name, owner, is_named) in [
+        (anonymous.as_str(), "", true),
+        ("shop_data.moved-0123456789ab", "", true),
+        ("shop_db_bd47413b_1.moved-0123456789ab", "", true),
+        ("shop_dropped", "shop", true),
+        ("blog_data", "blog", false),
+    ] {
+        let volume = &with_volume(json!({ "Name": name, "Labels": { names::PROJECT_LABEL: owner } })).volumes[0];
+        let warning = berth_compose::kept_volume_warning(volume, "shop", &[&declared].into(), &[&container]);
+        assert_eq!(warning.is_some(), is_named, "{name}");
+    }
+    let mut existing = ExistingResources::default();
+    existing.containers.push(container);
+    let plan = Plan::for_compose_down(&existing, "shop", None, &DownOptions::default());
+    assert!(plan.warnings[0].contains(&anonymous));
+}
+
 #[test]
 fn an_images_volume_gets_a_stable_name_per_slot() {
     let specs = specs(&project(SHOP), &status(&[]));

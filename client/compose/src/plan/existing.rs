@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::docker::{ContainerSummary, VolumeResource};
 
 use super::engine_state::{container_name_of, has_unknown_state, is_one_off, is_running, service_name_of};
+use super::leftovers::anonymous_volume_warnings;
 use super::{EngineCall, ExistingResources, Plan};
 use crate::names;
 use crate::project::Project;
@@ -183,6 +184,9 @@ impl Plan {
             ContainerAction::Kill if may_run => self.add(subject, EngineCall::Kill(id), Vec::new()),
             ContainerAction::Restart => self.add(subject, EngineCall::Restart(id), before),
             ContainerAction::Remove { volumes, stop } if stop || !may_run => {
+                if !volumes {
+                    self.warnings.extend(anonymous_volume_warnings(container));
+                }
                 let stopped = running.then(|| self.add(subject.as_str(), EngineCall::Stop(id.clone()), before.clone()));
                 let after = stopped.map_or(before, |step| vec![step]);
                 let call = EngineCall::Remove { container: id, volumes };

@@ -7,6 +7,7 @@ use berth_wire::labels::NEIGHBOURS_LABEL;
 
 use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::existing::service_dependency_graph;
+use super::leftovers::{ignored_options_warning, slot_volume_warnings};
 use super::{ContainerAction, EngineCall, ExistingResources, Plan};
 use crate::error::{ComposeError, Result};
 use crate::names;
@@ -98,6 +99,10 @@ impl Project {
         planner.plan_networks(&selected)?;
         planner.plan_volumes(&selected)?;
         planner.handle_orphans();
+        planner
+            .plan
+            .warnings
+            .extend(slot_volume_warnings(self, &existing.volumes, |_, _| true));
         for name in scaled.dependency_order(&selected)? {
             if let Some(service) = scaled.services.get(&name) {
                 service.check_plain()?;
@@ -215,12 +220,10 @@ impl UpPlanner<'_> {
                 continue;
             };
             let name = &volume.create.name;
-            if let Some(known) = self.existing.volumes.iter().find(|known| known.name == *name) {
-                let options = known.options.clone().unwrap_or_default();
-                if !volume.external && !volume.create.driver_opts.is_empty() && options != volume.create.driver_opts {
-                    let note = format!("the volume {name} does not match the options in the files, and is used as is");
-                    self.plan.warnings.push(note);
-                }
+            if self.existing.volumes.iter().any(|known| known.name == *name) {
+                self.plan
+                    .warnings
+                    .extend(ignored_options_warning(volume, &self.existing.volumes));
                 continue;
             }
             if volume.external {

@@ -18,6 +18,7 @@ use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Volume};
 use crate::error::{ComposeError, Result};
 use crate::interpolate::Warnings;
 use crate::names;
+use crate::plan::leftovers::{ignored_options_warning, slot_volume_warnings};
 use crate::plan::{ExistingResources, Plan, UpOptions};
 use crate::project::Project;
 use crate::service::{Mode, Service};
@@ -153,12 +154,32 @@ impl Project {
         let files = files.into_values().cloned().collect();
         let mut networks = project.plan_overlays(existing, &selected)?;
         networks.warnings.extend(warnings.into_inner());
+        networks.warnings.extend(volume_warnings(project, &services, existing));
         Ok(StackPlan {
             networks,
             files,
             services,
         })
     }
+}
+
+/// Names the existing volumes that the planned services no longer mount, or mount with their old options.
+fn volume_warnings(project: &Project, services: &[ServicePlan], existing: &ExistingResources) -> BTreeSet<String> {
+    let is_unused = |service: &str, key: &str| {
+        let Some(planned) = services.iter().find(|planned| planned.target.name == service) else {
+            return !project.defines(service);
+        };
+        let mounts = planned.spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array();
+        mounts
+            .into_iter()
+            .flatten()
+            .all(|mount| mount["VolumeOptions"]["Labels"][names::VOLUME_LABEL] != key)
+    };
+    let named = services.iter().flat_map(|service| &service.volumes);
+    let ignored = named.filter_map(|volume| ignored_options_warning(volume, &existing.volumes));
+    ignored
+        .chain(slot_volume_warnings(project, &existing.volumes, is_unused))
+        .collect()
 }
 
 /// Plain containers ignore a secret's or config's `name`. In a stack, one definition would get the other's data.
