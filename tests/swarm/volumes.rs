@@ -3,6 +3,7 @@
 mod contents;
 mod faults;
 mod ownership;
+mod recovery;
 
 use std::fs;
 use std::path::PathBuf;
