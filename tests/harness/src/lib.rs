@@ -40,7 +40,9 @@ pub use http::{Connection, Response, StreamingResponse, request, request_unix, r
 pub use lan::Lan;
 pub use leftovers::LeakedResources;
 pub use pause::PausePoint;
-pub use postgres::{PostgresWriter, import_postgres_image, query_postgres};
+pub use postgres::{
+    PostgresWriter, import_postgres_image, import_small_postgres_image, query_postgres, query_postgres_at,
+};
 pub use process::{CommandOutput, Process, run};
 pub use project::Project;
 pub use pty::PtyClient;

@@ -4,6 +4,7 @@ mod session;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -22,13 +23,13 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const ROWS_PER_MEBIBYTE: u64 = 7 * 128;
 
 /// SIGINT is PostgreSQL's fast shutdown, which does not wait for clients.
-const IMAGE_SETTINGS: [&str; 5] = [
+const IMAGE_SETTINGS: [&str; 4] = [
     "USER app",
     "ENV PATH=/bin PGDATABASE=postgres TZ=UTC",
     "STOPSIGNAL SIGINT",
-    r#"HEALTHCHECK --interval=200ms --retries=600 CMD ["pg_isready", "-h", "127.0.0.1"]"#,
     r#"CMD ["start"]"#,
 ];
+const HEALTH_CHECK: &str = r#"HEALTHCHECK --interval=200ms --retries=600 CMD ["pg_isready", "-h", "127.0.0.1"]"#;
 
 /// Imports the installed PostgreSQL as the image `postgres` on the first host. It keeps its data in `/data`, and
 /// trusts every client.
@@ -40,9 +41,36 @@ pub fn import_postgres_image(hosts: &Hosts) {
     let archive = write_busybox_rootfs(directory.path());
     let script = ["-c", include_str!("postgres/image.sh"), "bash"];
     run(Command::new("bash").args(script).arg(&archive), TIMEOUT).ok();
+    import_archive(hosts, &archive, &["--change", HEALTH_CHECK]);
+}
+
+/// Like [`import_postgres_image`], but cheaper to make, start and move. It has no clients and no health check, and a
+/// new database has the empty table `ledger (id int primary key)`.
+///
+/// # Panics
+/// If PostgreSQL is missing or the import fails.
+pub fn import_small_postgres_image(hosts: &Hosts) {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = std::env::var_os("BERTH_TEST_CACHE").map_or_else(|| directory.path().to_owned(), PathBuf::from);
+    let (base, archive) = (write_busybox_rootfs(directory.path()), cache.join("postgres.tar"));
+    let script = ["-c", include_str!("postgres/small_image.sh"), "bash"];
+    run(Command::new("bash").args(script).arg(base).arg(&archive), TIMEOUT).ok();
+    import_archive(hosts, &archive, &[]);
+}
+
+fn import_archive(hosts: &Hosts, archive: &Path, flags: &[&str]) {
     let mut import = hosts.command(0, "berth.sock", &["import"]);
     import.args(IMAGE_SETTINGS.iter().flat_map(|setting| ["--change", *setting]));
-    run(import.arg(&archive).arg("postgres"), TIMEOUT).ok();
+    run(import.args(flags).arg(archive).arg("postgres"), TIMEOUT).ok();
+}
+
+/// Makes one attempt to run SQL at port 5432 of a host, and returns the first column of the rows.
+///
+/// # Errors
+/// If the connection or a statement fails. The transaction may still have been committed.
+pub fn query_postgres_at(lan: &Lan, host: u8, sql: &str) -> std::io::Result<Vec<String>> {
+    let address = SocketAddr::new(lan.address(host), 5432);
+    lan.run_in_bridge_netns(|| Session::open(address, WRITE_TIMEOUT)?.query(sql))
 }
 
 /// Runs SQL once on the primary at port 5432 of any of three hosts, and returns the first column of the rows.
