@@ -9,13 +9,13 @@ use berth_harness::{Berth, Hosts, Scratch, is_full_run, need_root, run, until};
 use crate::{TIMEOUT, berth, cluster_docker_cli, expect_key, expect_voters, host_list, put_key};
 
 /// A fake wall clock shared by all hosts.
-struct FakeClock {
+pub(crate) struct FakeClock {
     offset: File,
     scratch: Scratch,
 }
 
 impl FakeClock {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let scratch = Scratch::new();
         let offset = File::create_new(scratch.join("offset")).unwrap();
         let clock = Self { offset, scratch };
@@ -23,12 +23,12 @@ impl FakeClock {
         clock
     }
 
-    fn go_to_day(&self, day: i64) {
+    pub(crate) fn go_to_day(&self, day: i64) {
         self.offset.write_all_at(&(day * 86_400).to_ne_bytes(), 0).unwrap();
     }
 
     /// A wrapper around the berth binary that uses this clock through `LD_PRELOAD`.
-    fn wrap_berth_binary(&self) -> Berth {
+    pub(crate) fn wrap_berth_binary(&self) -> Berth {
         let dir = self.scratch.path().display();
         let mut compiler = Command::new("cc");
         compiler

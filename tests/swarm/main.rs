@@ -27,6 +27,7 @@ mod outages;
 mod people;
 mod placement;
 mod power;
+mod procedures;
 mod processes;
 mod projects;
 mod protection;

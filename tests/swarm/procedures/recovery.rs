@@ -1,0 +1,149 @@
+//! The procedures under "Recovery" in `docs/CLUSTER.md`.
+
+use super::membership::rejoin;
+use super::moves::{drain_until, finish_moves, move_to_spare};
+use super::*;
+
+#[test]
+fn no_row_is_lost_by_recoveries() {
+    let mut site = Site::start();
+    site.perform(restore_a_backup_from_before_a_move);
+    site.perform(recover_from_a_lost_majority);
+}
+
+#[test]
+fn no_row_is_lost_by_restores() {
+    if skips_slow_procedures() {
+        return;
+    }
+    let mut site = Site::start();
+    site.perform(restore_a_backup_from_before_the_deploy);
+    site.perform(restore_with_a_saved_cluster_directory);
+    site.perform(restore_without_a_host_that_joined_since);
+    site.perform(restore_during_a_move);
+    site.perform(restore_a_stale_backup);
+}
+
+pub(super) fn back_up(site: &Site) {
+    // A backup never overwrites the one of an earlier procedure.
+    let _ = fs::remove_file(site.file("backup"));
+    site.ok(0, "berth backup backup");
+}
+
+/// Restores the backup on stopped hosts, and starts them.
+fn restore(site: &mut Site, members: &[u8]) {
+    let entry = |index: &u8| format!("host{index}=https://{}:2380", site.hosts.lan.address(*index));
+    let list = members.iter().map(entry).collect::<Vec<_>>().join(",");
+    for &index in members {
+        site.shell(index, "rm -rf store.old; mv store store.old");
+        let store = site.hosts.path(index, "data/store");
+        let flags = format!(
+            "--data-dir {} --name host{index} --initial-cluster {list}",
+            store.display()
+        );
+        site.ok(index, &format!("berth restore backup {flags}"));
+    }
+    for &index in members {
+        site.resume(index, &[]);
+    }
+}
+
+fn stop_all(site: &mut Site) {
+    (0..3).for_each(|index| site.stop(index));
+}
+
+fn restore_a_backup_from_before_a_move(site: &mut Site) {
+    let (_, spare) = site.home_and_spare();
+    back_up(site);
+    move_to_spare(site);
+    site.check();
+    stop_all(site);
+    restore(site, &[0, 1, 2]);
+    site.expect_ready();
+    finish_moves(site);
+    assert_eq!(site.holders(), [spare]);
+}
+
+fn restore_a_backup_from_before_the_deploy(site: &mut Site) {
+    site.down();
+    back_up(site);
+    site.ok(0, UP);
+    site.check();
+    let server = site.server_start();
+    stop_all(site);
+    restore(site, &[0, 1, 2]);
+    site.expect_message(0, "docker service ls", "1/1");
+    assert_eq!(site.server_start(), server);
+}
+
+fn restore_with_a_saved_cluster_directory(site: &mut Site) {
+    let (home, _) = site.home_and_spare();
+    back_up(site);
+    site.shell(home, "cp -a cluster ../saved");
+    site.replace_task("berth -H cluster compose restart");
+    site.under_load(|site| {
+        stop_all(site);
+        site.shell(home, "rm -rf cluster ../saved/containers; mv ../saved cluster");
+        restore(site, &[0, 1, 2]);
+        site.expect_ready();
+        site.repeat(0, "berth -H cluster compose restart");
+    });
+    assert_eq!(site.list(home, "/containers/json").len(), 1);
+}
+
+fn restore_without_a_host_that_joined_since(site: &mut Site) {
+    let (home, spare) = site.home_and_spare();
+    back_up(site);
+    rejoin(site, home);
+    site.expect_ready();
+    site.check();
+    stop_all(site);
+    restore(site, &[0, spare]);
+    site.repeat(0, &format!("berth hosts rm --force host{home}"));
+    site.expect_waiting("berth join", &[home]);
+    site.resume(home, &[]);
+    rejoin(site, home);
+}
+
+/// The old host has set its copy aside, and the new one does not use its own yet.
+fn restore_during_a_move(site: &mut Site) {
+    let (home, _) = site.home_and_spare();
+    site.ok(0, "docker node update --availability pause host0");
+    back_up(site);
+    let drain = drain_until(site, "set-aside");
+    stop_all(site);
+    drop(drain);
+    restore(site, &[0, 1, 2]);
+    site.expect_ready();
+    let message = site.expect_waiting("berth volume promote", &[]);
+    site.follow(home, &message, "berth volume promote");
+    finish_moves(site);
+}
+
+/// The database's host is among the lost ones, and returns with its disk.
+fn recover_from_a_lost_majority(site: &mut Site) {
+    let (home, spare) = site.home_and_spare();
+    site.cut_power(home);
+    site.cut_power(spare);
+    for flags in [&["--force-new-cluster"][..], &[]] {
+        site.stop(0);
+        site.resume(0, flags);
+    }
+    site.ok(0, "berth hosts rm --force host1 host2");
+    site.ok(0, "berth access ls");
+    site.expect_waiting("berth join", &[home]);
+    for index in [spare, home] {
+        site.boot(index);
+        rejoin(site, index);
+    }
+}
+
+fn restore_a_stale_backup(site: &mut Site) {
+    (1..3).for_each(|index| site.stop(index));
+    let message = site.fails(0, "docker swarm init --force-new-cluster");
+    site.ok(0, &format!("{} stale", command_in(&message, "berth backup")));
+    fs::rename(site.file("stale"), site.file("backup")).unwrap();
+    site.check();
+    site.stop(0);
+    restore(site, &[0, 1, 2]);
+}
