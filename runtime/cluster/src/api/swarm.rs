@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::node_filters::{MANAGER, role};
-use super::swarm_options::{address_pool, check_host, check_spec, unsupported};
+use super::swarm_options::{address_pool, check_host, check_spec, own_spec, unsupported};
 use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -59,8 +59,7 @@ pub(super) fn warn_about_ignored(joined: &JoinedHost, options: &[&'static str]) 
 fn cluster_document() -> Value {
     json!({
         "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
-        "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
-            "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false } },
+        "Spec": own_spec(),
     })
 }
 

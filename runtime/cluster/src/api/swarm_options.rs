@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_scheduler::network::RANGE_PREFIX_LENGTHS;
 use berth_wire::cluster::Availability;
 use berth_wire::network::{Cidr, NEW_CLUSTER_MODE, NetworkSetting};
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::error::ClusterError;
 use crate::identity::ca::HOST_CERT_VALIDITY;
@@ -40,6 +41,18 @@ const IGNORED: [(&str, &str, u64); 10] = [
     ("/Labels", "Labels", 0),
 ];
 
+/// The settings in effect, which a client sends back with each update.
+pub(super) fn own_spec() -> Value {
+    let nanos = |time: Duration| u64::try_from(time.as_nanos()).ok();
+    json!({
+        "Name": "default", "Labels": {}, "Raft": {}, "TaskDefaults": {},
+        "Orchestration": { "TaskHistoryRetentionLimit": 5 },
+        "Dispatcher": { "HeartbeatPeriod": nanos(LEASE_HEARTBEAT_INTERVAL) },
+        "CAConfig": { "NodeCertExpiry": nanos(HOST_CERT_VALIDITY) },
+        "EncryptionConfig": { "AutoLockManagers": false },
+    })
+}
+
 pub(super) fn unsupported(option: &str, reason: &str) -> ClusterError {
     ClusterError::NotImplemented(format!("{option} is not supported: {reason}"))
 }
@@ -58,7 +71,11 @@ fn is_set(value: &Value) -> bool {
 
 /// Checks a swarm's spec, and returns the names of the options that have no effect.
 pub(super) fn check_spec(spec: &Value) -> Result<Vec<&'static str>, ClusterError> {
-    let get = |path: &str| spec.pointer(path).filter(|value| is_set(value));
+    let own = own_spec();
+    let get = |path: &str| {
+        spec.pointer(path)
+            .filter(|value| is_set(value) && own.pointer(path) != Some(*value))
+    };
     if let Some((_, option, reason)) = REFUSED.iter().find(|(path, ..)| get(path).is_some()) {
         return Err(unsupported(option, reason));
     }
@@ -71,7 +88,7 @@ pub(super) fn check_spec(spec: &Value) -> Result<Vec<&'static str>, ClusterError
         .iter()
         .filter(|(path, _, default)| get(path).is_some_and(|value| *value != *default));
     let mut names: Vec<_> = ignored.map(|(_, name, _)| *name).collect();
-    names.extend(get("/Name").filter(|name| **name != "default").map(|_| "Name"));
+    names.extend(get("/Name").map(|_| "Name"));
     // Only here does 0 differ from no value.
     names.extend((spec["Orchestration"]["TaskHistoryRetentionLimit"] == 0).then_some("--task-history-limit"));
     Ok(names)

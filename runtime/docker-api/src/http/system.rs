@@ -82,6 +82,14 @@ pub(crate) async fn info(api: &Arc<Api>, headers: &HeaderMap) -> ApiResult {
         swarm["LocalNodeState"] = "inactive".into();
     }
     let mut document = serde_json::to_value(info)?;
+    // Docker's client prints only the warnings at the top level.
+    if let Some(warnings) = swarm["Warnings"].as_array().filter(|all| !all.is_empty()) {
+        let mut all = document["Warnings"].as_array().cloned().unwrap_or_default();
+        for warning in warnings {
+            all.push(format!("WARNING: {}", warning.as_str().unwrap_or_default()).into());
+        }
+        document["Warnings"] = all.into();
+    }
     document["Swarm"] = swarm;
     json(StatusCode::OK, &document)
 }
