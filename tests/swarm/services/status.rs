@@ -88,6 +88,9 @@ fn full_disk_is_named_and_hides_no_exit() {
 #[test]
 fn logs_lists_and_restores_name_what_they_skip_or_start() {
     let mut cluster = Fixture::start_berth();
+    for index in [0, 2] {
+        cluster.docker_on(index, "tag app spare").ok();
+    }
     cluster.run_service(
         "web",
         1,
@@ -112,6 +115,7 @@ fn logs_lists_and_restores_name_what_they_skip_or_start() {
     let restored = cluster.hosts().run_berth(0, &restore.split(' ').collect::<Vec<_>>());
     assert_prints(&restored, 0, &["scaled to 0 since the backup: web\n"]);
 
+    crate::expect_reported_running(cluster.hosts(), 0, 2, 1);
     cluster.swarm.hosts().power_off(2);
     let (docker, output) = (
         cluster_docker_cli(cluster.hosts(), 0),
@@ -132,4 +136,6 @@ fn logs_lists_and_restores_name_what_they_skip_or_start() {
         String::from_utf8_lossy(&listed.stderr).contains("incomplete: host2"),
         "{listed:?}"
     );
+    docker.run(&["rmi", "spare"]).assert_fails("do not respond (host2)");
+    assert_prints(&docker.run(&["rmi", "--force", "spare"]), 0, &["Untagged: spare"]);
 }

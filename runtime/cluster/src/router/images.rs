@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::request_head::RequestHead;
-use super::{RESPONSE_TIMEOUT, Route, Router};
+use super::{HostResponses, RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::images::familiar_name;
 use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
@@ -50,6 +50,28 @@ pub(super) fn resolved_image(name: &str, image: ImageInspect) -> Image {
         digest: image.repo_digests.into_iter().next().unwrap_or_default(),
         architecture: image.architecture,
     }
+}
+
+/// Fails if a host that has reported the image is silent, since the image would return with that host.
+fn require_holders_respond(state: &State, image: &str, responses: &HostResponses) -> Result<(), ClusterError> {
+    let name = familiar_name(image);
+    let is_same_id = |id: &str| id.trim_start_matches("sha256:") == image.trim_start_matches("sha256:");
+    let silent = state.hosts.values().filter(|host| {
+        let status = state.status.get(&host.id);
+        let mut reported = status.into_iter().flat_map(|status| &status.inventory.images);
+        !responses
+            .iter()
+            .any(|(other, response)| other.id == host.id && response.is_ok())
+            && reported.any(|(id, names)| is_same_id(id) || names.contains(&name))
+    });
+    let silent: Vec<&str> = silent.map(|host| host.name.as_str()).collect();
+    if silent.is_empty() {
+        return Ok(());
+    }
+    Err(ClusterError::unavailable(format!(
+        "image {image:?} is on hosts that do not respond ({}): rmi --force removes it from the others",
+        silent.join(", ")
+    )))
 }
 
 /// The normalized repository name, without the tag.
@@ -115,6 +137,9 @@ impl Router {
         let responses = self
             .query_hosts(&image_path(&image, "json"), is_selected, RESPONSE_TIMEOUT)
             .await;
+        if !head.flag("force") {
+            require_holders_respond(&view, &image, &responses)?;
+        }
         let mut holders: Vec<_> = responses
             .into_iter()
             .filter_map(|(host, response)| {
