@@ -49,6 +49,9 @@ fn swarm_options_take_effect_or_are_named() {
     assert_refused("swarm init", &["--force-new-cluster"]);
     assert_refused("swarm ca -d", &["--rotate"]);
     assert_prints(&docker("swarm ca"), 0, &["BEGIN CERTIFICATE"]);
+    let created =
+        docker("service create -d --no-resolve-image --replicas 0 --log-driver local --log-opt compress=true app");
+    assert_prints(&created, 0, &["compress has no effect"]);
     docker("swarm unlock-key").assert_fails("no unlock key");
     docker("swarm update --task-history-limit 0 --autolock=false").ok();
     docker("swarm join-token --rotate worker").ok();
@@ -94,7 +97,7 @@ fn logs_lists_and_restores_name_what_they_skip_or_start() {
     cluster.run_service(
         "web",
         1,
-        &format!("--constraint node.hostname==host2 --log-opt max-size=1.5MiB {IDLE}"),
+        &format!("--constraint node.hostname==host2 --log-driver local --log-opt max-size=1.5MiB {IDLE}"),
     );
     cluster
         .create(

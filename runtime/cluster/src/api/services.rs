@@ -231,11 +231,22 @@ async fn deploy_spec(
     let view = joined.store.snapshot();
     Ok([
         images.warnings,
+        ignored_log_options(&request.spec),
         binds,
         writer_warnings(&view, id),
         ambiguous_names(&view, id),
     ]
     .concat())
+}
+
+/// Warns about the log options that engines accept without acting on them.
+fn ignored_log_options(spec: &Value) -> Vec<String> {
+    let options = &spec["TaskTemplate"]["LogDriver"]["Options"];
+    let is_set = |name: &&str| !matches!(options[*name].as_str(), None | Some("false" | "0" | "blocking"));
+    let ignored = ["compress", "mode", "max-buffer-size"].into_iter().filter(is_set);
+    ignored
+        .map(|name| format!("the log option {name} has no effect in Berth"))
+        .collect()
 }
 
 /// A spec as the client sent it.
