@@ -142,3 +142,16 @@ fn logs_lists_and_restores_name_what_they_skip_or_start() {
     docker.run(&["rmi", "spare"]).assert_fails("do not respond (host2)");
     assert_prints(&docker.run(&["rmi", "--force", "spare"]), 0, &["Untagged: spare"]);
 }
+
+#[test]
+fn slow_stop_during_a_drain_does_not_blame_the_store() {
+    let hosts = crate::start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
+    // The process ignores its stop signal for longer than a command waits for the store.
+    let run = "run -d --name web --restart unless-stopped --stop-timeout 9 app sleep 10000";
+    crate::schedule_only_on(&hosts, 1, || run_line(&docker, run)).ok();
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    crate::expect_berth_why_contains(&hosts, 0, "web", "which was drained");
+    let stopped = docker.run(&["stop", "web"]);
+    assert!(stopped.code == 0 || stopped.stderr.contains("is moving"), "{stopped:?}");
+}
