@@ -111,7 +111,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
             let client = engine_client(global)?;
             let abandon = async |name: &str| {
                 let body = serde_json::json!({ "name": name });
-                client.post_value("/berth/abandoned-volumes", &body).await.map(drop)
+                client.post_value("/berth/abandonments", &body).await.map(drop)
             };
             for_each_name(global, &names, "abandoned", abandon).await
         }

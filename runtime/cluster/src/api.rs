@@ -76,7 +76,7 @@ impl Api {
             .route("/berth/network", get(network::report).post(network::change_setting))
             .route("/berth/network/local", get(network::local_report))
             .route("/berth/network/path", get(network::path))
-            .route("/berth/abandoned-volumes", post(lost_volumes::abandon))
+            .route("/berth/abandonments", post(lost_volumes::abandon))
             .route("/berth/owned/{host}", get(ownership::inspect))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))

@@ -28,7 +28,7 @@ const DENIED: &str = "
     /containers/*/archive /containers/*/export /containers/*/exec
     /images/search /images/prune /images/create /images/load /images/get /images/* /images/*/get /images/*/tag
     /images/*/push /networks/*/connect /networks/*/disconnect
-    /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey /berth/abandoned-volumes
+    /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey /berth/abandonments
     /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/check-create
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*

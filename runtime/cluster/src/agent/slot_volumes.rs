@@ -6,6 +6,7 @@ use berth_scheduler::State;
 use berth_scheduler::services::Task;
 use berth_scheduler::services::constraints::task_volumes;
 use berth_scheduler::volumes::orders::forget_removed_volume;
+use berth_scheduler::volumes::original_name;
 use berth_wire::docker::EventMessage;
 use tokio::time::sleep;
 
@@ -41,10 +42,17 @@ pub(super) fn forget_if_removed(agent: &Arc<AgentState>, event: &EventMessage) {
             let Some(transaction) = forget_removed_volume(&agent.store.snapshot(), &agent.identity.id, &name) else {
                 return;
             };
-            if agent.store.write(&transaction).await == CommitOutcome::Applied {
+            if may_be_set_aside(&agent, &name).await || agent.store.write(&transaction).await == CommitOutcome::Applied
+            {
                 return;
             }
             sleep(RETRY_INTERVAL).await;
         }
     });
+}
+
+/// The engine also reports a volume as destroyed when it becomes an old copy.
+async fn may_be_set_aside(agent: &AgentState, name: &str) -> bool {
+    let names = agent.engines.local().volume_names().await.ok();
+    names.is_none_or(|names| names.iter().any(|other| original_name(other) == Some(name)))
 }
