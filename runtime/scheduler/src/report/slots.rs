@@ -10,7 +10,7 @@ use berth_wire::reasons::{Failover, Pin, Stay, Wait};
 
 use crate::model::{State, Stored};
 use crate::services::constraints::copies::SlotCopies;
-use crate::services::constraints::restart::{exit_reason, has_given_up, run_time_ms};
+use crate::services::constraints::restart::{exit_reason, has_given_up, is_excused, run_time_ms};
 use crate::services::constraints::{SlotId, awaited_move, meets_constraints, sort_by_slot, task_volumes};
 use crate::services::jobs::cron_of;
 use crate::services::waiting::{bound_volume, wait_reason};
@@ -278,10 +278,15 @@ impl<'a> SlotView<'a> {
         if newest.is_serving() || newest.task.is_retired() {
             return None;
         }
+        // A drain must not give up while the slot is about to try another host.
+        let last_failed = self.tasks.iter().copied().rfind(|one| exit_reason(*one).is_some());
+        if newest.task.is_planned && last_failed.is_some_and(is_excused) {
+            return None;
+        }
         if newest.task.failures == 0 {
             return exit_reason(newest);
         }
-        let last = self.tasks.iter().rev().copied().find_map(exit_reason);
+        let last = last_failed.and_then(exit_reason);
         Some(last.unwrap_or("its last task has ended"))
     }
 

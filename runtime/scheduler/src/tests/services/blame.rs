@@ -89,3 +89,18 @@ fn stop_by_a_client_is_neither_a_success_nor_a_failure() {
         assert_eq!((web.status().phase, web.images()), (Phase::Completed, vec!["v2"]));
     }
 }
+
+#[test]
+fn drain_reports_an_obstacle_only_after_other_hosts_were_tried() {
+    let mut web = without_restarts();
+    web.update(|spec| spec.settings.update.starts_first = true);
+    web.is_slow = |step| matches!(step, TaskStep::Start);
+    web.drain("a");
+    for is_stuck in [false, false, true] {
+        fail_starts(&mut web);
+        assert_eq!(
+            explain_slots(&web.cluster.state)[0].waits.contains("no space"),
+            is_stuck
+        );
+    }
+}
