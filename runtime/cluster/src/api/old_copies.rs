@@ -30,7 +30,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
         .route("/berth/copies/{name}/promote", post(promote))
         .route("/berth/copies/{name}/steps", post(serve_step))
-        .route("/berth/copies/{name}/check-create", get(check_create))
+        .route("/berth/copies/{name}/creatable", get(check_create))
 }
 
 /// What one host does with one of its volumes.

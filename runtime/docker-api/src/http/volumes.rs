@@ -31,7 +31,7 @@ pub(crate) async fn create(api: &Arc<Api>, request: Request<Body>) -> ApiResult 
     let volumes = api.engine.volumes();
     // A replica that waits for a lost volume would take the new, empty one for it.
     if let Some(hosts) = api.hosts.as_ref().filter(|_| volumes.has_moved(&request.name)) {
-        let path = ["berth", "copies", request.name.as_str(), "check-create"];
+        let path = ["berth", "copies", request.name.as_str(), "creatable"];
         let response = hosts.handle(&path, Request::default()).await;
         if let Some(error) = response.filter(|response| !response.status().is_success()) {
             return Ok(error);

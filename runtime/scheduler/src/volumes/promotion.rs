@@ -107,9 +107,9 @@ pub fn plan_promotion(
 /// 409 if a replica waits for the volume, and would start before anything is copied into it.
 pub fn check_not_awaited(state: &State, volume: &str, host: &str) -> Result<(), ServiceError> {
     let users = users_of(state, &BTreeSet::from([volume.to_owned()]), host);
-    let waiting = users.iter().find(|(service, task)| {
-        service.current.settings.replicas != Some(0) && !task.id.is_empty() && !state.is_host_ready(&task.host)
-    });
+    let waiting = users
+        .iter()
+        .find(|(service, task)| service.current.settings.replicas != Some(0) && !state.is_host_ready(&task.host));
     let Some((service, _)) = waiting else {
         return Ok(());
     };
