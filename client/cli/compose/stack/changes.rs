@@ -29,6 +29,8 @@ pub(super) struct Change {
     pub(super) hosts: Vec<String>,
     /// Why the other slots would get none.
     pub(super) problems: Vec<String>,
+    /// Why the image may not be the newest. A deploy reports this again.
+    warnings: Vec<String>,
 }
 
 struct Planner {
@@ -105,6 +107,11 @@ impl Planner {
             },
             Err(error) => return Err(error.into()),
         };
+        if let Some(stored) = stored.as_ref().filter(|_| change.action == DeployAction::None) {
+            for warning in &change.warnings {
+                print_diagnostic(&format!("warning: service {}: {warning}", stored.compose_name()));
+            }
+        }
         anyhow::ensure!(
             stored.is_some() || change.action == DeployAction::Create,
             "another project or client has created a service named {}",

@@ -189,7 +189,11 @@ async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body
         Some(service) => commands::update_service(&view, &id, service.generation, &deploy)?,
         None => commands::create_service(&view, &id, &deploy)?,
     };
-    json_response(&plan_deploy(&view, &id, &transaction, query.hosts.0)?)
+    let mut plan = plan_deploy(&view, &id, &transaction, query.hosts.0)?;
+    if !images.warnings.is_empty() {
+        plan["warnings"] = json!(images.warnings);
+    }
+    json_response(&plan)
 }
 
 async fn remove(InCluster(joined): InCluster, Path(reference): Path<String>) -> Result<(), ClusterError> {
