@@ -414,7 +414,7 @@ impl Cluster {
             Arc::clone(&joined.store),
             Arc::clone(&joined.transport),
         ));
-        agents.spawn(Arc::clone(&joined.network).run());
+        agents.spawn(Arc::clone(&joined.network).run(Arc::clone(&joined.agent), Arc::clone(&joined.transport)));
         agents.spawn(agent::tasks::endpoints::expire_held_addresses(Arc::clone(
             &joined.agent,
         )));

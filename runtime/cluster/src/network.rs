@@ -13,6 +13,7 @@ mod apply;
 mod commands;
 pub(crate) mod local;
 pub(crate) mod path;
+pub(crate) mod peer_endpoints;
 mod probes;
 mod publish;
 pub(crate) mod report;
@@ -29,9 +30,12 @@ use berth_wire::prometheus::Page;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::agent::AgentState;
 use crate::identity::Identity;
 use crate::state::ClusterStore;
+use crate::transport::tls::PeerTransport;
 use local::LocalNetwork;
+use peer_endpoints::{Withdrawals, saved_withdrawals};
 use probes::PeerHealth;
 
 /// Delay before a failed step is repeated.
@@ -58,6 +62,8 @@ pub(crate) struct NetworkAgent {
     store: Arc<ClusterStore>,
     local: Arc<LocalNetwork>,
     endpoints: watch::Receiver<OwnEndpoints>,
+    /// What peers have reported. Empty while the view is current.
+    withdrawals: watch::Sender<Withdrawals>,
     /// Counts the requests for a pass of the apply loop.
     requests: watch::Sender<u64>,
     applied: watch::Sender<Applied>,
@@ -93,6 +99,7 @@ impl NetworkAgent {
             store,
             local,
             endpoints,
+            withdrawals: watch::Sender::default(),
             requests: watch::Sender::default(),
             applied: watch::Sender::default(),
             health: watch::Sender::default(),
@@ -104,15 +111,19 @@ impl NetworkAgent {
 
     /// Runs the loops until the task is aborted. Waits for the engine first: until it has reported all
     /// attachments, their claims would look orphaned.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, agent: Arc<AgentState>, transport: Arc<PeerTransport>) {
         let Ok(engine) = self.local.wait_for_engine(Duration::MAX).await else {
             return;
         };
+        if let Some(saved) = self.local.current() {
+            self.withdrawals.send_replace(saved_withdrawals(&saved));
+        }
         tokio::join!(
             self.apply_changes(),
             self.publish_tunnel(&*engine),
             self.publish_claims(),
             self.probe_peers(),
+            self.poll_peer_endpoints(&agent, &transport),
         );
     }
 

@@ -129,3 +129,38 @@ fn outdated_host_reaches_no_other_service_and_a_shutdown_is_announced() {
     });
     expect_only(&cluster, 0, SERVICES[1]);
 }
+
+#[test]
+fn hosts_without_quorum_learn_of_failed_tasks_from_each_other() {
+    let mut cluster = Fixture::start_berth();
+    let check = "--health-cmd 'test ! -e /sick' --health-interval 1s --health-retries 1";
+    let flags = "--mode global --constraint node.hostname!=host0 -p 8081:80";
+    cluster.swarm.build_app("one", "one");
+    let tasks = cluster.run_service("one", 2, &format!("{flags} {check} one"));
+    let on = |index: u8| tasks.iter().find(|task| task.host == Some(index)).unwrap();
+    std::fs::write(on(2).path("/www/index.html"), "two").unwrap();
+    let expect_pages = |cluster: &Fixture, expected: &[&str]| {
+        for index in [1, 2] {
+            let pages = || {
+                let mut pages: Vec<String> = (0..20).map(|_| cluster.fetch(index, 8081)).collect();
+                pages.sort();
+                pages.dedup();
+                pages.join(" ")
+            };
+            expect_eq(pages, expected.join(" "));
+        }
+    };
+    expect_pages(&cluster, &["one", "two"]);
+
+    // Then host1 has an outdated view, and host2 has none.
+    cluster.swarm.power_off(0);
+    crate::run_shell_on_host(cluster.hosts(), 1, crate::BLOCK_PEER_PORT_SCRIPT);
+    assert!(cluster.swarm.hosts().process(2).stop().success());
+    cluster.swarm.hosts().start_host(2, "host2");
+    for (sick, page) in [(2, "one"), (1, "two")] {
+        std::fs::write(on(sick).path("/sick"), "").unwrap();
+        expect_pages(&cluster, &[page]);
+        std::fs::remove_file(on(sick).path("/sick")).unwrap();
+        expect_pages(&cluster, &["one", "two"]);
+    }
+}

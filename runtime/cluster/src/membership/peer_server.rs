@@ -38,6 +38,7 @@ use crate::membership::join::{
     ROTATE_PATH,
 };
 use crate::membership::rotation::Rotation;
+use crate::network::peer_endpoints::WITHDRAWN_PATH;
 use crate::secrets::{KeyRing, SECRET_KEYS_PATH};
 use crate::state::ClusterStore;
 use crate::transport::client_frame;
@@ -179,6 +180,11 @@ impl PeerServer {
         } else {
             Err(unknown_host_error())
         }
+    }
+
+    /// For requests that must work without quorum: until the state is loaded, a valid certificate is enough.
+    async fn may_be_host(&self, host: &str) -> Result<bool, ClusterError> {
+        Ok(!self.store.snapshot().is_synced || self.store.has_host(host).await?)
     }
 
     async fn forward_to_engine(&self, caller: &mut TlsStream<TcpStream>, host: &str) -> io::Result<()> {
@@ -345,13 +351,15 @@ impl PeerServer {
             }
             // Accept a member's address announcement even before the cluster state is loaded, because this
             // host may need that address to reach the store at all.
-            (ANNOUNCE_MEMBER_PATH, Some((host, true)))
-                if !self.store.snapshot().is_synced || self.store.has_host(host).await? =>
-            {
+            (ANNOUNCE_MEMBER_PATH, Some((host, true))) if self.may_be_host(host).await? => {
                 self.upstreams
                     .announced
                     .send_replace(Some((host.clone(), read_json(request).await?)));
                 encode_json(&())
+            }
+            (WITHDRAWN_PATH, Some((host, true))) if self.may_be_host(host).await? => {
+                read_json::<()>(request).await?;
+                encode_json(&self.agent.tasks.endpoints.withdrawn())
             }
             (ROTATE_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let (rotation, step) = (Arc::clone(&self.rotation), read_json(request).await?);

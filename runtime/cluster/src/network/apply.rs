@@ -10,6 +10,7 @@ use berth_wire::network::{HostNetwork, Mode, Reach};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::peer_endpoints::Withdrawals;
 use super::{Applied, NetworkAgent, RETRY_INTERVAL};
 use crate::error::ClusterError;
 use crate::state::view::{QuorumView, View};
@@ -32,10 +33,15 @@ impl LastPass {
 }
 
 /// Adds what a host knows without the store.
-fn add_observations(network: &mut HostNetwork, silent: BTreeSet<u8>, mut withdrawn: BTreeSet<Ipv4Addr>) {
-    // A task of another host may have such an overlay address by now.
-    withdrawn.retain(|address| network.task_hosts.get(address) == Some(&network.number));
-    (network.liveness.silent, network.liveness.withdrawn) = (silent, withdrawn);
+fn add_observations(network: &mut HostNetwork, silent: BTreeSet<u8>, own: BTreeSet<Ipv4Addr>, mut all: Withdrawals) {
+    all.insert(network.number, own);
+    network.liveness.silent = silent;
+    network.liveness.withdrawn.clear();
+    for (host, mut withdrawn) in all {
+        // A task of another host may have such an overlay address by now.
+        withdrawn.retain(|address| network.task_hosts.get(address) == Some(&host));
+        network.liveness.withdrawn.extend(withdrawn);
+    }
 }
 
 impl NetworkAgent {
@@ -43,12 +49,14 @@ impl NetworkAgent {
         let (mut views, mut claims) = (self.store.view.clone(), self.local.claims.subscribe());
         let (mut health, mut requests) = (self.health.subscribe(), self.requests.subscribe());
         let (mut last, mut endpoints) = (LastPass::default(), self.endpoints.clone());
+        let mut withdrawals = self.withdrawals.subscribe();
         loop {
             let request = *requests.borrow_and_update();
             let view = Arc::clone(&views.borrow_and_update());
             claims.mark_unchanged();
             health.mark_unchanged();
             endpoints.mark_unchanged();
+            withdrawals.mark_unchanged();
             let error = self.apply_view(view, &mut last).await.err();
             if let Some(reason) = error.as_ref().filter(|_| error != last.error) {
                 tracing::warn!(%reason, "cannot apply the cluster network; will retry");
@@ -61,6 +69,7 @@ impl NetworkAgent {
                 _ = claims.changed() => {}
                 _ = health.changed() => {}
                 Ok(()) = endpoints.changed() => {}
+                _ = withdrawals.changed() => {}
                 _ = requests.changed() => {}
                 () = sleep(RETRY_INTERVAL), if last.error.is_some() => {}
             }
@@ -104,14 +113,15 @@ impl NetworkAgent {
             .unwrap_or_default()
     }
 
-    /// Before the first view, the saved network follows this host's own probes and containers.
+    /// Before the first view, the saved network follows this host's own probes and containers, and peers' reports.
     async fn apply_saved(&self, view: &View, last: &LastPass) -> Result<(), ClusterError> {
         let Some(current) = self.local.current() else {
             return Ok(());
         };
         let (mut network, health) = (HostNetwork::clone(&current), self.peer_health(view));
         network.liveness.down = health.down;
-        add_observations(&mut network, health.silent, self.withdrawn_endpoints());
+        let of_peers = self.withdrawals.borrow().clone();
+        add_observations(&mut network, health.silent, self.withdrawn_endpoints(), of_peers);
         if network.liveness == current.liveness && last.error.is_none() {
             return Ok(());
         }
@@ -125,10 +135,10 @@ impl NetworkAgent {
             self.local.current(),
         );
         let outside = view.network.active_range().map(Reach::outside);
-        let withdrawn = self.withdrawn_endpoints();
+        let (withdrawn, of_peers) = (self.withdrawn_endpoints(), self.withdrawals.borrow().clone());
         let compute = move |tables: &mut AddressTables| {
             let mut network = tables.desired(&view, &own.id, &attachments, &health.down, health.device_mtu)?;
-            add_observations(&mut network, health.silent, withdrawn);
+            add_observations(&mut network, health.silent, withdrawn, of_peers);
             // A NAT may forward the advertised port to another one.
             network.endpoint.set_port(own.listen.port());
             if let Some(current) = &current {

@@ -1,5 +1,6 @@
 //! Keeps the [`OwnEndpoints`] of this host current and on disk.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use tokio::time::sleep;
 use super::records::write_document;
 use crate::agent::AgentState;
 use crate::identity::local_host::ClusterDir;
+use crate::state::view::View;
 
 const DOCUMENT: &str = "held-addresses";
 
@@ -44,6 +46,10 @@ impl EndpointRecords {
         self.current.borrow().holders.clone()
     }
 
+    pub(crate) fn withdrawn(&self) -> Option<BTreeSet<Ipv4Addr>> {
+        self.current.borrow().withdrawn.clone()
+    }
+
     /// Call this before the tasks are reported. A failed write is repeated by the next call.
     pub(super) async fn observe(&self, state: &State, local: &LocalTasks) {
         self.current.send_if_modified(|own| own.observe(state, local));
@@ -59,12 +65,20 @@ impl EndpointRecords {
     }
 }
 
+impl AgentState {
+    /// The view, unless it may be outdated because this host does not renew its lease.
+    pub(crate) fn current_view(&self) -> Option<Arc<View>> {
+        let view = self.store.snapshot();
+        (view.is_synced && self.fencing.rules_out_failover(&view)).then_some(view)
+    }
+}
+
 /// Releases held addresses until the host leaves or the daemon exits.
 pub(crate) async fn expire_held_addresses(agent: Arc<AgentState>) {
     loop {
         sleep(EXPIRY_INTERVAL).await;
-        let view = agent.store.snapshot();
-        let state = (view.is_synced && agent.fencing.rules_out_failover(&view)).then_some(&view.state);
+        let view = agent.current_view();
+        let state = view.as_ref().map(|view| &view.state);
         let local = agent.tasks.records.lock();
         agent.tasks.endpoints.current.send_if_modified(|own| {
             own.expire(state, &local);
