@@ -1,4 +1,4 @@
-//! The owners of services' names, and the names of single replicas.
+//! The owners of names that no claim states, and the names of single replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -7,9 +7,9 @@ use berth_wire::network::Overlay;
 use berth_wire::network::owner::{NameOwner, ambiguity_warning, project_of};
 
 use super::address_tables::ServiceNames;
-use crate::model::State;
 use crate::model::services::task_names::{SLOT_PLACEHOLDER, alias_pattern, expand_alias, slot_name};
 use crate::model::services::{Service, TaskRef};
+use crate::model::{Feature, State};
 
 /// A service in one of its overlays.
 struct Attached<'a> {
@@ -51,7 +51,34 @@ pub(super) fn with_owners_and_replicas(state: &State, mut table: ServiceNames) -
         attached.add_replicas(state, &addresses, &mut table);
         attached.add_owners(&addresses, &mut table);
     }
+    add_owners_for_older_hosts(state, &mut table);
     table
+}
+
+/// The claims of an older host have no owner keys, so the labels in its status give the projects.
+fn add_owners_for_older_hosts(state: &State, table: &mut ServiceNames) {
+    // Owner keys came with the same version as this feature.
+    let older = Feature::SlotVolumes.hosts_without(state);
+    let older: BTreeSet<&str> = older.map(|host| host.id.as_str()).collect();
+    if older.is_empty() {
+        return;
+    }
+    let containers = older.iter().flat_map(|host| state.containers_listed_on(host));
+    let projects: BTreeMap<&str, &str> = containers
+        .filter_map(|container| Some((container.id.as_str(), project_of(&container.labels)?)))
+        .collect();
+    for (address, claim) in state
+        .network
+        .claims
+        .iter()
+        .filter(|(_, claim)| older.contains(claim.host.as_str()))
+    {
+        let of_overlay = || project_of(&state.network.overlays.get(&claim.network)?.value.labels);
+        if let Some(project) = projects.get(claim.container.as_str()).copied().or_else(of_overlay) {
+            let keys = claim.names.iter().map(|name| NameOwner::Project(project).key(name));
+            table.modify(*address, |all| all.extend(keys.map(|key| (claim.network.clone(), key))));
+        }
+    }
 }
 
 /// A warning for each name of the service `id` that another project has in the same overlay.

@@ -4,6 +4,7 @@ mod addresses;
 mod held;
 mod incremental;
 mod liveness;
+mod owners;
 mod paths;
 mod probes;
 
