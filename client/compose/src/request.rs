@@ -186,13 +186,16 @@ impl Project {
         request
     }
 
+    /// Whether other projects can be expected in the network with this key.
+    pub(crate) fn is_shared_network(&self, key: &str) -> bool {
+        let network = self.networks.get(key);
+        network.is_some_and(|network| network.create.name != format!("{}_{key}", self.name))
+    }
+
     /// The other services in those of a service's networks that are not private to the project.
     fn neighbours(&self, service: &Service) -> Vec<&str> {
-        let is_shared = |key: &String| {
-            let network = self.networks.get(key);
-            service.networks.iter().any(|(own, _)| own == key)
-                && network.is_some_and(|network| network.create.name != format!("{}_{key}", self.name))
-        };
+        let is_shared =
+            |key: &String| service.networks.iter().any(|(own, _)| own == key) && self.is_shared_network(key);
         let others = self.services.values().filter(|other| other.name != service.name);
         let neighbours = others.filter(|other| other.networks.iter().any(|(key, _)| is_shared(key)));
         neighbours.map(|other| other.name.as_str()).collect()

@@ -6,6 +6,7 @@
 mod container;
 mod deploy;
 mod kind;
+mod neighbours;
 mod networks;
 mod rollout;
 mod spec;

@@ -10,7 +10,7 @@ use crate::network::sockets::Namespace;
 const FILE: &str = r#"
 version: "3.8"
 services:
-  web: {image: app, command: sleep 10000, stop_signal: SIGKILL, networks: [default, a-proxy]}
+  web: {image: "app:latest", command: sleep 10000, stop_signal: SIGKILL, networks: [default, a-proxy]}
   api:
     image: app
     command: sh -c 'mkdir -p /www; echo PROJECT > /www/index.html; exec httpd -f -h /www'
@@ -47,6 +47,7 @@ fn projects_in_a_shared_network_keep_their_names() {
     cluster.expect_running("swarm_web", 1);
     let [stack, plain] = ["stack", "plain"].map(|name| Project::new(cluster.hosts(), name, &file(name, "dnsrr")));
     let warning = r#"name "api" in network "a-proxy" is also used by"#;
+    assert_names_are_kept_for_absent_services(&cluster, &stack);
     assert_prints(&stack.compose("up -d"), 0, &[warning]);
     assert_prints(&plain.compose("up -d --no-stack"), 0, &[warning]);
 
@@ -80,6 +81,46 @@ fn projects_in_a_shared_network_keep_their_names() {
     expect_eq(|| clients[0].resolve("api"), virtual_address.as_slice());
     drop(clients);
     assert_owners_survive_a_reboot(&mut cluster, virtual_address[0]);
+}
+
+/// The stack has never had `api`, and another one serves that name.
+fn assert_names_are_kept_for_absent_services(cluster: &Fixture, stack: &Project) {
+    stack.compose("up -d web").ok();
+    let (tasks, client) = (
+        cluster.expect_running("stack_web", 1),
+        namespace(cluster, "stack-web-1"),
+    );
+    let foreign = expect_that(|| client.resolve("swarm_api"), |found| found.len() == 1);
+    assert!(client.resolve("api").is_empty() && client.resolve("tasks.api").is_empty());
+
+    // A service of an older version has no label, and gets it with its next change.
+    cluster
+        .update("stack_web", "-d --label-rm berth.compose.neighbours")
+        .ok();
+    expect_eq(|| client.resolve("api"), foreign.as_slice());
+    stack.compose("up -d web").ok();
+    assert_prints(&stack.compose("up -d web"), 0, &["Service stack_web Unchanged"]);
+    assert_eq!(client.resolve("api"), foreign);
+
+    // A name that has left the file is free again.
+    cluster
+        .update("stack_web", "-d --label-add berth.compose.neighbours=a-proxy/swarm_api")
+        .ok();
+    expect_that(|| client.resolve("swarm_api"), Vec::is_empty);
+    stack.compose("up -d web").ok();
+    expect_eq(|| client.resolve("swarm_api"), foreign.as_slice());
+    assert!(client.resolve("api").is_empty());
+
+    cluster
+        .update(
+            "stack_web",
+            "-d --label-rm berth.compose.neighbours --label-add changed=1",
+        )
+        .ok();
+    expect_eq(|| client.resolve("api"), foreign.as_slice());
+    stack.compose("up -d web").ok();
+    expect_that(|| client.resolve("api"), Vec::is_empty);
+    cluster.expect_kept("stack_web", &tasks);
 }
 
 /// Without quorum, a client of the project `stack` finds the other stack's address only by its full name.

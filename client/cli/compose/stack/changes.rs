@@ -117,7 +117,7 @@ impl Planner {
             "another project or client has created a service named {}",
             service.spec["Name"]
         );
-        service.target.action = change.action;
+        service.set_action(change.action);
         let is_well = stored.as_ref().is_some_and(StackService::is_well);
         if change.action != DeployAction::None || service.target.is_forced || !is_well {
             for volume in &service.volumes {

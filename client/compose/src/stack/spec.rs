@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::service::{EndpointSpec, PortConfig, ServiceSpec};
 use berth_wire::docker::{CreateRequest, ImageConfig, ImageInspect};
-use berth_wire::labels::VOLUMES_LABEL;
+use berth_wire::labels::{NEIGHBOURS_LABEL, VOLUMES_LABEL};
 use serde_json::{Value, json};
 
 use super::container::task_template;
 use super::deploy::Deployment;
+use super::neighbours;
 use super::networks::{attachments, take_ports};
-use super::rollout::Target;
+use super::rollout::{DeployAction, Target};
 use super::status::StackStatus;
 use super::storage::{VolumeGroup, check_volume_options, mounts, named_volumes, needs_project_host, reads_files_of};
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Volume};
@@ -46,6 +47,17 @@ pub struct ServicePlan {
     pub spec: Value,
     /// Its named volumes.
     pub volumes: Vec<Volume>,
+    neighbours: String,
+}
+
+impl ServicePlan {
+    /// Records what the spec would change. A service that is updated anyway also gets its current neighbours.
+    pub fn set_action(&mut self, action: DeployAction) {
+        self.target.action = action;
+        if (action == DeployAction::Update || self.target.is_forced) && !self.neighbours.is_empty() {
+            self.spec["Labels"][NEIGHBOURS_LABEL] = json!(self.neighbours);
+        }
+    }
 }
 
 struct Translator<'a> {
@@ -146,6 +158,7 @@ impl Project {
                     ..Target::default()
                 },
                 spec: json!(spec),
+                neighbours: neighbours::wanted(project, service),
                 volumes: named_volumes(project, service).into_iter().cloned().collect(),
             });
             ports.extend(spec.endpoint_spec.ports.into_iter().map(|port| (&service.name, port)));
@@ -315,6 +328,10 @@ impl Translator<'_> {
         labels.extend(names::stack_labels(&self.project.name));
         labels.insert(names::SERVICE_LABEL.to_owned(), service.name.clone());
         labels.insert(names::DEPENDS_ON_LABEL.to_owned(), service.depends_on_label());
+        let neighbours = neighbours::planned(self.project, service, self.status.service(&service.name));
+        if !neighbours.is_empty() {
+            labels.insert(NEIGHBOURS_LABEL.to_owned(), neighbours);
+        }
         if !group.volumes.is_empty() {
             let volumes = Vec::from_iter(group.volumes.iter().copied()).join(",");
             labels.entry(VOLUMES_LABEL.to_owned()).or_insert(volumes);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use berth_wire::labels::NEIGHBOURS_LABEL;
 use berth_wire::network::Overlay;
 use berth_wire::network::owner::{NameOwner, ambiguity_warning, project_of};
 
@@ -148,7 +149,18 @@ impl Attached<'_> {
             for address in addresses.iter().chain([&self.overlay.gateway]) {
                 add(NameOwner::Project(project), *address);
             }
+            let keys = self.neighbours().map(|name| NameOwner::Project(project).key(name));
+            self.add(table, self.overlay.gateway, keys);
         }
+    }
+
+    /// The names that the project's files give to other services in the overlay, which may not exist at the moment.
+    fn neighbours(&self) -> impl Iterator<Item = &str> {
+        let label = self.service.current.spec.labels.get(NEIGHBOURS_LABEL);
+        label.into_iter().flat_map(|list| list.split(',')).filter_map(|entry| {
+            let (network, name) = entry.split_once('/')?;
+            (network == self.overlay.name || network == self.overlay.id).then_some(name)
+        })
     }
 
     /// A slot's names lead to the task that serves, or else to the newest that runs: peers need each other to
