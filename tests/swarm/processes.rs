@@ -1,4 +1,4 @@
-//! Finds the container processes that actually run on the hosts, through `/proc` and independently of Berth.
+//! Finds the container processes that actually run on the hosts, through the kernel and independently of Berth.
 
 use std::fs;
 
@@ -14,33 +14,37 @@ pub(crate) struct SleepProcess {
     pub(crate) marker: u32,
 }
 
-/// Returns `/PARENT_CGROUP/` for each of the first `count` hosts, to identify a process's host from its cgroup path.
+/// Returns `/PARENT_CGROUP/` for each of the first `count` hosts, below which its containers' cgroups are.
 pub(crate) fn host_cgroup_patterns(hosts: &Hosts, count: u8) -> Vec<String> {
     (0..count)
         .map(|host_index| format!("/{}/", hosts.cgroup(host_index)))
         .collect()
 }
 
+/// The processes in the children of a host's cgroup, with cgroup v1 or v2.
+fn processes_below(cgroup: &str) -> Vec<i32> {
+    let parents = ["pids", "."].map(|hierarchy| fs::read_dir(format!("/sys/fs/cgroup/{hierarchy}{cgroup}")));
+    let children = parents.into_iter().flatten().flatten().flatten();
+    let lists: String = children
+        .filter_map(|child| fs::read_to_string(child.path().join("cgroup.procs")).ok())
+        .collect();
+    lists.lines().map(|pid| pid.parse().unwrap()).collect()
+}
+
+/// Sorted by PID.
 pub(crate) fn sleep_processes(cgroups: &[String]) -> Vec<SleepProcess> {
-    let sleeper = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let command = fs::read_to_string(entry.path().join("cmdline")).ok()?;
-        let marker = command
-            .strip_prefix("sleep\0")?
-            .trim_end_matches('\0')
-            .rsplit('\0')
-            .next()?
-            .parse()
-            .ok()?;
-        let cgroup = fs::read_to_string(entry.path().join("cgroup")).ok()?;
-        let host = cgroups.iter().position(|name| cgroup.contains(name))?;
-        Some(SleepProcess {
-            pid,
-            host: u8::try_from(host).ok()?,
-            marker,
-        })
+    let sleeper = |host: u8, pid: i32| {
+        let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+        let mut arguments = command.strip_prefix("sleep\0")?.trim_end_matches('\0').rsplit('\0');
+        let marker = arguments.next()?.parse().ok()?;
+        Some(SleepProcess { pid, host, marker })
     };
-    fs::read_dir("/proc").unwrap().flatten().filter_map(sleeper).collect()
+    let mut processes = Vec::new();
+    for (host, cgroup) in (0..).zip(cgroups) {
+        processes.extend(processes_below(cgroup).into_iter().filter_map(|pid| sleeper(host, pid)));
+    }
+    processes.sort_by_key(|process| process.pid);
+    processes
 }
 
 impl SleepProcess {
