@@ -405,6 +405,7 @@ impl Router {
             .iter()
             .filter(|host| nodes.iter().any(|node| *node == host.name || *node == host.id));
         let (Some(host), None) = (found.next(), found.next()) else {
+            self.store.require_synced()?;
             return Err(ClusterError::bad_request(
                 "a prune is for one host: name it with --filter node=NAME, or use that host's own socket",
             ));
