@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::docker::{ContainerSummary, MountPoint};
-use berth_wire::host_paths::holds_files;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Container, ReschedulePolicy, State};
 use crate::services::constraints::restart::{exit_reason, has_given_up, has_succeeded};
 use crate::services::parse::ParsedSpec;
+use crate::services::writers::{is_data_path, written_sources};
 use crate::services::{RestartCondition, Service, Task};
 use crate::volumes::{is_anonymous_volume, original_name};
 
@@ -79,7 +79,7 @@ fn describe_losses(state: &State, service: &Service, task: &Task, mounts: &[Moun
     let (name, host, mut losses) = (&service.name, state.host_name(&task.host), BTreeSet::new());
     for mount in mounts.iter().filter(|mount| mount.rw) {
         let (source, target) = (&mount.source, &mount.destination);
-        if mount.kind == "bind" && holds_files(source) {
+        if mount.kind == "bind" && is_data_path(source) {
             losses.insert(format!(
                 "service {name}: the files in its host path {source} stay on {host}"
             ));
@@ -121,7 +121,7 @@ fn describe_remaining(state: &State, host: &str, volumes: &[String]) -> Vec<Stri
         for mount in one
             .mounts
             .iter()
-            .filter(|mount| mount.kind == "bind" && mount.rw && holds_files(&mount.source))
+            .filter(|mount| mount.kind == "bind" && mount.rw && is_data_path(&mount.source))
         {
             kinds.entry("host paths").or_default().insert(&mount.source);
         }
@@ -150,11 +150,8 @@ pub fn failover_warning(container: &Container) -> Option<String> {
 /// The warning for a deploy of the service `id` whose replicas may leave the host paths that they write to.
 #[must_use]
 pub fn bind_warning(state: &State, id: &str, spec: &ParsedSpec) -> Option<String> {
-    let (settings, mounts) = (&spec.settings, &spec.task.template.container_spec.mounts);
-    let written = mounts
-        .iter()
-        .filter(|mount| mount.kind == "bind" && !mount.read_only && holds_files(&mount.source));
-    let paths = Vec::from_iter(written.map(|mount| mount.source.as_str())).join(", ");
+    let (settings, written) = (&spec.settings, written_sources(&spec.task).into_iter());
+    let paths = Vec::from_iter(written.filter(|source| source.starts_with('/'))).join(", ");
     if paths.is_empty() || settings.is_stateless || settings.replicas.is_none() {
         return None;
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::commands::images_of;
 use super::constraints::SlotId;
-use super::template::{ANY_SLOT, volume_pattern};
+use super::template::{ANY_SLOT, slot_in_name, volume_pattern};
 use super::{Deployment, Desired, Revision, Service, ServiceState};
 use crate::model::State;
 
@@ -97,17 +97,7 @@ impl Owned {
     #[must_use]
     pub fn owner(&self, resource: &str) -> Option<&str> {
         let mut patterns = self.slot_volumes.iter();
-        let of_slot = || patterns.find_map(|(pattern, service)| matches_slot(pattern, resource).then_some(service));
+        let of_slot = || patterns.find_map(|(pattern, service)| slot_in_name(pattern, resource).map(|_| service));
         self.resources.get(resource).or_else(of_slot).map(String::as_str)
     }
-}
-
-/// Whether some slot's number turns `pattern` into `name`.
-fn matches_slot(pattern: &str, name: &str) -> bool {
-    let rest = pattern
-        .split_once(ANY_SLOT)
-        .and_then(|(prefix, _)| name.strip_prefix(prefix));
-    let rest = rest.unwrap_or_default();
-    let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-    (1..=digits).any(|length| pattern.replace(ANY_SLOT, &rest[..length]) == name)
 }

@@ -38,7 +38,7 @@ pub(crate) fn expand(text: &str, state: &State, service: &Service, task: &Task, 
 
 /// Expands a volume's name for all slots of a deployment. If the name depends on the task, no later task uses that
 /// volume, and the result matches none.
-pub(super) fn volume_pattern(
+pub(crate) fn volume_pattern(
     text: &str,
     state: &State,
     service: &Service,
@@ -55,6 +55,27 @@ pub(super) fn volume_pattern(
         ..Context::new(state, service, &task, host)
     };
     context.expand(text).unwrap_or_else(|_| text.to_owned())
+}
+
+/// The slot whose number turns a [`volume_pattern`] into `name`.
+pub(crate) fn slot_in_name(pattern: &str, name: &str) -> Option<u64> {
+    let rest = name.strip_prefix(pattern.split_once(ANY_SLOT)?.0)?;
+    let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+    let mut numbers = (1..=digits).map(|length| &rest[..length]);
+    numbers
+        .find(|number| pattern.replace(ANY_SLOT, number) == name)?
+        .parse()
+        .ok()
+}
+
+/// Whether a name differs for each task.
+pub(crate) fn is_per_task(text: &str) -> bool {
+    text.contains(".Task.ID") || text.contains(".Task.Name")
+}
+
+/// Whether a name contains the slot's number.
+pub(super) fn is_per_slot(text: &str) -> bool {
+    text.contains(".Task.Slot")
 }
 
 /// Whether a template of a valid `ContainerSpec` has an escape.

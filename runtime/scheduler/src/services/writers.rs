@@ -8,7 +8,7 @@ use berth_wire::host_paths::holds_files;
 
 use super::names::alias_pattern;
 use super::parse::Options;
-use super::template::expand;
+use super::template::{expand, is_per_slot, is_per_task};
 use super::{Service, Switch, Task, TaskSpec};
 use crate::model::State;
 
@@ -29,12 +29,13 @@ pub(crate) fn written_sources(spec: &TaskSpec) -> BTreeSet<String> {
     let binds = options.writable_binds().filter(|path| is_data_path(path));
     let sources = mounts.map(|mount| mount.source.as_str()).chain(binds);
     sources
-        .filter(|source| !source.contains(".Task.ID") && !source.contains(".Task.Name"))
+        .filter(|source| !is_per_task(source))
         .map(str::to_owned)
         .collect()
 }
 
-fn is_data_path(path: &str) -> bool {
+/// Whether a writable bind of this host path may hold data.
+pub(crate) fn is_data_path(path: &str) -> bool {
     holds_files(path) && !path.ends_with(".sock")
 }
 
@@ -101,6 +102,6 @@ fn has_unasked_writers(service: &Service, source: &str) -> bool {
         && settings.max_per_host != 1
         && settings.job.as_ref().is_none_or(|job| job.max_concurrent != 1)
         && !source.starts_with('/')
-        && !source.contains(".Task.Slot")
+        && !is_per_slot(source)
         && !is_asked
 }

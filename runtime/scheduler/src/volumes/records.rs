@@ -11,7 +11,7 @@ use berth_wire::transaction::Transaction;
 use super::{MovePhase, SlotVolumes, VolumeCopy};
 use crate::model::{State, TransactionBuilder, keys};
 use crate::services::constraints::pinning_volumes;
-use crate::services::template::expand;
+use crate::services::template::{expand, is_per_task};
 use crate::services::{Service, TaskRef, TaskState};
 
 /// Each record takes a condition and a write, of the store's 100. Further ones wait for the next round.
@@ -147,7 +147,7 @@ impl<'a> Records<'a> {
         };
         let volumes = pinning_volumes(state, service, task).into_iter().flatten();
         // No later task could find a volume that is named after this one.
-        for volume in volumes.filter(|volume| !volume.contains(".Task.ID") && !volume.contains(".Task.Name")) {
+        for volume in volumes.filter(|volume| !is_per_task(volume)) {
             let name = expand(volume, state, service, task, host);
             let known = self.get(host, &name);
             let is_full = self

@@ -7,7 +7,7 @@ use berth_wire::docker::{ContainerSummary, MountPoint};
 use crate::containers::group::{ColocationGroup, GroupMember};
 use crate::model::{ContainerState, Image, State};
 use crate::services::constraints::{meets_constraints, task_volumes};
-use crate::services::template::expand;
+use crate::services::template::{expand, slot_in_name, volume_pattern};
 use crate::services::{Service, Task, TaskRef};
 use crate::volumes::{is_anonymous_volume, is_volume_reported, original_name};
 
@@ -16,8 +16,6 @@ use crate::volumes::{is_anonymous_volume, is_volume_reported, original_name};
 const MAX_SET_SIZE: usize = 256;
 /// The name of a volume's old copy must fit into a directory entry. A volume with a longer name stays.
 const MAX_NAME_BYTES: usize = 230;
-/// Marks the position of the slot number in an expanded name.
-const ANY_SLOT: u64 = u64::MAX;
 /// Identifies a task's container in a status that is older than the task's deletion.
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
@@ -270,7 +268,12 @@ impl<'a> Partition<'a> {
             .services
             .tasks_where(|task| task.service == service.id && !task.is_retired());
         let is_idle = active.is_empty() && meets_constraints(state, service, host);
-        for slot in slots_with_volumes(&names(ANY_SLOT, host), inventory) {
+        let mut slots = BTreeSet::from([0]);
+        for volume in revision.into_iter().flat_map(|revision| &revision.spec.volumes) {
+            let pattern = volume_pattern(volume, state, service, &service.current, host);
+            slots.extend(inventory.iter().filter_map(|name| slot_in_name(&pattern, name)));
+        }
+        for slot in slots {
             let volumes = &names(slot, host) & inventory;
             if volumes.is_empty() {
                 continue;
@@ -341,19 +344,6 @@ impl<'a> Partition<'a> {
         sets.sort_by_cached_key(|set| (!set.is_used(), set.volumes.first().cloned()));
         sets
     }
-}
-
-/// The slots that may have volumes in `inventory`, given the names for [`ANY_SLOT`]. Always includes 0.
-fn slots_with_volumes(patterns: &BTreeSet<String>, inventory: &BTreeSet<String>) -> BTreeSet<u64> {
-    let (marker, mut slots) = (ANY_SLOT.to_string(), BTreeSet::from([0]));
-    for (prefix, suffix) in patterns
-        .iter()
-        .filter_map(|pattern| pattern.split_once(marker.as_str()))
-    {
-        let slot_of = |name: &String| name.strip_prefix(prefix)?.strip_suffix(suffix)?.parse::<u64>().ok();
-        slots.extend(inventory.iter().filter_map(slot_of));
-    }
-    slots
 }
 
 fn volume_mounts(container: &ContainerSummary) -> impl Iterator<Item = &MountPoint> {

@@ -40,6 +40,7 @@ fn a_deploy_warns_unless_a_written_bind_stays_on_one_host() {
         ("/srv", false, "node.hostname==b", Some("the constraints exclude a")),
         ("/srv", false, "node.hostname==a", None),
         ("/srv", true, "node.hostname!=c", None),
+        ("/srv/app.sock", false, "node.hostname!=c", None),
         ("/run/docker.sock", false, "node.hostname!=c", None),
     ] {
         let mount = json!({ "Type": "bind", "Source": source, "ReadOnly": is_read_only });
@@ -49,4 +50,7 @@ fn a_deploy_warns_unless_a_written_bind_stays_on_one_host() {
         assert_eq!(warning.is_some(), start.is_some(), "{source}, {constraint}");
         assert!(warning.unwrap_or_default().starts_with(start.unwrap_or_default()));
     }
+    let labels = json!({ "berth.options": r#"{"Binds":["/srv:/data:z"]}"# });
+    web.spec.task.template = json!({ "ContainerSpec": { "Labels": labels } }).try_into().unwrap();
+    assert!(bind_warning(&web.cluster.state, "web", &web.spec).is_some());
 }

@@ -9,11 +9,7 @@ use crate::placement::HostUsage;
 use crate::services::TaskState;
 use crate::services::constraints::copies::SlotCopies;
 use crate::services::constraints::{meets_constraints, pinning_volumes};
-use crate::services::template::expand;
-
-fn is_per_slot(volume: &str) -> bool {
-    volume.contains(".Task.Slot")
-}
+use crate::services::template::{expand, is_per_slot};
 
 impl<'a> TaskQuery<'_, 'a> {
     fn pinning_volumes(&self) -> impl Iterator<Item = &'a String> {
