@@ -15,6 +15,7 @@ use crate::services::parse::DEFAULT_GRACE_NANOS;
 use crate::services::rebalance::order_move;
 use crate::services::writers::written_sources;
 use crate::services::{Service, Task, TaskRef, TaskSpec};
+use crate::volumes::is_anonymous_volume;
 
 /// How long the hosts must have reported all paths as broken before a replica moves, and the pause after a failed move.
 const UNREACHED_TIMEOUT_MS: u64 = 15_000;
@@ -30,6 +31,17 @@ fn spec_without_data<'a>(state: &'a State, service: &Service, task: &Task) -> Op
     );
     let has_data = is_bound(state, service, task) || !written_sources(spec).is_empty();
     (task.slot != 0 && settings.job.is_none() && !has_data).then_some(spec)
+}
+
+/// Only the host's status shows the volumes that an image declares.
+fn writes_anonymous_volume(state: &State, task: &Task) -> bool {
+    let containers = state
+        .status
+        .get(&task.host)
+        .into_iter()
+        .flat_map(|status| &status.containers);
+    let mut mounts = containers.filter(|one| one.id == task.id).flat_map(|one| &one.mounts);
+    mounts.any(|mount| mount.rw && is_anonymous_volume(&mount.name))
 }
 
 impl<'a> SchedulingRound<'a, '_> {
@@ -81,7 +93,11 @@ impl<'a> SchedulingRound<'a, '_> {
 
     /// `None` if the replica must stay, or would be no better off on another host.
     fn order_away(&self, task: &Task, siblings: &[TaskRef<'a>], isolated: &BTreeSet<&str>) -> Option<Transaction> {
-        spec_without_data(self.state, self.state.services.all.get(&task.service)?, task)?;
+        let service = self.state.services.all.get(&task.service)?;
+        spec_without_data(self.state, service, task)?;
+        if !service.current.settings.is_stateless && writes_anonymous_volume(self.state, task) {
+            return None;
+        }
         let mut query = TaskQuery::new(self.ledger(), task)?;
         if !query.needs_tunnel() || query.anchor_hosts().contains(task.host.as_str()) {
             return None;

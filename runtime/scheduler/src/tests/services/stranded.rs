@@ -1,5 +1,6 @@
 //! Replicas whose host has a lease, but is isolated or hangs.
 
+use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::network::Transport;
 
 use super::*;
@@ -63,5 +64,29 @@ fn failed_replica_that_does_not_stop_is_replaced_elsewhere_unless_it_has_data() 
             assert_eq!(web.active()[0].task.host, expected);
         }
         assert_eq!(web.active()[0].task.desired, Desired::Running);
+    }
+}
+
+#[test]
+fn replica_stays_with_its_anonymous_volume_unless_it_is_stateless() {
+    for (mut web, host) in [
+        (published(|_| {}), "a"),
+        (published(|spec| spec.settings.is_stateless = true), "b"),
+    ] {
+        let mount = MountPoint {
+            name: "a".repeat(64),
+            rw: true,
+            ..MountPoint::default()
+        };
+        let container = ContainerSummary {
+            id: web.active()[0].task.id.clone(),
+            mounts: vec![mount],
+            ..ContainerSummary::default()
+        };
+        web.cluster
+            .publish_status("a", |status| status.containers = vec![container]);
+        web.cluster.link(&["bcd"]);
+        web.wait(DEADLINE_MS);
+        assert_eq!(web.hosts(), [host]);
     }
 }
