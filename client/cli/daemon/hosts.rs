@@ -294,6 +294,10 @@ impl ClusterBackend for ClusterApi {
         Box::pin(async move { task.await.ok()? })
     }
 
+    fn note_exit_signal(&self, id: &str) {
+        self.0.note_exit_signal(id);
+    }
+
     fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), String> {
         self.0
             .admit_command(id, command, is_running)

@@ -300,6 +300,13 @@ impl Cluster {
             .is_some_and(|joined| joined.agent.is_stopping_for_move(id))
     }
 
+    /// Called before a client sends a running container a signal that asks it to exit.
+    pub fn note_exit_signal(&self, id: &str) {
+        if let Some(joined) = self.joined() {
+            joined.agent.note_exit_signal(id);
+        }
+    }
+
     /// Called before a client's command changes a container of this host.
     ///
     /// # Errors

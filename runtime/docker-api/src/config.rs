@@ -49,6 +49,9 @@ pub trait ClusterBackend: Debug + Send + Sync {
     /// Handles a request of Docker's Swarm API or under `/berth`. `path` is decoded and has no version prefix.
     fn handle(&self, path: &[&str], request: ClusterRequest) -> ClusterResponse;
 
+    /// Called before a client sends a running container a signal that asks it to exit.
+    fn note_exit_signal(&self, id: &str);
+
     /// Called before a client's command changes the container with this ID.
     ///
     /// # Errors

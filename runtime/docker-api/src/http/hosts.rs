@@ -55,6 +55,16 @@ pub(super) async fn admit(api: &Api, reference: &str, command: ContainerCommand)
         .map_err(Failure::Task)
 }
 
+/// Tells the cluster that a client asks a container, which may be a task, to exit.
+pub(super) async fn note_exit_signal(api: &Api, reference: &str) {
+    if let Some(hosts) = &api.hosts
+        && let Ok(found) = api.engine.containers().find(reference).await
+        && found.container.run.status == Status::Running
+    {
+        hosts.note_exit_signal(&found.container.id);
+    }
+}
+
 /// The cluster-wide image source, if the build came through the cluster socket.
 pub(super) fn image_source(api: &Api, params: &Params) -> Option<Arc<dyn ImageSource>> {
     api.hosts

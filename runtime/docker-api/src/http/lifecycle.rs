@@ -9,7 +9,7 @@ use berth_wire::task_commands::{AGENT_PARAMETER, ContainerCommand};
 use http::{Request, Response, StatusCode};
 use serde_json::{Map, Value};
 
-use super::hosts::admit;
+use super::hosts::{admit, note_exit_signal};
 use super::params::Params;
 use super::{Api, ApiResult, body, empty_response, quirks};
 use crate::error::Failure;
@@ -88,7 +88,7 @@ pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
         Err(failure) => return Err(failure),
     };
     if EXIT_SIGNALS.contains(&signal) {
-        admit(api, id, ContainerCommand::Stop).await?;
+        note_exit_signal(api, id).await;
     }
     api.engine.containers().kill(id, signal).await?;
     Ok(empty_response(StatusCode::NO_CONTENT))

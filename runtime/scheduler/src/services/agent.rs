@@ -13,9 +13,13 @@ use std::net::Ipv4Addr;
 use berth_wire::transaction::{Condition, Transaction};
 
 use super::constraints::SlotId;
+use super::parse::DEFAULT_GRACE_NANOS;
 use super::writers::{may_overlap, written_by};
-use super::{Desired, Port, Task, TaskRef, TaskReport, TaskState, keys};
+use super::{Desired, Port, Revision, Task, TaskRef, TaskReport, TaskState, keys};
 use crate::model::{Agent, RunState, State, TransactionBuilder, to_json};
+
+/// How long the agent may take to notice an exit.
+const OBSERVATION_DELAY_NANOS: i64 = 2_000_000_000;
 
 /// A task's container, as the engine shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,9 +57,34 @@ pub struct LocalTask {
     pub was_interrupted: bool,
     /// Whether a command has stopped the container. Kept in memory only.
     pub was_stopped: bool,
+    /// Until when an exit is the effect of a client's signal, in Unix nanoseconds. Kept in memory only.
+    pub signal_deadline: Option<i64>,
 }
 
 impl LocalTask {
+    /// Records a signal that asks the process to exit. One that outlives its grace period has ignored it.
+    pub fn note_exit_signal(&mut self, revision: Option<&Revision>, now: i64) {
+        let grace = revision.and_then(|revision| revision.spec.template.container_spec.stop_grace_period);
+        self.signal_deadline =
+            Some((now + OBSERVATION_DELAY_NANOS).saturating_add(grace.unwrap_or(DEFAULT_GRACE_NANOS)));
+    }
+
+    /// Records the container's new state, and the cause of an exit.
+    pub fn observe(&mut self, container: Option<Observed>, now: i64) {
+        match &container {
+            Some(new) if new.run_state == RunState::Ended => {
+                self.was_interrupted |= self.container.is_none();
+                self.was_stopped |= self.signal_deadline.take().is_some_and(|deadline| now <= deadline);
+            }
+            // The stop of a restart says nothing about the next process.
+            Some(new) if new.pid != 0 && running_container(Some(&*self)).is_some_and(|old| old.pid != new.pid) => {
+                self.was_stopped = false;
+            }
+            Some(_) | None => {}
+        }
+        self.container = container;
+    }
+
     pub(super) fn run_state(&self) -> Option<RunState> {
         self.container.as_ref().map(|container| container.run_state)
     }
@@ -375,7 +404,7 @@ mod tests {
     use super::*;
     use crate::model::keys::document_key;
     use crate::network::Claim;
-    use crate::services::{Change, Revision, Service};
+    use crate::services::{Change, Service};
 
     const AGENT: Agent<'_> = Agent { host: "a", lease: "1" };
 
@@ -552,6 +581,35 @@ mod tests {
             local.insert("old".to_owned(), old);
             let steps = plan_steps(&cluster("ready"), AGENT, &local, 1);
             assert_eq!(steps.iter().any(|(_, step)| matches!(step, TaskStep::Start)), starts);
+        }
+    }
+
+    #[test]
+    fn a_signal_explains_only_an_exit_within_the_grace_period() {
+        for (exit_time, was_stopped) in [(DEFAULT_GRACE_NANOS, true), (2 * DEFAULT_GRACE_NANOS, false)] {
+            let mut task = host("running").remove("t").unwrap();
+            task.note_exit_signal(None, 0);
+            for (description, now) in [("running", 1), ("exited", exit_time), ("exited", i64::MAX)] {
+                task.observe(host(description)["t"].container.clone(), now);
+            }
+            assert_eq!(task.was_stopped, was_stopped);
+        }
+    }
+
+    #[test]
+    fn a_stop_counts_as_long_as_its_process_runs() {
+        let mut task = LocalTask {
+            was_stopped: true,
+            ..LocalTask::default()
+        };
+        for (pid, was_stopped) in [(7, true), (7, true), (8, false)] {
+            let container = Observed {
+                run_state: RunState::Running,
+                pid,
+                ..Observed::default()
+            };
+            task.observe(Some(container), i64::MAX);
+            assert_eq!(task.was_stopped, was_stopped);
         }
     }
 

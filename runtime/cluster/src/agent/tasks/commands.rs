@@ -6,6 +6,7 @@ use berth_wire::task_commands::ContainerCommand;
 
 use crate::agent::AgentState;
 use crate::error::ClusterError;
+use crate::identity::machine::now_nanos;
 
 /// The arguments of `docker service` that do for the service `name` what the command does for a container.
 fn service_command(command: ContainerCommand, name: &str) -> String {
@@ -20,6 +21,16 @@ fn service_command(command: ContainerCommand, name: &str) -> String {
 }
 
 impl AgentState {
+    /// Records a signal that stops a task, unless its process ignores it.
+    pub(crate) fn note_exit_signal(&self, id: &str) {
+        let saved = self.tasks.services.snapshot();
+        self.tasks.records.update(id, |task| {
+            let service = saved.get(&task.record.service);
+            let revision = service.and_then(|service| service.revisions.get(&task.record.revision));
+            task.note_exit_signal(revision.map(|revision| &**revision), now_nanos());
+        });
+    }
+
     /// Fails if the container is a task that cannot take the command. Records a stop, so that the exit is neither a
     /// success nor a failure of the application.
     pub(crate) fn admit_command(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_scheduler::services::agent::{LocalTasks, Observed};
 use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
-use berth_scheduler::{Health, RunState, State};
+use berth_scheduler::{Health, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::network::{Cidr, parse_port_key};
 
@@ -13,6 +13,7 @@ use crate::agent::AgentState;
 use crate::agent::documents::fixed_host_ports;
 use crate::agent::status::{container_health, run_state};
 use crate::error::ClusterError;
+use crate::identity::machine::now_nanos;
 use crate::state::view::View;
 
 /// Tracks which tasks must be inspected.
@@ -56,13 +57,10 @@ impl TaskObserver {
         }
         while let Some(id) = self.changed.first() {
             let container = agent.engines.local().container(id).await?.as_ref().map(summarize);
-            let has_exited = container
-                .as_ref()
-                .is_some_and(|container| container.run_state == RunState::Ended);
-            agent.tasks.records.update(id, |local| {
-                local.was_interrupted |= has_exited && local.container.is_none();
-                local.container = container;
-            });
+            agent
+                .tasks
+                .records
+                .update(id, |local| local.observe(container, now_nanos()));
             self.changed.pop_first();
         }
         let mut all = agent.tasks.records.lock().clone();
