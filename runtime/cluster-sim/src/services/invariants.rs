@@ -6,7 +6,7 @@
 //! | 2 | Updates, drains and orders stop at most `parallelism` serving slots; start-first none unless it fell back. |
 //! | 3 | With timely reports, a broken revision reaches only the first batch. Other slots restart with the old one. |
 //! | 4 | Tasks and moves only go forward. A task is registered only while it desires `running`. |
-//! | 5 | A slot stays with its local volume while that host belongs to the cluster, and follows its moves. |
+//! | 5 | A slot stays with its own copy of a volume while that host belongs to the cluster, and follows its moves. |
 //! | 6 | A completed job slot never runs again in its iteration. Schedules keep firing, each minute at most once. |
 //! | 7 | A task gets the image and secret versions of its deploy. Only a secret's own key holds its data. |
 //! | 8 | Docker's client never succeeds on a failed deploy, and does not wait for ever for an unfinished one. |
@@ -31,6 +31,7 @@ use berth_scheduler::services::{
 };
 use berth_wire::transaction::Write;
 
+use super::Workload;
 use super::bugs::ServiceBug;
 use super::clients::{Command, SEALED_PREFIX};
 use super::engine::is_running;
@@ -291,6 +292,15 @@ impl World {
             });
         }
         if matches!(one.state(), TaskState::Starting | TaskState::Running) {
+            // Only a volume with the service's name is common to its slots. Those of a job may take turns on it.
+            let is_common = services
+                .revision(&task.revision)
+                .is_some_and(|one| one.spec.volumes.contains(&services.all[&task.service].name));
+            let mut others = self.history.volume_hosts.iter();
+            let is_taken = others.any(|((service, _), host)| *service == task.service && *host == task.host);
+            check_invariant(!is_common || !is_taken || self.workload == Workload::Jobs, 5, || {
+                format!("{task:?} has joined the copy of another slot")
+            })?;
             self.history.volume_hosts.insert(slot, task.host.clone());
             self.log("slots with a volume", &task.id);
         }

@@ -13,6 +13,7 @@ use self::revisions::{build_revision, find_equal_revision};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
 use super::names::alias_pattern;
 use super::parse::{ParsedSpec, mode_name, read};
+use super::writers::check_writers;
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
@@ -300,6 +301,7 @@ fn write_service(state: &State, service: &Service, revision: &Revision) -> Resul
     check_slots(state, service)?;
     ports::check(state, service, &revision.spec)?;
     check_alias(state, service)?;
+    check_writers(state, service, &revision.spec)?;
     let mut writes = TransactionBuilder::default();
     if let Some(feature) = guard::v2_feature(&service.current.settings, revision) {
         Feature::ServicesV2.require(state, feature, &mut writes.0)?;

@@ -1,15 +1,16 @@
 //! A volume has one writer unless the user says otherwise. Everything here follows from the stored spec, so it also
 //! holds for services that an older version deployed.
 
+pub(super) mod replicas;
+
 use std::collections::BTreeSet;
 
 use berth_wire::docker::{Mount, VolumeKind};
 use berth_wire::host_paths::holds_files;
 
-use super::names::alias_pattern;
 use super::parse::Options;
-use super::template::{expand, is_per_slot, is_per_task};
-use super::{Service, Switch, Task, TaskSpec};
+use super::template::{expand, is_per_task};
+use super::{Service, ServiceError, Switch, Task, TaskSpec};
 use crate::model::State;
 
 /// The volumes and host paths in which a task may change data that its successor gets. They may contain templates.
@@ -84,24 +85,18 @@ pub fn writer_warnings(state: &State, id: &str) -> Vec<String> {
              read-only, or allow that with the service label {label}=true"
         ));
     }
-    if let Some(volume) = sources.iter().find(|source| has_unasked_writers(service, source)) {
-        warnings.push(format!(
-            "replicas of {name} on the same host all write to one copy of volume {volume}, which corrupts a database: \
-             run one replica, or confirm that with the service label {label}=true"
-        ));
+    if let Some(revision) = state.services.revision(&service.current.revision) {
+        warnings.extend(replicas::warning(state, service, &revision.spec));
     }
     warnings
 }
 
-/// Whether several replicas may write a volume at once, although the user has not named it in `berth.volumes`.
-fn has_unasked_writers(service: &Service, source: &str) -> bool {
-    let settings = &service.current.settings;
-    // Compose sets that label by itself.
-    let is_asked = settings.shared_volumes.contains(source) && alias_pattern(service).is_none();
-    settings.replicas > Some(1)
-        && settings.max_per_host != 1
-        && settings.job.as_ref().is_none_or(|job| job.max_concurrent != 1)
-        && !source.starts_with('/')
-        && !is_per_slot(source)
-        && !is_asked
+/// Refuses a spec that asks for a second writer. Docker's client would drop a warning about a stack's new service.
+pub(super) fn check_writers(state: &State, service: &Service, spec: &TaskSpec) -> Result<(), ServiceError> {
+    replicas::check(state, service, spec)
+}
+
+/// Whether the user has said that the service's data needs no protection from other slots and services.
+fn allows_sharing(service: &Service) -> bool {
+    Switch::Overlap.is_on(service) || service.current.settings.is_stateless
 }

@@ -9,6 +9,7 @@ mod ownership;
 mod placement;
 mod rebalance;
 mod redeploys;
+mod sharing;
 mod status;
 mod stranded;
 mod volume_moves;

@@ -32,7 +32,7 @@ fn scale(web: &mut Web, replicas: u64) {
 }
 
 /// Removes a host as an older version does, which records nothing.
-fn remove_host(web: &mut Web, host: &str) {
+pub(super) fn remove_host(web: &mut Web, host: &str) {
     for kind in ["leases", "status", "hosts"] {
         web.cluster.put(&keys::document_key(kind, host), None);
     }

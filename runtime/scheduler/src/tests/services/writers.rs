@@ -139,18 +139,3 @@ fn host_stops_first_even_if_an_older_scheduler_has_planned_an_overlap() {
         web.is_slow = slow_stop;
     });
 }
-
-#[test]
-fn deploy_warns_of_replicas_that_may_share_a_copy() {
-    let warns = |volume: &str, change: fn(&mut ParsedSpec)| {
-        let mut web = database(mount("volume", volume, false), Some(2));
-        web.update(change);
-        writer_warnings(&web.cluster.state, "web")
-            .concat()
-            .contains("one copy of volume")
-    };
-    assert!(warns("data", |_| {}));
-    assert!(!warns("data-{{.Task.Slot}}", |_| {}));
-    assert!(!warns("data", |spec| spec.settings.max_per_host = 1));
-    assert!(!warns("data", |spec| spec.settings.shared_volumes = ["data".to_owned()].into()));
-}

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use super::{Candidates, TaskQuery};
 use crate::model::volumes::is_volume_reported;
 use crate::placement::HostUsage;
-use crate::services::TaskState;
 use crate::services::constraints::copies::SlotCopies;
 use crate::services::constraints::{meets_constraints, pinning_volumes};
 use crate::services::template::{expand, is_per_slot};
+use crate::services::writers::replicas::unshared_volumes;
+use crate::services::{Switch, TaskState};
 
 impl<'a> TaskQuery<'_, 'a> {
     fn pinning_volumes(&self) -> impl Iterator<Item = &'a String> {
@@ -47,12 +48,39 @@ impl<'a> TaskQuery<'_, 'a> {
             return self.shared_holders(volume);
         }
         self.hosts_where(|usage| {
-            let (host, name) = (usage.host.id.as_str(), self.name_on(volume, &usage.host.id));
-            let recorded = self.ledger.state.recorded_copy(host, &name);
-            let is_taken = self.other_slots.contains_key(host)
-                || recorded.is_some_and(|copy| copy.users.contains_key(&self.service.name));
-            (is_per_slot(volume) || !is_taken) && usage.has_volume(&name)
+            let host = usage.host.id.as_str();
+            (is_per_slot(volume) || !self.is_taken(volume, host)) && usage.has_volume(&self.name_on(volume, host))
         })
+    }
+
+    /// Whether the host's copy is, or will be, that of another slot. The task's own slot must have none on record.
+    fn is_taken(&self, volume: &str, host: &str) -> bool {
+        let recorded = self.ledger.state.recorded_copy(host, &self.name_on(volume, host));
+        self.other_slots.contains_key(host) || recorded.is_some_and(|copy| copy.users.contains_key(&self.service.name))
+    }
+
+    /// Whether the slot has a copy already, even if that is not on record.
+    fn has_copy(&self, volume: &str) -> bool {
+        let placed = self
+            .history
+            .iter()
+            .filter(|one| !one.task.host.is_empty() && one.task.data_host() == self.task.home);
+        let mut revisions = placed.filter_map(|one| self.ledger.state.services.revision(&one.task.revision));
+        revisions.any(|revision| revision.spec.volumes.contains(volume)) || self.copies().holder(volume).is_some()
+    }
+
+    fn exclude_taken_copies(&self, candidates: &mut Candidates<'_, 'a>) {
+        if self.revision.spec.volumes.is_empty() {
+            return;
+        }
+        let volumes = unshared_volumes(self.ledger.state, self.service, &self.revision.spec);
+        for volume in volumes.iter().filter(|volume| !self.has_copy(volume)) {
+            let label = Switch::Overlap.label();
+            candidates.require(
+                format_args!("has no other replica's volume {volume} (the service label {label}=true shares it)"),
+                |usage| !self.is_taken(volume, &usage.host.id),
+            );
+        }
     }
 
     /// The copy that other slots use is the current one, whichever others exist.
@@ -134,6 +162,7 @@ impl<'a> TaskQuery<'_, 'a> {
                 });
             }
         }
+        self.exclude_taken_copies(candidates);
         if home.is_empty() {
             self.exclude_ambiguous_copies(candidates);
         } else {

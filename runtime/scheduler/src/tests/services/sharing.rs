@@ -1,0 +1,115 @@
+//! Slots and services write the same copy of a volume only if the user says so.
+
+use serde_json::Value;
+
+use super::lost_volumes::{abandon, remove_host};
+use super::*;
+use crate::services::parse::parse_spec;
+use crate::services::parse::tests::cluster;
+use crate::services::writers::writer_warnings;
+
+const LABEL: &str = "berth.overlap=true";
+
+/// A database with the volume `data`. The keys of `changes` are JSON pointers, or else fields of the container.
+fn database(replicas: u64, changes: &Value) -> ParsedSpec {
+    let mut spec = json!({
+        "Name": "web",
+        "Labels": {},
+        "Mode": { "Replicated": { "Replicas": replicas } },
+        "TaskTemplate": { "Placement": {}, "ContainerSpec": { "Image": "postgres:16", "Mounts": mounts("data") } },
+    });
+    for (key, value) in changes.as_object().unwrap() {
+        match spec.pointer_mut(key) {
+            Some(field) => *field = value.clone(),
+            None => spec["TaskTemplate"]["ContainerSpec"][key] = value.clone(),
+        }
+    }
+    parse_spec(&cluster(), &spec, &BTreeMap::new()).unwrap()
+}
+
+fn mounts(source: &str) -> Value {
+    let kind = if source.starts_with('/') { "bind" } else { "volume" };
+    json!([{ "Type": kind, "Source": source, "Target": "/data" }])
+}
+
+fn start(replicas: u64, changes: &Value) -> Web {
+    Web::create(|spec| *spec = database(replicas, changes))
+}
+
+fn warnings(web: &Web) -> String {
+    writer_warnings(&web.cluster.state, "web").concat()
+}
+
+#[test]
+fn more_writing_replicas_than_hosts_are_refused() {
+    let mut web = start(3, &json!({}));
+    assert_eq!((web.hosts(), warnings(&web)), (HOSTS.to_vec(), String::new()));
+    web.spec.settings.replicas = Some(4);
+    for result in [
+        update_service(&web.cluster.state, "web", 1, &web.deploy()),
+        create_service(&Cluster::with_hosts(&HOSTS).state, "web", &web.deploy()),
+    ] {
+        let message = result.unwrap_err().message;
+        assert!(
+            message.starts_with("only 3 of 4") && message.contains(LABEL),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn replicas_share_a_host_if_that_is_harmless_or_asked_for() {
+    let cases = json!([
+        [{ "/Labels": { "berth.overlap": "true" } }, 4, false],
+        [{ "/Labels": { "berth.stateless": "true" } }, 4, false],
+        [{ "/Labels": { "berth.volumes": "data" } }, 4, false],
+        [{ "/Labels": { "berth.volumes": "data" }, "Labels": { "berth.alias": "db" } }, 4, true],
+        [{ "Mounts": mounts("data-{{.Task.Slot}}") }, 4, false],
+        [{ "Mounts": [{ "Type": "volume", "Source": "data", "Target": "/data", "ReadOnly": true }] }, 4, false],
+        [{ "/TaskTemplate/Placement": { "MaxReplicas": 1 } }, 3, false],
+    ]);
+    for (changes, running, warns) in serde_json::from_value::<Vec<(Value, usize, bool)>>(cases).unwrap() {
+        let mut web = start(1, &changes);
+        web.update(|spec| spec.settings.replicas = Some(4));
+        assert_eq!(
+            (web.hosts().len(), !warnings(&web).is_empty()),
+            (running, warns),
+            "{changes}"
+        );
+    }
+}
+
+#[test]
+fn slot_that_has_abandoned_its_copy_does_not_join_another() {
+    let mut web = start(3, &json!({}));
+    remove_host(&mut web, "a");
+    abandon(&mut web, "data");
+    assert_eq!(web.hosts(), ["b", "c"]);
+    assert!(web.active()[0].task.pending_reason.contains(LABEL));
+    web.update(|_| {});
+    assert!(warnings(&web).starts_with("only 2 of 3"));
+    web.update(|spec| *spec = database(3, &json!({ "/Labels": { "berth.overlap": "true" } })));
+    assert_eq!(web.hosts().len(), 3);
+}
+
+#[test]
+fn slots_that_share_a_copy_go_on_sharing_with_a_warning() {
+    let mut web = start(4, &json!({ "/Labels": { "berth.overlap": "true" } }));
+    for replicas in [4, 0, 6] {
+        web.update(|spec| *spec = database(replicas, &json!({})));
+        web.wait(MONITOR_MS);
+        assert_eq!(web.hosts().len() as u64, replicas);
+    }
+    assert!(warnings(&web).contains("one copy of volume data"));
+}
+
+#[test]
+fn update_gives_slots_on_one_host_no_common_volume() {
+    let own = mounts("own-{{.Task.Slot}}");
+    let placement = json!({ "Constraints": ["node.hostname==a"] });
+    let mut web = start(2, &json!({ "Mounts": own, "/TaskTemplate/Placement": placement }));
+    let added = json!({ "Type": "volume", "Source": "more", "Target": "/more" });
+    web.update(|spec| *spec = database(2, &json!({ "Mounts": [own[0], added] })));
+    assert!(web.active().iter().any(|one| one.task.pending_reason.contains(LABEL)));
+    assert_eq!(web.min_running, 2);
+}
