@@ -1,5 +1,7 @@
 //! A volume has one writer, whatever deploys and container commands a client sends.
 
+use berth_harness::{CommandOutput, Project};
+
 use super::fixture::run_line;
 use super::*;
 
@@ -75,4 +77,48 @@ fn assert_commands_name_the_service(cluster: &Fixture, replaced: &Task, current:
         }
     }
     cluster.expect_kept("db", std::slice::from_ref(current));
+}
+
+/// [`DATABASE`] in a Compose file.
+const STACK: &str = r#"
+version: "3.8"
+volumes: {data: {}}
+services:
+  NAME:
+    image: app
+    command: [sh, -c, 'trap "sleep 1; echo -n e >> /data/log; exit" TERM; echo -n s >> /data/log; sleep 10000 & wait']
+    volumes: ["data:/data"]
+    stop_grace_period: 1m
+    deploy: {replicas: 1, update_config: {monitor: 200ms}}
+"#;
+
+#[test]
+fn neither_a_rename_nor_a_scale_starts_a_second_writer() {
+    let cluster = Fixture::start_berth();
+    let rename = |stack: &str, removal: &str, deploy: &dyn Fn(&str, &str) -> CommandOutput| {
+        let expect_log = |name: &str, log: &str| {
+            let tasks = cluster.expect_running(&format!("{stack}_{name}"), 1);
+            expect_eq(|| tasks[0].read("/data/log"), log);
+        };
+        deploy(&STACK.replace("NAME", "old"), "").ok();
+        expect_log("old", "s");
+        let file = STACK.replace("NAME", "new");
+        deploy(&file, "").assert_fails(&format!("service {stack}_old writes {stack}_data"));
+        deploy(&file, removal).ok();
+        expect_log("new", "ses");
+    };
+    rename("shop", "--prune", &|file: &str, flags: &str| {
+        let file = cluster.write_file("stack.yml", file);
+        cluster.docker(&format!("stack deploy --resolve-image never {flags} -c {file} shop"))
+    });
+    rename("blog", "--remove-orphans", &|file: &str, flags: &str| {
+        Project::new(cluster.hosts(), "blog", file).compose(&format!("up -d {flags}"))
+    });
+    cluster
+        .docker("service scale -d shop_new=4")
+        .assert_fails("berth.overlap=true");
+    cluster
+        .update("shop_new", "-d --replicas 4 --label-add berth.overlap=true")
+        .ok();
+    cluster.expect_running("shop_new", 4);
 }

@@ -35,7 +35,8 @@ pub(super) struct Change {
 
 struct Planner {
     client: EngineClient,
-    with_hosts: bool,
+    /// The route, with its query.
+    path: String,
     /// The names of the services that are removed before the deploy.
     orphans: Vec<String>,
     permits: Semaphore,
@@ -49,9 +50,10 @@ pub(super) async fn plan_changes(
     orphans: &[&StackService],
     with_hosts: bool,
 ) -> Result<Vec<(ServicePlan, Change)>, Failure> {
+    let removed = Vec::from_iter(orphans.iter().map(|orphan| orphan.id.as_str())).join(",");
     let planner = Arc::new(Planner {
         client: client.clone(),
-        with_hosts,
+        path: format!("/berth/plans?hosts={}&without={removed}", u8::from(with_hosts)),
         orphans: orphans.iter().map(|orphan| orphan.name.clone()).collect(),
         permits: Semaphore::new(MAX_CONCURRENT_PLANS),
     });
@@ -89,14 +91,9 @@ impl Planner {
             let old = stored_spec(&self.client, &stored.id).await?;
             service.spec["TaskTemplate"]["ForceUpdate"] = old["TaskTemplate"]["ForceUpdate"].clone();
         }
-        let query = if self.with_hosts { "?hosts=1" } else { "" };
-        let change: Change = match self
-            .client
-            .post_value(&format!("/berth/plans{query}"), &service.spec)
-            .await
-        {
+        let change: Change = match self.client.post_value(&self.path, &service.spec).await {
             Ok(document) => serde_json::from_value(document)?,
-            // A renamed service wants the port that it still has under its old name.
+            // An older host ignores `without`, and a renamed service still has its port under its old name.
             Err(error) if self.conflicts_with_orphan(&error) => Change {
                 action: if stored.is_some() {
                     DeployAction::Update

@@ -12,7 +12,7 @@ use axum::routing::{get, post};
 use berth_scheduler::State;
 use berth_scheduler::network::ambiguous_names;
 use berth_scheduler::report::leftovers::bind_warning;
-use berth_scheduler::report::{docker, plan_deploy};
+use berth_scheduler::report::{docker, plan_deploy, without_services};
 use berth_scheduler::services::commands::{self, Deploy};
 use berth_scheduler::services::parse::{ParsedSpec, parse_spec};
 use berth_scheduler::services::writers::writer_warnings;
@@ -171,6 +171,9 @@ async fn update(
 struct PlanQuery {
     #[serde(default)]
     hosts: BoolQueryParam,
+    /// The IDs of the services that the client removes before the deploy, separated by commas.
+    #[serde(default)]
+    without: String,
 }
 
 /// Says what a deploy of the spec would do to the service of its name. Writes and pulls nothing.
@@ -179,7 +182,7 @@ async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body
     let view = joined.store.confirmed_services_view().await?;
     guard::check_supported(&view)?;
     let request = DeployRequest::read(&joined, &body).await?;
-    let view = joined.store.snapshot();
+    let view = without_services(&joined.store.snapshot(), query.without.split(','));
     let parsed = request.prepare(&view, &Images::unknown())?.parsed;
     let service = view.services.live().find(|service| service.name == parsed.name);
     let id = service.map_or_else(new_id, |service| Ok(service.id.clone()))?;

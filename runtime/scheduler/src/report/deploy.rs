@@ -7,11 +7,29 @@ use serde_json::{Map, Value, json};
 
 use crate::model::State;
 use crate::scheduler::Scheduler;
-use crate::services::commands::{image_ids, is_equivalent, live_service, revision_of};
+use crate::services::commands::{image_ids, is_equivalent, live_service, remove_service, revision_of};
 use crate::services::{Deployment, Revision, ServiceError};
 
 const IMAGE: &str = "image";
 const REPLICAS: &str = "replicas";
+
+fn apply(state: &mut State, command: &Transaction) {
+    for write in &command.writes {
+        if let Write::Set(write) = write {
+            state.apply(&write.key, Some(&write.value), state.index + 1);
+        }
+    }
+}
+
+/// The state once the services with these IDs are removed, for the plan of a deploy that begins with that.
+#[must_use]
+pub fn without_services<'a>(state: &State, ids: impl Iterator<Item = &'a str>) -> State {
+    let mut after = state.clone();
+    for removal in ids.filter_map(|id| remove_service(state, id, 0).ok()) {
+        apply(&mut after, &removal);
+    }
+    after
+}
 
 /// The response to `POST /berth/plans`, for the transaction that creates or updates the service `id`. `hosts`
 /// and `problems` are empty unless `with_hosts` is set.
@@ -20,11 +38,7 @@ const REPLICAS: &str = "replicas";
 /// If the transaction does not deploy that service.
 pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bool) -> Result<Value, ServiceError> {
     let mut after = state.clone();
-    for write in &deploy.writes {
-        if let Write::Set(write) = write {
-            after.apply(&write.key, Some(&write.value), after.index + 1);
-        }
-    }
+    apply(&mut after, deploy);
     let new = live_service(&after, id)?;
     let (action, changes) = match live_service(state, id).ok() {
         None => ("create", Vec::new()),

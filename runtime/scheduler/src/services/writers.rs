@@ -1,6 +1,7 @@
 //! A volume has one writer unless the user says otherwise. Everything here follows from the stored spec, so it also
 //! holds for services that an older version deployed.
 
+mod lookalikes;
 pub(super) mod replicas;
 
 use std::collections::BTreeSet;
@@ -88,11 +89,13 @@ pub fn writer_warnings(state: &State, id: &str) -> Vec<String> {
     if let Some(revision) = state.services.revision(&service.current.revision) {
         warnings.extend(replicas::warning(state, service, &revision.spec));
     }
+    warnings.extend(lookalikes::warning(state, service));
     warnings
 }
 
 /// Refuses a spec that asks for a second writer. Docker's client would drop a warning about a stack's new service.
 pub(super) fn check_writers(state: &State, service: &Service, spec: &TaskSpec) -> Result<(), ServiceError> {
+    lookalikes::check(state, service, spec)?;
     replicas::check(state, service, spec)
 }
 

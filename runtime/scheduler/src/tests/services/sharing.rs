@@ -113,3 +113,65 @@ fn update_gives_slots_on_one_host_no_common_volume() {
     assert!(web.active().iter().any(|one| one.task.pending_reason.contains(LABEL)));
     assert_eq!(web.min_running, 2);
 }
+
+/// Creates the service `next` beside `web`, and says how that is received.
+fn add_next(web: &mut Web, replicas: u64, changes: &Value) -> &'static str {
+    web.spec = ParsedSpec {
+        name: "next".to_owned(),
+        ..database(replicas, changes)
+    };
+    match create_service(&web.cluster.state, "next", &web.deploy()) {
+        Ok(create) => assert!(web.cluster.write(&create)),
+        Err(error) => {
+            assert!(error.message.contains(LABEL), "{error:?}");
+            return "refused";
+        }
+    }
+    if writer_warnings(&web.cluster.state, "next").is_empty() {
+        "silent"
+    } else {
+        "warned"
+    }
+}
+
+#[test]
+fn lookalike_of_a_writer_is_refused() {
+    let stack = |name: &str| json!({ "com.docker.stack.namespace": name });
+    let on = |host: &str| json!({ "/TaskTemplate/Placement": { "Constraints": [format!("node.hostname=={host}")] } });
+    let with = |source: &str| json!({ "/Labels": stack("shop"), "Mounts": mounts(source) });
+    let cases = json!([
+        [{}, {}, "refused"],
+        [{}, { "Image": "docker.io/library/postgres:17" }, "refused"],
+        [{}, { "/Mode": { "Global": {} } }, "refused"],
+        [{ "Env": ["A=1", "B=2"] }, { "Env": ["B=2", "A=1"] }, "refused"],
+        [with("data"), { "/Labels": stack("test"), "Env": ["A=1"] }, "refused"],
+        [with("data"), { "/Labels": stack("shop"), "Env": ["ROLE=worker"] }, "warned"],
+        [with("/srv/db"), with("/srv/db"), "refused"],
+        [with("/srv/db"), { "Mounts": mounts("/srv/db") }, "silent"],
+        [with("d{{.Task.Slot}}"), with("d{{.Task.Slot}}"), "refused"],
+        [with("{{.Service.Name}}"), with("{{.Service.Name}}"), "silent"],
+        [on("a"), on("b"), "silent"],
+        [{}, { "Image": "backup" }, "silent"],
+        [{}, { "Args": ["backup"] }, "silent"],
+        [{}, { "/TaskTemplate/ContainerSpec/Mounts/0/Target": "/other" }, "silent"],
+        [{}, { "/Mode": { "ReplicatedJob": {} } }, "silent"],
+        [{}, { "/Labels": { "berth.overlap": "true" } }, "silent"],
+        [{ "/Labels": { "berth.overlap": "true" } }, {}, "silent"],
+    ]);
+    for (old, new, expected) in serde_json::from_value::<Vec<(Value, Value, String)>>(cases).unwrap() {
+        assert_eq!(add_next(&mut start(1, &old), 1, &new), expected, "{old}, {new}");
+    }
+}
+
+#[test]
+fn lookalike_can_be_updated_only_if_it_writes_already() {
+    for (replicas, changes) in [(0, json!({})), (1, json!({ "Args": ["backup"] }))] {
+        let mut web = start(1, &json!({}));
+        assert_eq!(add_next(&mut web, replicas, &changes), "silent");
+        web.spec = database(1, &json!({ "/Name": "next" }));
+        assert_eq!(
+            update_service(&web.cluster.state, "next", 1, &web.deploy()).is_ok(),
+            replicas == 1
+        );
+    }
+}
