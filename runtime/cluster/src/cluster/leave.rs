@@ -132,7 +132,7 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
-        let unprotected = if discards_services {
+        let unprotected = if discards_services && was_last {
             None
         } else {
             self.retain_owned(&joined, &last_view).await
