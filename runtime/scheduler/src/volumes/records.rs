@@ -16,6 +16,8 @@ use crate::services::{Service, TaskRef, TaskState};
 
 /// Each record takes a condition and a write, of the store's 100. Further ones wait for the next round.
 const MAX_CHANGED_HOSTS: usize = 45;
+/// Leaves room for the encoding within the store's limit for a request.
+const MAX_CHANGED_BYTES: usize = 512 << 10;
 /// Keeps a record within the store's limit for a value. Further volumes are found only by their tasks and the inventory.
 const MAX_VOLUMES_PER_HOST: usize = 3_000;
 
@@ -220,8 +222,14 @@ impl<'a> Records<'a> {
         }
         // A copy that changes its host must never be in neither record.
         changes.sort_by_key(|(shrinks, ..)| *shrinks);
-        for (_, host, old, new) in changes.into_iter().take(MAX_CHANGED_HOSTS) {
-            writes.replace(keys::slot_volumes(host), old, new.map(|new| &**new));
+        let mut bytes = 0;
+        for (index, (_, host, old, new)) in changes.into_iter().take(MAX_CHANGED_HOSTS).enumerate() {
+            let new = new.map(|new| &**new);
+            bytes += serde_json::to_vec(&new).map_or(0, |text| text.len());
+            if index > 0 && bytes > MAX_CHANGED_BYTES {
+                break;
+            }
+            writes.replace(keys::slot_volumes(host), old, new);
         }
         Some(writes.build()).filter(|transaction| !transaction.writes.is_empty())
     }
@@ -251,4 +259,20 @@ fn new_holder<'a>(state: &'a State, host: &str, name: &str, copy: &VolumeCopy) -
             && !is_of_other_slot
     });
     holders.next().filter(|_| holders.next().is_none()).map(String::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_records_are_written_in_several_rounds() {
+        let state = State::default();
+        let mut records = Records::stored(&state);
+        for number in 0..10_000 {
+            records.edit(&(number % 10).to_string(), &format!("{number:0200}"));
+        }
+        let transaction = records.into_transaction(TransactionBuilder::default()).unwrap();
+        assert_eq!(transaction.writes.len(), 2);
+    }
 }
