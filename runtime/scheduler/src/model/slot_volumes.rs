@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::State;
 use crate::model::volumes::{old_copy_name, original_name};
+use crate::services::Service;
 
 /// The volumes on one host that slots have used. For a removed host, also the others that it had.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +22,7 @@ pub struct SlotVolumes {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeCopy {
-    /// By the name of the service, which stays the same when it is removed and deployed again.
+    /// By `user_key`, which stays the same when it is removed and deployed again.
     pub users: BTreeMap<String, VolumeUser>,
     /// Whether the host has reported the volume, so that a status without it is not just late.
     pub was_reported: bool,
@@ -37,11 +38,29 @@ pub struct VolumeCopy {
 pub struct VolumeUser {
     /// The ID of the last service of this name that ran on the copy.
     pub id: String,
-    /// The slots, from 1.
+    /// The slots, from 1; 0 for a global service.
     pub slots: BTreeSet<u64>,
 }
 
+/// Names a service in the records. A global one is set apart, so that a replica of the same name may take its copy.
+pub(crate) fn user_key(service: &Service) -> String {
+    match service.current.settings.replicas {
+        Some(_) => service.name.clone(),
+        None => format!("{} (global)", service.name),
+    }
+}
+
 impl VolumeCopy {
+    /// Whether a slot of a replicated service has used it.
+    pub(crate) fn has_replica(&self) -> bool {
+        self.users.values().any(|user| !user.slots.contains(&0))
+    }
+
+    /// Whether the two copies belong to slots of one service.
+    pub(crate) fn is_sibling_of(&self, other: &Self) -> bool {
+        self.users.keys().any(|service| other.users.contains_key(service))
+    }
+
     /// Whether a service that has run on the copy still exists.
     #[must_use]
     pub fn has_live_user(&self, state: &State) -> bool {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use berth_wire::transaction::Transaction;
 
-use super::original_name;
 use super::records::Records;
+use super::{VolumeCopy, original_name};
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::constraints::{bound_replica_on, pinning_volumes, task_volumes};
 use crate::services::{Desired, ServiceError, TaskState, error};
@@ -141,20 +141,31 @@ pub fn check_removal(state: &State, id: &str, force: bool, abandoned: &[&str]) -
         );
         return Err(error(409, message));
     }
+    let records = Records::stored(state);
     let idle_user = || {
         let mut copies = state.slot_volumes.get(id)?.volumes.iter();
         copies.find_map(|(name, copy)| {
             let service = copy.users.keys().next().filter(|_| !copy.is_missing(state, id, name))?;
-            Some(format!("{service} has its volume {name} on {host}"))
+            // A global service that has other hosts is meant to come and go with them.
+            let siblings = records.hosts_where(name, |other, theirs| {
+                other != id && state.hosts.contains_key(other) && theirs.is_sibling_of(copy)
+            });
+            (copy.has_replica() || siblings.is_empty() && copy.has_live_user(state))
+                .then(|| format!("{service} has its volume {name} on {host}"))
         })
     };
+    let can_move = replica.is_some()
+        || volumes
+            .iter()
+            .filter_map(|name| records.get(id, name))
+            .any(VolumeCopy::has_replica);
     let Some(user) = replica
         .or_else(idle_user)
         .filter(|_| !force && state.successor_of(id).is_none())
     else {
         return Ok(());
     };
-    let drain = if state.is_host_lost(id) {
+    let drain = if state.is_host_lost(id) || !can_move {
         String::new()
     } else {
         format!("let berth drain --volumes {host} finish first, or ")

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use berth_wire::transaction::Transaction;
 
 use super::{MovePhase, SlotVolumes, VolumeCopy};
+use crate::model::slot_volumes::user_key;
 use crate::model::{State, TransactionBuilder, keys};
 use crate::services::constraints::pinning_volumes;
 use crate::services::template::{expand, is_per_task};
@@ -51,7 +52,7 @@ impl<'a> Records<'a> {
                     .revision(&task.revision)
                     .is_some_and(|one| !one.spec.volumes.is_empty())
             };
-            task.slot != 0 && !task.is_retired() && !task.host.is_empty() && has_volumes()
+            !task.is_retired() && !task.host.is_empty() && has_volumes()
         });
         tasks.sort_by_key(|one| one.task.sequence);
         for task in tasks {
@@ -142,11 +143,8 @@ impl<'a> Records<'a> {
         };
         let has_started = matches!(one.state(), TaskState::Starting | TaskState::Running);
         let runs = has_started && state.is_host_ready(host) && !state.restored.contains_key(host);
-        let has_slot = |copy: &VolumeCopy| {
-            copy.users
-                .get(&service.name)
-                .is_some_and(|user| user.slots.contains(&task.slot))
-        };
+        let key = user_key(service);
+        let has_slot = |copy: &VolumeCopy| copy.users.get(&key).is_some_and(|user| user.slots.contains(&task.slot));
         let volumes = pinning_volumes(state, service, task).into_iter().flatten();
         // No later task could find a volume that is named after this one.
         for volume in volumes.filter(|volume| !is_per_task(volume)) {
@@ -156,22 +154,20 @@ impl<'a> Records<'a> {
                 .hosts
                 .get(host)
                 .is_some_and(|record| record.volumes.len() >= MAX_VOLUMES_PER_HOST);
-            if known.map_or(is_full, |copy| {
-                has_slot(copy) && copy.users[&service.name].id == service.id
-            }) {
+            if known.map_or(is_full, |copy| has_slot(copy) && copy.users[&key].id == service.id) {
                 continue;
             }
             let is_reported = state.reports_volume(host, &name) == Some(true);
             let may_have_written =
                 has_started || is_reported && matches!(one.state(), TaskState::Complete | TaskState::Failed);
-            let others = self.hosts_where(&name, |other, copy| other != host && has_slot(copy));
+            let others = self.hosts_where(&name, |other, copy| task.slot != 0 && other != host && has_slot(copy));
             if runs || may_have_written && others.is_empty() {
                 for other in others {
                     self.release(&other, &name, service, |slot| slot == task.slot);
                 }
                 let copy = self.edit(host, &name);
                 copy.was_reported |= is_reported;
-                let user = copy.users.entry(service.name.clone()).or_default();
+                let user = copy.users.entry(key.clone()).or_default();
                 user.id.clone_from(&service.id);
                 user.slots.insert(task.slot);
             }
@@ -184,12 +180,9 @@ impl<'a> Records<'a> {
         if revision.is_none_or(|revision| revision.spec.volumes.is_empty()) {
             return;
         }
+        let key = user_key(service);
         for (host, record) in &state.slot_volumes {
-            for (name, _) in record
-                .volumes
-                .iter()
-                .filter(|(_, copy)| copy.users.contains_key(&service.name))
-            {
+            for (name, _) in record.volumes.iter().filter(|(_, copy)| copy.users.contains_key(&key)) {
                 self.release(host, name, service, |_| true);
             }
         }
@@ -198,7 +191,7 @@ impl<'a> Records<'a> {
     /// Takes slots off a copy, and forgets it after the last.
     fn release(&mut self, host: &str, name: &str, service: &Service, is_released: impl Fn(u64) -> bool) {
         let users = &mut self.edit(host, name).users;
-        if let Some(user) = users.get_mut(&service.name) {
+        if let Some(user) = users.get_mut(&user_key(service)) {
             user.slots.retain(|slot| !is_released(*slot));
         }
         users.retain(|_, user| !user.slots.is_empty());

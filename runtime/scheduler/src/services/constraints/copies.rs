@@ -4,7 +4,7 @@ use berth_wire::reasons::Wait;
 
 use super::volumes::pinning_volumes;
 use crate::model::State;
-use crate::model::slot_volumes::VolumeCopy;
+use crate::model::slot_volumes::{VolumeCopy, user_key};
 use crate::services::template::expand;
 use crate::services::{Service, Task};
 
@@ -24,7 +24,7 @@ pub(crate) struct SlotCopies<'q, 'a> {
 
 impl<'a> SlotCopies<'_, 'a> {
     fn volumes(&self) -> Vec<&'a String> {
-        let volumes = pinning_volumes(self.state, self.service, self.task).filter(|_| self.task.slot != 0);
+        let volumes = pinning_volumes(self.state, self.service, self.task);
         volumes.into_iter().flatten().collect()
     }
 
@@ -35,14 +35,20 @@ impl<'a> SlotCopies<'_, 'a> {
             let copy = record.value.volumes.get(&name)?;
             Some(Located { host, name, copy })
         });
-        copies.collect()
+        // A global task has only the disk of its own host.
+        let home = self.task.home.as_str();
+        let is_former =
+            |host: &str| !state.hosts.contains_key(host) && state.successor_of(host).is_some_and(|new| new.id == home);
+        copies
+            .filter(|one| self.task.slot != 0 || one.host == home || is_former(one.host))
+            .collect()
     }
 
     /// The slot's copy. For a shared volume, an empty slot takes that of the first one.
     fn own(&self, volume: &str) -> Option<Located<'a>> {
         let shares = self.task.home.is_empty() && self.service.current.settings.shared_volumes.contains(volume);
         let used = self.all(volume).into_iter().filter_map(|one| {
-            let mut slots = one.copy.users.get(&self.service.name)?.slots.iter().copied();
+            let mut slots = one.copy.users.get(&user_key(self.service))?.slots.iter().copied();
             Some((slots.find(|slot| shares || *slot == self.task.slot)?, one))
         });
         used.min_by_key(|(slot, _)| *slot).map(|(_, one)| one)
@@ -77,7 +83,7 @@ impl<'a> SlotCopies<'_, 'a> {
             let needed = self.own(volume).or_else(|| {
                 // A new slot takes a copy that another service has filled, but not that of another slot.
                 let mut others = self.all(volume);
-                others.retain(|one| !one.copy.users.contains_key(&self.service.name));
+                others.retain(|one| !one.copy.users.contains_key(&user_key(self.service)));
                 others.iter().all(is_lost).then_some(others)?.pop()
             })?;
             if is_lost(&needed) {
@@ -92,7 +98,8 @@ impl<'a> SlotCopies<'_, 'a> {
     pub(crate) fn advice(&self) -> Option<String> {
         let state = self.state;
         let mut own = self.volumes().into_iter().filter_map(|volume| self.own(volume));
-        let own = own.find(|one| state.is_host_lost(one.host) && state.hosts.contains_key(one.host))?;
+        let own =
+            own.find(|one| self.task.slot != 0 && state.is_host_lost(one.host) && state.hosts.contains_key(one.host))?;
         let host = state.host_name(own.host);
         Some(match state.successor_of(own.host) {
             Some(new) => format!(

@@ -231,3 +231,34 @@ fn volume_beyond_a_full_inventory_is_found() {
     scale(&mut web, 1);
     assert_eq!(web.hosts(), ["c"]);
 }
+
+/// A global service that runs only on `a`, with the volume `data`.
+fn global_database() -> Web {
+    let mut web = Web::create(|spec| {
+        (spec.settings.replicas, spec.task.volumes) = (None, ["data".to_owned()].into());
+        spec.settings.constraints = vec![parse_constraint("node.id==a").unwrap()];
+    });
+    report(&mut web, "a", &["data"]);
+    web
+}
+
+#[test]
+fn global_task_waits_for_the_volume_of_its_own_host() {
+    let mut web = global_database();
+    assert!(check_removal(&web.cluster.state, "a", false, &[]).is_err());
+    report(&mut web, "a", &[]);
+    web.exit(0, "v1", 1);
+    assert_waits(&web, "volume data has vanished from a");
+    abandon(&mut web, "data");
+    assert_eq!(web.hosts(), ["a"]);
+}
+
+#[test]
+fn global_task_does_not_wait_for_other_hosts() {
+    let mut web = global_database();
+    remove_host(&mut web, "a");
+    web.update(|spec| spec.settings.constraints.clear());
+    assert_eq!(web.active().len(), 2);
+    assert!(web.active().iter().all(|one| !one.task.host.is_empty()));
+    assert!(check_removal(&web.cluster.state, "b", false, &[]).is_ok());
+}
