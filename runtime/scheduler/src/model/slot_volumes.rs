@@ -40,6 +40,9 @@ pub struct VolumeUser {
     pub id: String,
     /// The slots, from 1; 0 for a global service.
     pub slots: BTreeSet<u64>,
+    /// The volume's name in the spec, if it depends on the host.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub template: String,
 }
 
 /// Names a service in the records. A global one is set apart, so that a replica of the same name may take its copy.
@@ -66,6 +69,22 @@ impl VolumeCopy {
     pub fn has_live_user(&self, state: &State) -> bool {
         let mut services = self.users.values().filter_map(|user| state.services.all.get(&user.id));
         services.any(|service| !service.is_removed())
+    }
+
+    /// The host that has taken over the copy's removed host, unless a slot would look for another name there.
+    pub(crate) fn heir<'a>(&self, state: &'a State, host: &str) -> Option<&'a str> {
+        if state.hosts.contains_key(host) {
+            return None;
+        }
+        let successor = state.successor_of(host)?;
+        let is_renamed = self.users.iter().any(|(key, VolumeUser { template, .. })| {
+            let service = state.services.live().find(|service| user_key(service) == *key);
+            let revision = service.and_then(|service| state.services.revision(&service.current.revision));
+            let has_new_name = successor.name != state.host_name(host);
+            (template.contains(".Node.ID") || template.contains(".Node.Hostname") && has_new_name)
+                && revision.is_none_or(|revision| revision.spec.volumes.contains(template))
+        });
+        (!is_renamed).then_some(successor.id.as_str())
     }
 
     /// Whether its host reports that it no longer has it. After a restore it may be on any host that has yet to report.
@@ -108,6 +127,11 @@ impl State {
         let holder = self.host_name(host);
         let cause = if self.hosts.contains_key(host) {
             format!("volume {name} has vanished from {holder}: put it back there")
+        } else if let Some(new) = self.successor_of(host) {
+            format!(
+                "volume {name} is on {}, which has joined again with a new ID: mount it by that exact name",
+                new.name
+            )
         } else {
             format!("volume {name} is on {holder}, which has left the cluster: berth join there brings it back")
         };

@@ -16,7 +16,11 @@ use crate::services::{Desired, ServiceError, TaskState, error};
 /// 409 if its hosts still have it, and 404 if it is not recorded.
 pub fn abandon_volume(state: &State, name: &str) -> Result<Transaction, ServiceError> {
     let mut records = Records::stored(state);
-    let has_returned = |host: &str| !state.hosts.contains_key(host) && state.successor_of(host).is_some();
+    let has_returned = |host: &str| {
+        state
+            .recorded_copy(host, name)
+            .is_some_and(|copy| copy.heir(state, host).is_some())
+    };
     for host in records.hosts_where(name, |host, copy| {
         copy.is_lost(state, host, name) && !has_returned(host)
     }) {

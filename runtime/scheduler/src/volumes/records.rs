@@ -170,6 +170,9 @@ impl<'a> Records<'a> {
                 let user = copy.users.entry(key.clone()).or_default();
                 user.id.clone_from(&service.id);
                 user.slots.insert(task.slot);
+                if volume.contains(".Node.") {
+                    user.template.clone_from(volume);
+                }
             }
         }
     }
@@ -237,8 +240,8 @@ fn is_removed(state: &State, host: &str, name: &str) -> bool {
 fn new_holder<'a>(state: &'a State, host: &str, name: &str, copy: &VolumeCopy) -> Option<&'a str> {
     if state.hosts.contains_key(host) {
         copy.is_missing(state, host, name).then_some(())?;
-    } else if let Some(successor) = state.successor_of(host) {
-        return Some(&successor.id);
+    } else if state.successor_of(host).is_some() {
+        return copy.heir(state, host);
     }
     // A restore, or a scheduler of an older version, leaves no other trace of a move.
     let has_moved = state.old_copy_on(host, name).is_some();

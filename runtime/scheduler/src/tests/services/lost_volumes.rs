@@ -262,3 +262,19 @@ fn global_task_does_not_wait_for_other_hosts() {
     assert!(web.active().iter().all(|one| !one.task.host.is_empty()));
     assert!(check_removal(&web.cluster.state, "b", false, &[]).is_ok());
 }
+
+#[test]
+fn volume_that_is_named_after_its_host_is_not_replaced_after_a_rejoin() {
+    for template in ["data-{{.Node.ID}}", "data-{{.Node.Hostname}}"] {
+        let mut web =
+            Web::create(|spec| (spec.settings.replicas, spec.task.volumes) = (Some(1), [template.to_owned()].into()));
+        remove_host(&mut web, "a");
+        let former = (FORMER_IDS_ATTRIBUTE.to_owned(), "a".to_owned());
+        web.cluster.set_host_document("c", |host| host.facts.extend([former]));
+        report(&mut web, "c", &["data-a"]);
+        assert_waits(&web, "volume data-a is on c, which has joined again");
+        assert!(abandon_volume(&web.cluster.state, "data-a").is_ok());
+        web.update(|spec| spec.task.volumes = ["data-a".to_owned()].into());
+        assert_eq!(web.hosts(), ["c"]);
+    }
+}
