@@ -139,6 +139,9 @@ pub(crate) enum VolumeCommand {
     /// A volume is lost if its host was removed from the cluster, or no longer has it. Its replicas then get
     /// another volume of that name if a host has one, or else an empty one. No file is deleted.
     Abandon {
+        /// The host whose copy is given up, if several have lost one
+        #[arg(long, value_name = "HOST")]
+        on: Option<String>,
         /// Volume names, as berth why shows them
         #[arg(required = true, value_name = "VOLUME")]
         names: Vec<String>,

@@ -107,10 +107,10 @@ async fn run_image_command(global: &GlobalFlags, args: ImageArgs) -> Outcome {
 
 async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
     match args.command {
-        VolumeCommand::Abandon { names } => {
+        VolumeCommand::Abandon { on, names } => {
             let client = engine_client(global)?;
             let abandon = async |name: &str| {
-                let body = serde_json::json!({ "name": name });
+                let body = serde_json::json!({ "name": name, "host": on });
                 client.post_value("/berth/abandonments", &body).await.map(drop)
             };
             for_each_name(global, &names, "abandoned", abandon).await

@@ -12,13 +12,14 @@ use crate::state::QUORUM_TIMEOUT;
 #[derive(Debug, Deserialize)]
 struct Order {
     name: String,
+    host: Option<String>,
 }
 
 pub(super) async fn abandon(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
-    let Order { name } = parse(&body)?;
+    let Order { name, host } = parse(&body)?;
     // The view may lack a removal that another host has just acknowledged. Without a majority, the write fails.
     drop(timeout(QUORUM_TIMEOUT, joined.store.sync_entire_cache()).await);
-    let decide = |state: &State| abandon_volume(state, &name);
+    let decide = |state: &State| abandon_volume(state, &name, host.as_deref());
     joined.store.commit_guarded(&decide).await?;
     tracing::warn!(volume = name, "a lost volume was abandoned");
     json_response(&())

@@ -59,6 +59,15 @@ impl VolumeCopy {
         self.users.values().any(|user| !user.slots.contains(&0))
     }
 
+    /// The first slot of each service that uses it, such as `db.1`.
+    pub(crate) fn describe_users(&self) -> String {
+        let names = self.users.iter().map(|(service, user)| match user.slots.first() {
+            Some(0) | None => service.clone(),
+            Some(slot) => format!("{service}.{slot}"),
+        });
+        names.collect::<Vec<_>>().join(", ")
+    }
+
     /// Whether the two copies belong to slots of one service.
     pub(crate) fn is_sibling_of(&self, other: &Self) -> bool {
         self.users.keys().any(|service| other.users.contains_key(service))
@@ -121,6 +130,29 @@ impl State {
         (self.reports_volume(host, name) == Some(false)).then_some(old)
     }
 
+    /// The hosts whose copy of a volume is lost, and does not return with a rejoin.
+    pub(crate) fn hosts_that_lost(&self, name: &str) -> Vec<&str> {
+        let has_lost = |host: &&str| {
+            let copy = self.recorded_copy(host, name);
+            copy.is_some_and(|copy| copy.is_lost(self, host, name) && copy.heir(self, host).is_none())
+        };
+        self.slot_volumes.keys().map(String::as_str).filter(has_lost).collect()
+    }
+
+    /// The command that gives up this copy and no other.
+    pub(crate) fn abandon_command(&self, host: &str, name: &str) -> String {
+        let (mut others, holder) = (self.hosts_that_lost(name), self.host_name(host));
+        others.retain(|other| *other != host);
+        if others.is_empty() {
+            return format!("berth volume abandon {name}");
+        }
+        let is_ambiguous = others.iter().any(|other| self.host_name(other) == holder);
+        format!(
+            "berth volume abandon {name} --on {}",
+            if is_ambiguous { host } else { holder }
+        )
+    }
+
     /// Says what has become of a lost copy, and which commands help.
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
@@ -150,6 +182,7 @@ impl State {
             None => "a start without it".to_owned(),
         };
         let promotion = promotion.unwrap_or_default();
-        format!("{cause}{promotion}; berth volume abandon {name} gives up its data for {substitute}")
+        let abandon = self.abandon_command(host, name);
+        format!("{cause}{promotion}; {abandon} gives up its data for {substitute}")
     }
 }

@@ -10,29 +10,38 @@ use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::constraints::{bound_replica_on, pinning_volumes, task_volumes};
 use crate::services::{Desired, ServiceError, TaskState, error};
 
-/// Gives up the lost copies of a volume, so that their slots start without them.
+/// Gives up a lost copy of a volume, so that its slots start without it. `on` is the name or ID of its host.
 ///
 /// # Errors
-/// 409 if its hosts still have it, and 404 if it is not recorded.
-pub fn abandon_volume(state: &State, name: &str) -> Result<Transaction, ServiceError> {
+/// 409 if its hosts still have it or several have lost it, and 404 if it is not recorded.
+pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Transaction, ServiceError> {
     let mut records = Records::stored(state);
-    let has_returned = |host: &str| {
-        state
-            .recorded_copy(host, name)
-            .is_some_and(|copy| copy.heir(state, host).is_some())
-    };
-    for host in records.hosts_where(name, |host, copy| {
-        copy.is_lost(state, host, name) && !has_returned(host)
-    }) {
-        records.remove(&host, name);
+    let is_meant = |host: &str| on.is_none_or(|on| on == host || on == state.host_name(host));
+    let (meant, others): (Vec<&str>, Vec<&str>) =
+        state.hosts_that_lost(name).into_iter().partition(|host| is_meant(host));
+    if meant.len() > 1 {
+        let orders = Vec::from_iter(meant.iter().map(|host| state.abandon_command(host, name))).join("; ");
+        return Err(error(
+            409,
+            format!("several copies of volume {name} are lost, so choose one: {orders}"),
+        ));
     }
-    let holders = records.hosts_where(name, |_, _| true);
+    if let Some(host) = meant.first() {
+        records.remove(host, name);
+        // A promoted copy that several slots could claim goes to the one that no longer waits.
+        for other in others {
+            let fallbacks = &mut records.edit(other, name).fallbacks;
+            fallbacks.retain(|host| state.reports_volume(host, name) != Some(true));
+        }
+    }
+    let holders = records.hosts_where(name, |host, _| is_meant(host));
     records.into_transaction(TransactionBuilder::default()).ok_or_else(|| {
         let Some(id) = holders.iter().min_by_key(|host| !state.is_host_lost(host)) else {
-            return error(404, format!("no lost volume has the name {name}"));
+            let place = on.map(|on| format!(" of {on}")).unwrap_or_default();
+            return error(404, format!("no lost volume{place} has the name {name}"));
         };
         let host = state.host_name(id);
-        if state.is_host_lost(id) && !has_returned(id) {
+        if state.is_host_lost(id) && state.hosts.contains_key(id) {
             let command = format!("berth hosts rm --force --abandon-volume {name} {host}");
             error(
                 409,
@@ -133,9 +142,18 @@ pub fn check_removal(state: &State, id: &str, force: bool, abandoned: &[&str]) -
         return Ok(());
     }
     let replica = bound_replica_on(state, id);
-    if let Some(replica) = replica
-        .as_ref()
-        .filter(|_| abandoned.is_empty() && state.successor_of(id).is_none())
+    let records = Records::current(state);
+    let unnamed = volumes
+        .iter()
+        .filter(|name| !abandoned.contains(&name.as_str()))
+        .find_map(|name| {
+            let copy = records
+                .get(id, name)
+                .filter(|copy| copy.has_replica() && copy.has_live_user(state))?;
+            Some(format!("{} has its volume {name} on {host}", copy.describe_users()))
+        });
+    let at_risk = if abandoned.is_empty() { &replica } else { &unnamed };
+    if let Some(replica) = at_risk.as_ref().filter(|_| state.successor_of(id).is_none())
         && let Some(old) = Feature::SlotVolumes.hosts_without(state).find(|other| other.id != id)
     {
         let message = format!(
@@ -145,7 +163,6 @@ pub fn check_removal(state: &State, id: &str, force: bool, abandoned: &[&str]) -
         );
         return Err(error(409, message));
     }
-    let records = Records::stored(state);
     let idle_user = || {
         let mut copies = state.slot_volumes.get(id)?.volumes.iter();
         copies.find_map(|(name, copy)| {

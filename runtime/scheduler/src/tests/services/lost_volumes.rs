@@ -53,7 +53,7 @@ fn deploy_as(web: &mut Web, name: &str) {
 }
 
 pub(super) fn abandon(web: &mut Web, name: &str) {
-    let order = abandon_volume(&web.cluster.state, name).unwrap();
+    let order = abandon_volume(&web.cluster.state, name, None).unwrap();
     assert!(web.cluster.write(&order));
     web.settle();
 }
@@ -70,8 +70,14 @@ fn assert_waits(web: &Web, expected: &str) {
 #[test]
 fn volume_of_the_same_name_is_used_only_by_order() {
     let mut web = database();
-    assert_eq!(abandon_volume(&web.cluster.state, "data").unwrap_err().status, 409);
-    assert_eq!(abandon_volume(&web.cluster.state, "other").unwrap_err().status, 404);
+    assert_eq!(
+        abandon_volume(&web.cluster.state, "data", None).unwrap_err().status,
+        409
+    );
+    assert_eq!(
+        abandon_volume(&web.cluster.state, "other", None).unwrap_err().status,
+        404
+    );
     remove_host(&mut web, "a");
     assert!(check_not_lost(&web.cluster.state, "data").is_err());
     report(&mut web, "c", &["data"]);
@@ -273,8 +279,33 @@ fn volume_that_is_named_after_its_host_is_not_replaced_after_a_rejoin() {
         web.cluster.set_host_document("c", |host| host.facts.extend([former]));
         report(&mut web, "c", &["data-a"]);
         assert_waits(&web, "volume data-a is on c, which has joined again");
-        assert!(abandon_volume(&web.cluster.state, "data-a").is_ok());
+        assert!(abandon_volume(&web.cluster.state, "data-a", None).is_ok());
         web.update(|spec| spec.task.volumes = ["data-a".to_owned()].into());
         assert_eq!(web.hosts(), ["c"]);
     }
+}
+
+#[test]
+fn order_gives_up_one_copy() {
+    let mut web = with_replicas(2);
+    remove_host(&mut web, "a");
+    remove_host(&mut web, "b");
+    let order = |on| abandon_volume(&web.cluster.state, "data", on);
+    assert_eq!([None, Some("c")].map(|on| order(on).unwrap_err().status), [409, 404]);
+    assert_waits(&web, "berth volume abandon data --on a");
+    let order = order(Some("b")).unwrap();
+    assert!(web.cluster.write(&order));
+    web.settle();
+    assert_waits(&web, HAS_LEFT);
+    assert_eq!(web.active()[1].task.host, "c");
+}
+
+#[test]
+fn removal_among_older_hosts_must_name_every_volume() {
+    let mut web = database();
+    web.update(|spec| spec.task.volumes.extend(["cache".to_owned()]));
+    web.cluster
+        .set_host_document("b", |host| drop(host.facts.remove(Feature::SlotVolumes.attribute())));
+    let check = |names: &[&str]| check_removal(&web.cluster.state, "a", true, names).map_err(|error| error.status);
+    assert_eq!([check(&["cache"]), check(&["cache", "data"])], [Err(409), Ok(())]);
 }
