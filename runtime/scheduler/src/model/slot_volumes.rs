@@ -96,6 +96,14 @@ impl VolumeCopy {
         (!is_renamed).then_some(successor.id.as_str())
     }
 
+    /// Whether a volume of this name on `other` counts as this copy, once `host` has lost it.
+    pub(crate) fn would_follow(&self, state: &State, host: &str, name: &str, other: &str) -> bool {
+        // A restore, or a scheduler of an older version, leaves no other trace of a move than the old copy.
+        self.fallbacks.contains(other)
+            || state.old_copy_on(host, name).is_some()
+            || self.heir(state, host) == Some(other)
+    }
+
     /// Whether its host reports that it no longer has it. After a restore it may be on any host that has yet to report.
     pub(crate) fn is_missing(&self, state: &State, host: &str, name: &str) -> bool {
         self.was_reported

@@ -65,10 +65,7 @@ pub fn plan_promotion(
         old_copy,
     };
     let (host, time) = copies.locate()?;
-    let mut holders: Vec<&String> = listings
-        .keys()
-        .filter(|id| listings[*id].contains_key(volume))
-        .collect();
+    let mut holders = copies.rivals(host)?;
     let is_taken = holders.contains(&host);
     let replaced_on = match holders[..] {
         _ if !options.replace => None,
@@ -165,6 +162,29 @@ impl<'a> Copies<'a> {
         })
     }
 
+    /// The hosts whose volume may be a later state of the old copy on `host`. While a slot lacks its copy, those of
+    /// the other slots are not.
+    fn rivals(&self, host: &str) -> Result<Vec<&'a String>, ServiceError> {
+        let (state, volume, listings) = (self.state, self.volume, self.listings);
+        let has_volume = |id: &str| listings.get(id).is_some_and(|names| names.contains_key(volume));
+        let lacking = state.slot_volumes.keys().filter(|id| !has_volume(id));
+        let lacking: Vec<_> = lacking.filter_map(|id| state.recorded_copy(id, volume)).collect();
+        let of_other_slot = |id: &str| {
+            let copy = state.recorded_copy(id, volume).filter(|_| has_volume(id));
+            copy.filter(|copy| lacking.iter().any(|lost| lost.is_sibling_of(copy)))
+        };
+        if let Some(copy) = of_other_slot(host) {
+            let (users, host) = (copy.describe_users(), state.host_name(host));
+            let message =
+                format!("volume {volume} on {host} belongs to {users}: berth drain --volumes {host} moves it away");
+            return Err(error(409, message));
+        }
+        Ok(listings
+            .keys()
+            .filter(|id| has_volume(id) && of_other_slot(id).is_none())
+            .collect())
+    }
+
     /// The old copies that are no older than `time`, and the silent hosts that may have any copy.
     fn doubts(&self, time: i64) -> Vec<String> {
         let (state, volume, mut doubts) = (self.state, self.volume, Vec::new());
@@ -210,6 +230,18 @@ impl<'a> Copies<'a> {
             if !meets_constraints(state, user, host) {
                 steps.insert(format!("the constraints of service {service} exclude {name}"));
             }
+        }
+        let lost = state.hosts_that_lost(self.volume);
+        if lost.len() > 1 {
+            steps.insert(
+                "several copies are lost: berth volume abandon --on HOST gives this one to that host's replica"
+                    .to_owned(),
+            );
+        } else if let Some(removed) = lost.first().filter(|id| !state.hosts.contains_key(**id)) {
+            let removed = state.host_name(removed);
+            steps.insert(format!(
+                "the removed host {removed} may have newer data, which stays unused if it joins again"
+            ));
         }
         let suffix = &self.old_copy[self.volume.len()..];
         let others = self.listings[host]

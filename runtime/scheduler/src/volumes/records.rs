@@ -243,16 +243,19 @@ fn new_holder<'a>(state: &'a State, host: &str, name: &str, copy: &VolumeCopy) -
     } else if state.successor_of(host).is_some() {
         return copy.heir(state, host);
     }
-    // A restore, or a scheduler of an older version, leaves no other trace of a move.
-    let has_moved = state.old_copy_on(host, name).is_some();
     let mut holders = state.hosts.keys().filter(|other| {
-        let is_of_other_slot = state
-            .recorded_copy(other, name)
-            .is_some_and(|theirs| theirs.users.keys().any(|service| copy.users.contains_key(service)));
-        (has_moved || copy.fallbacks.contains(*other))
-            && state.reports_volume(other, name) == Some(true)
+        let is_rival = |rival: &String| {
+            let theirs = state
+                .recorded_copy(rival, name)
+                .filter(|theirs| rival != host && theirs.is_sibling_of(copy));
+            theirs.is_some_and(|theirs| {
+                rival == *other || theirs.is_lost(state, rival, name) && theirs.would_follow(state, rival, name, other)
+            })
+        };
+        state.reports_volume(other, name) == Some(true)
+            && copy.would_follow(state, host, name, other)
             && state.move_of_volume(name).is_none()
-            && !is_of_other_slot
+            && !state.slot_volumes.keys().any(is_rival)
     });
     holders.next().filter(|_| holders.next().is_none()).map(String::as_str)
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::services::Job;
 use crate::volumes::orders::{abandon_volume, check_not_lost, check_removal, forget_removed_volume, record_removal};
+use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::{MAX_INVENTORY_ITEMS, hash_further_volumes};
 use crate::{FORMER_IDS_ATTRIBUTE, Feature, StoredStatus};
 
@@ -308,4 +309,36 @@ fn removal_among_older_hosts_must_name_every_volume() {
         .set_host_document("b", |host| drop(host.facts.remove(Feature::SlotVolumes.attribute())));
     let check = |names: &[&str]| check_removal(&web.cluster.state, "a", true, names).map_err(|error| error.status);
     assert_eq!([check(&["cache"]), check(&["cache", "data"])], [Err(409), Ok(())]);
+}
+
+#[test]
+fn promotion_leaves_the_copy_of_another_slot_alone() {
+    let mut web = with_replicas(2);
+    report(&mut web, "c", &[OLD_COPY]);
+    remove_host(&mut web, "a");
+    let listing = |host: &str, name: &str| (host.to_owned(), BTreeMap::from([(name.to_owned(), 1)]));
+    let listings = Listings::from([listing("b", "data"), listing("c", OLD_COPY)]);
+    for replace in [false, true] {
+        let options = PromoteOptions { force: false, replace };
+        let plan = plan_promotion(&web.cluster.state, &listings, OLD_COPY, options).unwrap();
+        assert_eq!(plan.replaced_on, None);
+        assert!(plan.notes.concat().contains("the removed host a may have newer data"));
+    }
+    report(&mut web, "c", &["data"]);
+    assert_eq!(web.hosts(), ["c", "b"]);
+}
+
+#[test]
+fn promoted_copy_goes_to_one_of_several_waiting_slots_by_order() {
+    let mut web = with_replicas(2);
+    report(&mut web, "c", &[OLD_COPY]);
+    remove_host(&mut web, "a");
+    remove_host(&mut web, "b");
+    report(&mut web, "c", &["data"]);
+    assert!(web.active().iter().all(|one| one.task.host.is_empty()));
+    let order = abandon_volume(&web.cluster.state, "data", Some("b")).unwrap();
+    assert!(web.cluster.write(&order));
+    web.settle();
+    assert_waits(&web, HAS_LEFT);
+    assert_eq!(web.active()[1].task.host, "c");
 }
