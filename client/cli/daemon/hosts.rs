@@ -249,8 +249,8 @@ impl ClusterStartControl for ClusterStartGate {
         let cluster = Arc::clone(&self.0);
         Some(Box::pin(async move {
             let ownership = cluster.ownership(confirms).await;
-            Box::new(move |resource: &str| match ownership.owned.owner(resource) {
-                Some(service) => Some(Owner::Service(service.to_owned())),
+            Box::new(move |resource: &str| match ownership.owned.describe_owner(resource) {
+                Some(service) => Some(Owner::Service(service)),
                 None if ownership.is_incomplete => Some(Owner::Unknown),
                 None => ownership.is_retained(resource).then_some(Owner::FormerCluster),
             }) as Owners

@@ -32,7 +32,11 @@ pub(super) fn discard_stale_copy(site: &mut Site, current: u8) {
     site.down();
     site.ok(3 - current, UP);
     site.check();
-    site.insist(3 - current, &format!("berth volume rm {VOLUME}"));
+    let (remove, stale) = (format!("berth volume rm {VOLUME}"), 3 - current);
+    site.expect_message(stale, "berth why shop_db", "which no replica uses");
+    assert_mentions(&site.fails(current, &remove), "this copy on");
+    assert_mentions(&site.fails(stale, &remove), "no replica uses the copy on");
+    site.insist(stale, &remove);
     assert_eq!(site.holders(), [current]);
 }
 

@@ -5,7 +5,7 @@ use std::pin::Pin;
 /// Why a resource must stay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Owner {
-    /// The service with this name owns it.
+    /// A service owns it. The text is for a message, and begins with its name.
     Service(String),
     /// A cluster that the host has left may need it again. It is removed only by name.
     FormerCluster,

@@ -161,6 +161,28 @@ impl State {
         )
     }
 
+    /// Says whether slots use the volume on `host`; `None` if no copy of it is recorded.
+    pub(crate) fn describe_copy(&self, host: &str, name: &str) -> Option<String> {
+        let current = |host: &str| {
+            let copy = self.recorded_copy(host, name).filter(|copy| !copy.users.is_empty())?;
+            Some(format!(
+                "{} has the current data of {}",
+                self.host_name(host),
+                copy.describe_users()
+            ))
+        };
+        if let Some(own) = current(host) {
+            return Some(format!("this copy on {own}"));
+        }
+        let is_intact = |other: &&String| self.reports_volume(other, name) == Some(true);
+        let other = self
+            .slot_volumes
+            .keys()
+            .filter(is_intact)
+            .find_map(|other| current(other))?;
+        Some(format!("no replica uses the copy on {}; {other}", self.host_name(host)))
+    }
+
     /// Says what has become of a lost copy, and which commands help.
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {

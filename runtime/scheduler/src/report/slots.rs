@@ -59,6 +59,9 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
     let active = slots.iter().flat_map(SlotView::active);
     let advice = active.filter_map(|TaskRef { task, .. }| SlotCopies { state, service, task }.advice());
     reasons.extend(advice.collect::<BTreeSet<_>>());
+    let active = slots.iter().flat_map(SlotView::active);
+    let unused = active.flat_map(|TaskRef { task, .. }| SlotCopies { state, service, task }.unused());
+    reasons.extend(unused.collect::<BTreeSet<_>>());
     reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
     reasons.extend(describe_isolation(state, service));
     hosts.remove("");

@@ -50,6 +50,9 @@ pub struct Owned {
     resources: BTreeMap<String, String>,
     /// The same for volumes that exist once per slot, with [`ANY_SLOT`] for its number.
     slot_volumes: BTreeMap<String, String>,
+    /// For the host's volumes, whether slots use this copy or another.
+    #[serde(default)]
+    copies: BTreeMap<String, String>,
 }
 
 impl Owned {
@@ -72,7 +75,26 @@ impl Owned {
                 }
             }
         }
+        for name in state
+            .status
+            .get(host)
+            .into_iter()
+            .flat_map(|status| &status.inventory.volumes)
+        {
+            if owned.owner(name).is_some()
+                && let Some(copy) = state.describe_copy(host, name)
+            {
+                owned.copies.insert(name.clone(), copy);
+            }
+        }
         owned
+    }
+
+    /// The owner for a message, which tells the current copy of a volume from an unused one.
+    #[must_use]
+    pub fn describe_owner(&self, resource: &str) -> Option<String> {
+        let copy = self.copies.get(resource).map(|copy| format!(" ({copy})"));
+        Some(format!("{}{}", self.owner(resource)?, copy.unwrap_or_default()))
     }
 
     fn add_volumes(

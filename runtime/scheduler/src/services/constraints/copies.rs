@@ -94,6 +94,32 @@ impl<'a> SlotCopies<'_, 'a> {
         })
     }
 
+    /// Describes the copies of the slot's volumes that no slot uses.
+    pub(crate) fn unused(&self) -> Vec<String> {
+        let (state, mut notes) = (self.state, Vec::new());
+        for volume in self.volumes().into_iter().filter(|_| self.task.slot != 0) {
+            let has_own = self.own(volume).is_some();
+            for (id, host) in &state.hosts {
+                let (name, host) = (expand(volume, state, self.service, self.task, id), &host.name);
+                if state.recorded_copy(id, &name).is_some() || state.move_of_volume(&name).is_some() {
+                    continue;
+                }
+                if has_own && state.reports_volume(id, &name) == Some(true) {
+                    notes.push(format!("{host} has another volume {name}, which no replica uses"));
+                } else if let Some(old) = state
+                    .old_copy_on(id, &name)
+                    .filter(|_| !has_own && self.task.host.is_empty())
+                {
+                    notes.push(format!(
+                        "{host} has only an old copy: berth volume promote {old} returns to it, and berth volume \
+                         create {name} there gives an empty one"
+                    ));
+                }
+            }
+        }
+        notes
+    }
+
     /// The commands that help if the slot's data is on a host that does not respond.
     pub(crate) fn advice(&self) -> Option<String> {
         let state = self.state;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::services::Job;
+use crate::services::ownership::Owned;
 use crate::volumes::orders::{abandon_volume, check_not_lost, check_removal, forget_removed_volume, record_removal};
 use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::{MAX_INVENTORY_ITEMS, hash_further_volumes};
@@ -341,4 +342,19 @@ fn promoted_copy_goes_to_one_of_several_waiting_slots_by_order() {
     web.settle();
     assert_waits(&web, HAS_LEFT);
     assert_eq!(web.active()[1].task.host, "c");
+}
+
+#[test]
+fn unused_copy_is_told_from_the_current_one() {
+    let mut web = database();
+    report(&mut web, "b", &["data"]);
+    let state = &web.cluster.state;
+    let owner = |host| Owned::on_host(state, host).describe_owner("data").unwrap();
+    assert_eq!(owner("a"), "web (this copy on a has the current data of web.1)");
+    assert_eq!(
+        owner("b"),
+        "web (no replica uses the copy on b; a has the current data of web.1)"
+    );
+    let reasons = explain_service(state, "web").unwrap().reasons;
+    assert_eq!(reasons[1], "b has another volume data, which no replica uses");
 }
