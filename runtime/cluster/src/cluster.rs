@@ -112,7 +112,7 @@ impl ClusterSettings {
         let mut attributes = self.facts.clone();
         attributes.extend(store_flags::attributes(&self.services, self.client_ports));
         attributes.insert(PEER_PORT_ATTRIBUTE.to_owned(), own.peer_port.to_string());
-        let former = former_ids::read(&self.data_dir);
+        let former = former_ids::read(&self.data_dir, own);
         attributes.extend(former.map(|ids| (berth_scheduler::FORMER_IDS_ATTRIBUTE.to_owned(), ids)));
         attributes
     }
@@ -503,6 +503,9 @@ impl Cluster {
         transport: Arc<PeerTransport>,
         upstreams: Arc<Upstreams>,
     ) -> Result<JoinedHost, ClusterError> {
+        if let Err(error) = former_ids::note_start(&self.settings.data_dir, &own) {
+            tracing::warn!(reason = %error, "cannot save the host's ID for a later join");
+        }
         let description = HostAttributes {
             version: self.settings.version.clone(),
             labels: self.settings.labels.clone(),

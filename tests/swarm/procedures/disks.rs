@@ -101,8 +101,6 @@ fn reinstall_and_keep_the_volumes(site: &mut Site) {
     site.boot(home);
     site.insist(0, &command_in(&site.fails(home, "berth join"), "berth hosts rm"));
     site.ok(home, "berth join");
-    let message = site.expect_waiting(&format!("the volume of that name on host{home}"), &[home]);
-    site.follow(0, &message, "berth volume abandon");
 }
 
 fn free_a_full_disk(site: &mut Site) {

@@ -2,28 +2,60 @@
 
 use std::path::Path;
 
-use super::local_host::ClusterDir;
+use super::local_host::{ClusterDir, LocalHostConfig};
 use crate::error::ClusterError;
 
 const FILE: &str = "host-ids";
+/// The ID and name of the last start, for a host that loses its cluster directory without a leave.
+const LAST_FILE: &str = "last-host";
 /// Bounds the host's record. The first ID, to which a stack is most likely tied, stays; the next oldest is dropped.
 const MAX_FORMER_IDS: usize = 32;
 
 /// The IDs, oldest first and separated by commas; `None` if the machine has never left a cluster.
-pub(crate) fn read(data_dir: &Path) -> Option<String> {
-    ClusterDir::former_in(data_dir).read(FILE).ok()
+pub(crate) fn read(data_dir: &Path, own: &LocalHostConfig) -> Option<String> {
+    let known = ClusterDir::former_in(data_dir).read(FILE).ok();
+    match predecessor(data_dir, own) {
+        Some(id) => Some(with_id(&known.unwrap_or_default(), &id)),
+        None => known,
+    }
+}
+
+/// The ID of the last start, if the host has joined again since. Under another name, this disk may be a copy of a host
+/// that still runs.
+fn predecessor(data_dir: &Path, own: &LocalHostConfig) -> Option<String> {
+    let last = ClusterDir::former_in(data_dir).read(LAST_FILE).ok()?;
+    let (id, name) = last.split_once(' ')?;
+    (id != own.id && name == own.name).then(|| id.to_owned())
+}
+
+/// Records a start as a host of a cluster.
+pub(crate) fn note_start(data_dir: &Path, own: &LocalHostConfig) -> Result<(), ClusterError> {
+    if let Some(id) = predecessor(data_dir, own) {
+        add(data_dir, &id)?;
+    }
+    let (dir, text) = (ClusterDir::former_in(data_dir), format!("{} {}", own.id, own.name));
+    if dir.read(LAST_FILE).is_ok_and(|last| last == text) {
+        return Ok(());
+    }
+    dir.write(LAST_FILE, &text)
 }
 
 pub(crate) fn add(data_dir: &Path, id: &str) -> Result<(), ClusterError> {
-    let known = read(data_dir).unwrap_or_default();
+    let dir = ClusterDir::former_in(data_dir);
+    dir.write(FILE, &with_id(&dir.read(FILE).unwrap_or_default(), id))
+}
+
+fn with_id(known: &str, id: &str) -> String {
     let mut ids: Vec<&str> = known.split_terminator(',').filter(|other| *other != id).collect();
     if ids.len() >= MAX_FORMER_IDS {
         ids.remove(1);
     }
     ids.push(id);
-    ClusterDir::former_in(data_dir).write(FILE, &ids.join(","))
+    ids.join(",")
 }
 
 pub(crate) fn clear(data_dir: &Path) -> Result<(), ClusterError> {
-    ClusterDir::former_in(data_dir).remove_file(FILE)
+    let dir = ClusterDir::former_in(data_dir);
+    dir.remove_file(LAST_FILE)?;
+    dir.remove_file(FILE)
 }
