@@ -257,6 +257,14 @@ impl ClusterStartControl for ClusterStartGate {
         }))
     }
 
+    fn volume_veto(&self, name: &str, is_explicit: bool) -> Option<String> {
+        self.0.volume_veto(name, is_explicit)
+    }
+
+    fn is_task(&self, id: &str) -> bool {
+        self.0.is_task(id)
+    }
+
     fn is_kept_for_logs(&self, id: &str) -> bool {
         self.0.is_kept_for_logs(id)
     }

@@ -35,6 +35,7 @@ pub(crate) mod documents;
 pub(crate) mod events;
 pub(crate) mod fencing;
 pub(crate) mod images;
+pub(crate) mod last_known;
 mod observer;
 pub(crate) mod old_images;
 pub(crate) mod ownership;

@@ -411,6 +411,7 @@ impl Cluster {
         agents.spawn(agent::tasks::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::old_images::run(Arc::clone(&joined.agent)));
+        agents.spawn(agent::last_known::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::service_events::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
             Arc::clone(&joined.identity),

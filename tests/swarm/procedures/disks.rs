@@ -18,6 +18,7 @@ fn no_row_is_lost_by_repairs() {
     site.perform(put_missing_stores_back);
     site.perform(put_a_missing_layer_back);
     site.perform(put_a_missing_volume_back);
+    site.perform(fill_a_new_volume_from_a_backup);
     site.perform(reinstall_and_keep_the_volumes);
     site.perform(free_a_full_disk);
 }
@@ -93,7 +94,20 @@ fn put_a_missing_volume_back(site: &mut Site) {
     site.resume(home, &[]);
 }
 
-/// Nothing on the disk identifies the host any more, so its volume is used only by an order.
+fn fill_a_new_volume_from_a_backup(site: &mut Site) {
+    let (home, _) = site.home_and_spare();
+    site.cut_power(home);
+    site.shell(home, &format!("mv engine/volumes/{VOLUME} saved"));
+    site.boot(home);
+    site.expect_waiting("berth volume abandon", &[]);
+    let create = format!("berth volume create {VOLUME}");
+    assert_mentions(&site.fails(home, &create), "scale its services to 0");
+    site.ok(0, "berth -H cluster compose scale db=0");
+    site.repeat(home, &create);
+    site.shell(home, &format!("cp -a saved/_data engine/volumes/{VOLUME}; rm -r saved"));
+    site.ok(0, "berth -H cluster compose scale db=1");
+}
+
 fn reinstall_and_keep_the_volumes(site: &mut Site) {
     let (home, _) = site.home_and_spare();
     site.lose(home);

@@ -33,6 +33,30 @@ fn expect_pending(cluster: &Fixture, reason: &str) {
     });
 }
 
+#[track_caller]
+fn assert_not_created(cluster: &Fixture) {
+    for line in ["volume create data", "create -v data:/data app true"] {
+        berth(cluster, 2, line).assert_fails("has vanished from");
+    }
+}
+
+fn restart_without_volume_and_quorum(cluster: &mut Fixture) {
+    let known = cluster.hosts().path(2, "data/cluster/last-known.json");
+    crate::expect_that(
+        || std::fs::read_to_string(&known).unwrap_or_default(),
+        |text| text.contains("data"),
+    );
+    cluster.swarm.power_off(2);
+    std::fs::remove_dir_all(cluster.hosts().path(2, "data/engine/volumes/data")).unwrap();
+    cluster.swarm.hosts().start_host(2, "host2");
+    crate::expect_that(
+        || cluster.hosts().log(2),
+        |log| log.contains("volume data has vanished from this host"),
+    );
+    assert_not_created(cluster);
+    cluster.swarm.lan().heal();
+}
+
 #[test]
 fn replica_waits_for_its_volume_until_it_returns_or_is_abandoned() {
     let mut cluster = Fixture::start_berth();
@@ -57,11 +81,9 @@ fn replica_waits_for_its_volume_until_it_returns_or_is_abandoned() {
     cluster.expect_replaced("tied", &tied);
     expect_voters(cluster.hosts(), 3);
 
-    cluster.swarm.power_off(2);
-    std::fs::remove_dir_all(cluster.hosts().path(2, "data/engine/volumes/data")).unwrap();
-    cluster.swarm.lan().heal();
-    cluster.swarm.hosts().start_host(2, "host2");
+    restart_without_volume_and_quorum(&mut cluster);
     expect_pending(&cluster, "volume data has vanished from host2");
+    assert_not_created(&cluster);
     berth(&cluster, 0, "volume abandon data").ok();
     let last = expect_starts(&cluster, "x");
 

@@ -2,34 +2,16 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::State;
-use berth_scheduler::services::Task;
-use berth_scheduler::services::constraints::task_volumes;
 use berth_scheduler::volumes::orders::forget_removed_volume;
 use berth_scheduler::volumes::original_name;
 use berth_wire::docker::EventMessage;
 use tokio::time::sleep;
 
 use super::{AgentState, RETRY_INTERVAL};
-use crate::error::ClusterError;
 use crate::state::commit::CommitOutcome;
 
 /// If the store rejects this many, the volume counts as vanished, and its slots wait for `berth volume abandon`.
 const MAX_ATTEMPTS: usize = 10;
-
-/// Fails if the task's container would get an empty volume in place of a slot's. The scheduler may have placed the
-/// task by a status from before a reboot.
-pub(super) async fn require_volumes(agent: &AgentState, state: &State, task: &Task) -> Result<(), ClusterError> {
-    for name in task_volumes(state, task) {
-        let copy = state.recorded_copy(&task.host, &name);
-        if copy.is_some_and(|copy| copy.was_reported && copy.has_live_user(state))
-            && agent.engines.local().volume(&name).await?.is_none()
-        {
-            return Err(ClusterError::Conflict(state.describe_lost_copy(&task.host, &name)));
-        }
-    }
-    Ok(())
-}
 
 /// Takes the removal of a volume as the order to do without it.
 pub(super) fn forget_if_removed(agent: &Arc<AgentState>, event: &EventMessage) {

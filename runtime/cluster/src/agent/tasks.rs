@@ -59,7 +59,7 @@ impl Tasks {
         self.records.lock().is_empty()
     }
 
-    pub(super) fn contains(&self, id: &str) -> bool {
+    pub(crate) fn contains(&self, id: &str) -> bool {
         self.records.lock().contains_key(id)
     }
 

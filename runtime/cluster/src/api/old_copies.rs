@@ -8,7 +8,8 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use berth_scheduler::volumes::mover::Mark;
-use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, check_not_awaited, plan_promotion};
+use berth_scheduler::volumes::orders::check_creation;
+use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use berth_scheduler::volumes::{VolumeMove, is_volume_reported, old_copy_name, original_name};
 use berth_wire::clock::parse_rfc3339;
 use http::{Method, StatusCode};
@@ -167,11 +168,11 @@ async fn run_step(cluster: &Cluster, name: &str, step: Step) -> Result<(), Clust
     run_blocking(change).await.map_err(conflict)
 }
 
-/// The engine asks this before it creates a volume of which it has only an old copy.
+/// The engine asks this before it creates a volume of which it has only an old copy, which needs a current view.
 async fn check_create(State(cluster): State<Arc<Cluster>>, Path(name): Path<String>) -> ApiResult {
     if let Some(joined) = cluster.joined() {
         let view = joined.store.services_view().await?;
-        check_not_awaited(&view, &name, &joined.identity.id)?;
+        check_creation(&view, &joined.identity.id, &name, true)?;
     }
     json_response(&())
 }

@@ -1,8 +1,10 @@
 //! Gives the engine the owners of its volumes, images and networks, inside a cluster and after leaving one.
 
 use berth_scheduler::services::ownership::Owned;
+use berth_scheduler::volumes::orders::check_creation;
 
 use super::{Cluster, JoinedHost};
+use crate::agent::last_known::LastKnown;
 use crate::agent::ownership::Retained;
 use crate::state::view::View;
 
@@ -44,6 +46,31 @@ impl Cluster {
             ownership.is_incomplete = (confirms || !view.is_synced) && joined.agent.may_have_services();
         }
         ownership
+    }
+
+    /// Why this host must not create a volume that it lacks. `is_explicit` is for `volume create`.
+    #[must_use]
+    pub fn volume_veto(&self, name: &str, is_explicit: bool) -> Option<String> {
+        let joined = self.joined()?;
+        let view = joined.store.snapshot();
+        if view.is_synced {
+            return Some(
+                check_creation(&view, &joined.identity.id, name, is_explicit)
+                    .err()?
+                    .message,
+            );
+        }
+        let service = LastKnown::read(&self.dir)?.volumes.remove(name)?;
+        Some(format!(
+            "volume {name} of service {service} has vanished from this host: stop berth and put it back, or wait for \
+             quorum and run berth why {service}"
+        ))
+    }
+
+    /// Whether the container is a task of a service.
+    #[must_use]
+    pub fn is_task(&self, id: &str) -> bool {
+        self.joined().is_some_and(|joined| joined.agent.tasks.contains(id))
     }
 
     /// Whether the container is an ended task, which never starts again.

@@ -92,6 +92,7 @@ fn engine_error_status(failure: &EngineFailure) -> StatusCode {
         | EngineFailure::Owned { .. }
         | EngineFailure::VolumeMoving { .. }
         | EngineFailure::VolumeMoved { .. }
+        | EngineFailure::VolumeLost(_)
         | EngineFailure::VolumeBusy(_)
         | EngineFailure::NotRunning { .. }
         | EngineFailure::ContainerNotRunning { .. }

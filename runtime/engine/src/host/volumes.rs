@@ -15,13 +15,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
 use crate::host::sizes::directory_size;
 use crate::model::clock;
 use crate::model::error::{EngineError, Failure};
+use crate::model::start_gate::ClusterStartControl;
 pub(crate) use mounted::validate_options as check_options;
 pub use moves::MoveMark;
 
@@ -69,6 +70,7 @@ pub(crate) struct Volumes {
     mount_users: mounted::MountUsers,
     /// Owner of new volumes; root if `None`.
     owner: Option<(u32, u32)>,
+    gate: Option<Arc<dyn ClusterStartControl>>,
 }
 
 impl Volumes {
@@ -119,12 +121,19 @@ impl Volumes {
             locks: populate::VolumeLocks::default(),
             mount_users: mounted::MountUsers::default(),
             owner: None,
+            gate: None,
         })
     }
 
     /// New volumes belong to this user and group.
     pub(crate) fn with_owner(mut self, owner: Option<(u32, u32)>) -> Self {
         self.owner = owner;
+        self
+    }
+
+    /// Lets the cluster veto new volumes.
+    pub(crate) fn with_gate(mut self, gate: Option<Arc<dyn ClusterStartControl>>) -> Self {
+        self.gate = gate;
         self
     }
 
@@ -165,8 +174,7 @@ impl Volumes {
         settings: (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
-        let mut by_name = self.lock_volume_map();
-        moves::check_not_moved(&by_name, name)?;
+        let mut by_name = self.lock_for_creation(name, false)?;
         self.get_or_insert(&mut by_name, name, settings, anonymous)
     }
 
@@ -179,13 +187,40 @@ impl Volumes {
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
         let (labels, _) = settings;
-        let mut by_name = self.lock_volume_map();
-        if labels.contains_key(COMPOSE_VOLUME_LABEL) {
-            moves::check_not_moved(&by_name, name)?;
-        }
+        let mut by_name = self.lock_for_creation(name, !labels.contains_key(COMPOSE_VOLUME_LABEL))?;
         let (volume, is_new) = self.get_or_insert(&mut by_name, name, settings, anonymous)?;
         volume.check_unmarked()?;
         Ok((volume, is_new))
+    }
+
+    /// Fails if a new volume would stand in for data that has moved or is lost.
+    fn lock_for_creation(
+        &self,
+        name: &str,
+        is_explicit: bool,
+    ) -> Result<MutexGuard<'_, BTreeMap<String, Volume>>, Failure> {
+        // The cluster takes locks of its own, so it is asked first.
+        let gate = self.gate.as_ref().filter(|_| self.get(name).is_none());
+        let veto = gate.and_then(|gate| gate.volume_veto(name, is_explicit));
+        let by_name = self.lock_volume_map();
+        if !is_explicit {
+            moves::check_not_moved(&by_name, name)?;
+        }
+        veto.map_or(Ok(by_name), |veto| Err(Failure::VolumeLost(veto)))
+    }
+
+    /// Whether the start of a container has to create its volume again. That of a task fails instead.
+    pub(crate) fn needs_recreation(&self, name: &str, container: &str) -> Result<bool, Failure> {
+        if self.get(name).is_some() {
+            return Ok(false);
+        }
+        self.check_not_moved(name)?;
+        if self.gate.as_ref().is_some_and(|gate| gate.is_task(container)) {
+            return Err(Failure::VolumeLost(format!(
+                "volume {name} has vanished from this host"
+            )));
+        }
+        Ok(true)
     }
 
     fn get_or_insert(

@@ -201,6 +201,8 @@ pub enum Failure {
          berth volume create {name} makes an empty one"
     )]
     VolumeMoved { name: String, old_copy: String },
+    #[error("{0}")]
+    VolumeLost(String),
     #[error("volume {0} is still in use")]
     VolumeBusy(String),
     #[error("volume {name}: {doing}: {source}")]

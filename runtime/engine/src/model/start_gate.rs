@@ -36,6 +36,16 @@ pub trait ClusterStartControl: Debug + Send + Sync {
         None
     }
 
+    /// Why a missing volume must not be created. `is_explicit` is for `volume create`.
+    fn volume_veto(&self, _name: &str, _is_explicit: bool) -> Option<String> {
+        None
+    }
+
+    /// Whether the container is a task of a service.
+    fn is_task(&self, _id: &str) -> bool {
+        false
+    }
+
     /// Whether the container is an ended task, which never starts again.
     fn is_kept_for_logs(&self, _id: &str) -> bool {
         false

@@ -289,7 +289,9 @@ fn prepare_engine(
     let (host_info, users) = users::probe_host(config)?;
     let mut records = Records::open(&config.data_dir)?;
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
-    let volumes = Volumes::open(&config.data_dir.join("volumes"))?.with_owner(config.users.map(IdMap::root_host_ids));
+    let volumes = Volumes::open(&config.data_dir.join("volumes"))?
+        .with_owner(config.users.map(IdMap::root_host_ids))
+        .with_gate(config.gate.clone());
     let recorded = records.load_networks()?;
     let cluster = ClusterHost::open(config, &claimed.keeper_dir, &recorded);
     let (launcher, adopted, claims) = open_launcher(config, claimed, &cluster, &recorded, inputs.clone())?;

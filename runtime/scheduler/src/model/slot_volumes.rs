@@ -188,7 +188,7 @@ impl State {
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
         let holder = self.host_name(host);
         let cause = if self.hosts.contains_key(host) {
-            format!("volume {name} has vanished from {holder}: put it back there")
+            format!("volume {name} has vanished from {holder}: put it back there while its services are stopped")
         } else if let Some(new) = self.successor_of(host) {
             format!(
                 "volume {name} is on {}, which has joined again with a new ID: mount it by that exact name",

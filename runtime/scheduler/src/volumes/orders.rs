@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::transaction::Transaction;
 
 use super::records::Records;
+use super::users::users_of;
 use super::{VolumeCopy, original_name};
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::constraints::{bound_replica_on, pinning_volumes, task_volumes};
@@ -60,6 +61,47 @@ pub fn forget_removed_volume(state: &State, host: &str, name: &str) -> Option<Tr
         .recorded_copy(host, name)
         .filter(|copy| copy.has_live_user(state) && state.move_of_volume(name).is_none())?;
     abandon_on_host(state, host, &[name])
+}
+
+/// Checks that `host`, which lacks the volume, may create it. If slots would take it for their own, only an explicit
+/// `volume create` may, and only while none would start before it is filled.
+///
+/// # Errors
+/// 409 otherwise.
+pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) -> Result<(), ServiceError> {
+    let replaced = Records::stored(state).hosts_where(name, |holder, copy| {
+        if holder == host {
+            return copy.was_reported && copy.has_live_user(state);
+        }
+        (copy.is_lost(state, holder, name) || !state.is_host_ready(holder))
+            && (copy.would_follow(state, holder, name, host) || state.old_copy_on(host, name).is_some())
+    });
+    let Some(holder) = replaced.first() else {
+        return Ok(());
+    };
+    let replicas = users_of(state, &BTreeSet::from([name.to_owned()]), holder);
+    let global = state
+        .services
+        .tasks_where(|task| task.slot == 0 && task.home == host && !task.is_retired());
+    let is_awaited = replicas
+        .iter()
+        .any(|(service, _)| service.current.settings.replicas != Some(0))
+        || global.iter().any(|one| task_volumes(state, one.task).contains(name));
+    if is_explicit && !is_awaited {
+        return Ok(());
+    }
+    let cause = if holder != host && state.hosts.contains_key(holder) && !state.is_host_ready(holder) {
+        format!(
+            "volume {name} is on {}, which does not respond",
+            state.host_name(holder)
+        )
+    } else {
+        state.describe_lost_copy(holder, name)
+    };
+    let message = format!(
+        "{cause}. For a new one, scale its services to 0 (remove a global one), then run berth volume create {name}"
+    );
+    Err(error(409, message))
 }
 
 /// Checks that a container would not get an empty volume in place of one that a slot waits for.

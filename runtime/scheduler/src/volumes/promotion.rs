@@ -98,34 +98,6 @@ pub fn plan_promotion(
     })
 }
 
-/// Checks that an empty `volume` may be created beside its old copy on `host`.
-///
-/// # Errors
-/// 409 if a replica waits for the volume, and would start before anything is copied into it.
-pub fn check_not_awaited(state: &State, volume: &str, host: &str) -> Result<(), ServiceError> {
-    let users = users_of(state, &BTreeSet::from([volume.to_owned()]), host);
-    let waiting = users
-        .iter()
-        .find(|(service, task)| service.current.settings.replicas != Some(0) && !state.is_host_ready(&task.host));
-    let Some((service, _)) = waiting else {
-        return Ok(());
-    };
-    let listed = state
-        .status
-        .get(host)
-        .into_iter()
-        .flat_map(|status| &status.inventory.volumes);
-    let mut old_copies = listed
-        .map(String::as_str)
-        .filter(|name| original_name(name) == Some(volume));
-    let (service, old_copy) = (&service.name, old_copies.next().unwrap_or("NAME.moved-ID"));
-    let message = format!(
-        "service {service} waits for volume {volume}, and would start with an empty one: run berth volume promote \
-         {old_copy}, or scale the service to 0 first"
-    );
-    Err(error(409, message))
-}
-
 /// What is known about the copies of one volume.
 struct Copies<'a> {
     state: &'a State,

@@ -90,7 +90,6 @@ async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
         fetched = images::fetch_from(agent, image, &holders, None) => fetched?,
         _ = retired => return Ok(()),
     }
-    crate::agent::slot_volumes::require_volumes(agent, &view, task).await?;
     images::tag_unless_taken(agent, image).await?;
     wait_for_overlays(agent, &view, revision).await?;
     tasks.files.write(&view, id, &revision.spec).await?;

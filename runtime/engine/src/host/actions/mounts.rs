@@ -79,12 +79,14 @@ impl Actions {
                     }
                 }
                 MountSource::Volume(volume) => {
-                    // Recreate the volume if it was removed while the container was stopped.
-                    let volumes = &self.shared.volumes;
-                    volumes
-                        .get_or_create(&volume.name, (&volume.labels, &volume.options), volume.anonymous)
-                        .and_then(|_| volumes.acquire(&volume.name, &container.id))
-                        .map_err(|error| volume_failure(&error))?;
+                    let (volumes, failed) = (&self.shared.volumes, |error: Failure| volume_failure(&error));
+                    if volumes.needs_recreation(&volume.name, &container.id).map_err(failed)? {
+                        let settings = (&volume.labels, &volume.options);
+                        volumes
+                            .get_or_create(&volume.name, settings, volume.anonymous)
+                            .map_err(failed)?;
+                    }
+                    volumes.acquire(&volume.name, &container.id).map_err(failed)?;
                     if volume.copy && container.run.started_at == 0 {
                         self.populate_volume(&volume.name, root, &mount.target)
                             .map_err(|error| mount_failure(mount, &error))?;
@@ -152,7 +154,10 @@ fn create_missing_dirs(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()>
 }
 
 fn volume_failure(error: &Failure) -> LaunchFailure {
-    let is_conflict = matches!(error, Failure::VolumeMoving { .. } | Failure::VolumeMoved { .. });
+    let is_conflict = matches!(
+        error,
+        Failure::VolumeMoving { .. } | Failure::VolumeMoved { .. } | Failure::VolumeLost(_)
+    );
     LaunchFailure {
         message: error.to_string(),
         kind: if is_conflict {

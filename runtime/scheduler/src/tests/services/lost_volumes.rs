@@ -3,7 +3,9 @@
 use super::*;
 use crate::services::Job;
 use crate::services::ownership::Owned;
-use crate::volumes::orders::{abandon_volume, check_not_lost, check_removal, forget_removed_volume, record_removal};
+use crate::volumes::orders::{
+    abandon_volume, check_creation, check_not_lost, check_removal, forget_removed_volume, record_removal,
+};
 use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::{MAX_INVENTORY_ITEMS, hash_further_volumes};
 use crate::{FORMER_IDS_ATTRIBUTE, Feature, StoredStatus};
@@ -357,4 +359,36 @@ fn unused_copy_is_told_from_the_current_one() {
     );
     let reasons = explain_service(state, "web").unwrap().reasons;
     assert_eq!(reasons[1], "b has another volume data, which no replica uses");
+}
+
+/// Whether a container, and whether `volume create`, may create `data` on the host.
+fn may_create(web: &Web, host: &str) -> [bool; 2] {
+    [false, true].map(|is_explicit| check_creation(&web.cluster.state, host, "data", is_explicit).is_ok())
+}
+
+#[test]
+fn vanished_volume_is_created_only_by_name_and_for_a_stopped_service() {
+    let mut web = database();
+    assert_eq!([may_create(&web, "a"), may_create(&web, "b")], [[false; 2], [true; 2]]);
+    scale(&mut web, 0);
+    assert_eq!(may_create(&web, "a"), [false, true]);
+    assert_eq!(may_create(&global_database(), "a"), [false; 2]);
+}
+
+#[test]
+fn host_of_an_old_copy_creates_the_volume_only_once_it_is_abandoned() {
+    let mut web = database();
+    for host in ["b", "c"] {
+        report(&mut web, host, &[OLD_COPY]);
+    }
+    remove_host(&mut web, "a");
+    report(&mut web, "b", &[]);
+    assert_eq!([may_create(&web, "c"), may_create(&web, "b")], [[false; 2]; 2]);
+    remove_host(&mut web, "b");
+    abandon(&mut web, "data");
+    let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
+    assert!(reasons.concat().contains("berth volume create data"), "{reasons:?}");
+    assert_eq!(may_create(&web, "c"), [true; 2]);
+    report(&mut web, "c", &[OLD_COPY, "data"]);
+    assert_eq!(web.hosts(), ["c"]);
 }

@@ -3,7 +3,8 @@
 use super::*;
 use crate::services::constraints::bound_replica_on;
 use crate::volumes::commands::drain_with_volumes;
-use crate::volumes::promotion::{Listings, PromoteOptions, check_not_awaited, plan_promotion};
+use crate::volumes::orders::check_creation;
+use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::users::future_tasks;
 use crate::volumes::{MovePhase, VolumeMove};
 
@@ -239,12 +240,16 @@ fn an_old_copy_is_not_promoted_while_a_newer_one_may_exist() {
 #[test]
 fn no_empty_volume_is_created_for_a_waiting_replica() {
     let mut web = with_shared_volume();
-    assert!(check_not_awaited(&web.cluster.state, "data", "b").is_ok());
+    web.cluster
+        .publish_status("b", |status| status.inventory.volumes = [OLD_COPY.to_owned()].into());
+    assert!(check_creation(&web.cluster.state, "b", "data", true).is_ok());
     web.cluster.lose_hosts(&["a"]);
     assert_eq!(
-        check_not_awaited(&web.cluster.state, "data", "b").unwrap_err().status,
+        check_creation(&web.cluster.state, "b", "data", true)
+            .unwrap_err()
+            .status,
         409
     );
     web.update(|spec| spec.settings.replicas = Some(0));
-    assert!(check_not_awaited(&web.cluster.state, "data", "b").is_ok());
+    assert!(check_creation(&web.cluster.state, "b", "data", true).is_ok());
 }

@@ -1,0 +1,84 @@
+//! What services had on this host when it last saw the cluster's state, for after a restart without quorum.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::{Feature, State};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::{AgentState, RETRY_INTERVAL};
+use crate::identity::local_host::ClusterDir;
+use crate::state::view::View;
+
+const FILE: &str = "last-known.json";
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastKnown {
+    /// Whether the cluster has ever had a service.
+    pub(crate) has_services: bool,
+    /// The volumes that slots use here, each with the name of one service.
+    pub(crate) volumes: BTreeMap<String, String>,
+}
+
+impl LastKnown {
+    pub(crate) fn read(dir: &ClusterDir) -> Option<Self> {
+        serde_json::from_str(&dir.read(FILE).ok()?).ok()
+    }
+
+    fn of(state: &State, host: &str) -> Self {
+        let copies = state
+            .slot_volumes
+            .get(host)
+            .into_iter()
+            .flat_map(|record| &record.volumes);
+        let volumes = copies.filter_map(|(name, copy)| {
+            let mut services = copy.users.values().filter_map(|user| state.services.all.get(&user.id));
+            Some((
+                name.clone(),
+                services.find(|service| !service.is_removed())?.name.clone(),
+            ))
+        });
+        Self {
+            has_services: Feature::Services.is_used(state),
+            volumes: volumes.collect(),
+        }
+    }
+
+    /// Returns whether the disk has it.
+    fn save(&self, dir: &ClusterDir) -> bool {
+        let old = Self::read(dir);
+        if old.as_ref() == Some(self) {
+            return true;
+        }
+        if old.is_some_and(|old| !old.has_services) {
+            // On a full disk, the old file would go on allowing every prune.
+            drop(dir.remove_file(FILE));
+        }
+        dir.write(FILE, &serde_json::to_string(self).unwrap_or_default())
+            .is_ok()
+    }
+}
+
+/// Runs until the host leaves or the daemon exits.
+pub(crate) async fn run(agent: Arc<AgentState>) {
+    let (host, mut saved) = (agent.identity.id.as_str(), None);
+    let version = |view: &View| {
+        let deploy = view.guards.get(&Feature::Services).map(|guard| guard.index);
+        (deploy, view.slot_volumes.get(host).map(|record| record.index))
+    };
+    loop {
+        let change = move |view: &View| {
+            (view.is_synced && Some(version(view)) != saved).then(|| (version(view), LastKnown::of(view, host)))
+        };
+        if let Some((current, known)) = agent.store.wait_for_cached_state(Duration::MAX, change).await {
+            let dir = agent.identity.dir.clone();
+            if matches!(tokio::task::spawn_blocking(move || known.save(&dir)).await, Ok(true)) {
+                saved = Some(current);
+                continue;
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
