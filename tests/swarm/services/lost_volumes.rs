@@ -42,14 +42,14 @@ fn assert_not_created(cluster: &Fixture) {
 
 fn restart_without_volume_and_quorum(cluster: &mut Fixture) {
     let known = cluster.hosts().path(2, "data/cluster/last-known.json");
-    crate::expect_that(
+    expect_that(
         || std::fs::read_to_string(&known).unwrap_or_default(),
         |text| text.contains("data"),
     );
     cluster.swarm.power_off(2);
     std::fs::remove_dir_all(cluster.hosts().path(2, "data/engine/volumes/data")).unwrap();
     cluster.swarm.hosts().start_host(2, "host2");
-    crate::expect_that(
+    expect_that(
         || cluster.hosts().log(2),
         |log| log.contains("volume data has vanished from this host"),
     );
@@ -85,7 +85,22 @@ fn replica_waits_for_its_volume_until_it_returns_or_is_abandoned() {
     expect_pending(&cluster, "volume data has vanished from host2");
     assert_not_created(&cluster);
     berth(&cluster, 0, "volume abandon data").ok();
-    let last = expect_starts(&cluster, "x");
+    let mut last = expect_starts(&cluster, "x");
+    for directory in ["data", "data/_data"] {
+        expect_that(
+            || berth(&cluster, 2, "volume rm data"),
+            |output| output.stderr.contains("current data of db.1"),
+        );
+        cluster.docker("service scale -d db=0").ok();
+        cluster.expect_tasks("db", <[Task]>::is_empty);
+        std::fs::remove_dir_all(cluster.hosts().path(2, "data/engine/volumes").join(directory)).unwrap();
+        cluster.docker("service scale -d db=1").ok();
+        expect_pending(&cluster, "volume data has vanished from host2");
+        last = schedule_only_on(cluster.hosts(), 2, || {
+            berth(&cluster, 0, "volume abandon data").ok();
+            expect_starts(&cluster, "x")
+        });
+    }
 
     berth(&cluster, 0, "hosts rm --force --abandon-volume other host2").assert_fails("has no volume other");
     berth(&cluster, 0, "hosts rm --force --abandon-volume data host2").ok();

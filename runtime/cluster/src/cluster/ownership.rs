@@ -54,11 +54,10 @@ impl Cluster {
         let joined = self.joined()?;
         let view = joined.store.snapshot();
         if view.is_synced {
-            return Some(
-                check_creation(&view, &joined.identity.id, name, is_explicit)
-                    .err()?
-                    .message,
-            );
+            let error = check_creation(&view, &joined.identity.id, name, is_explicit).err()?;
+            // No event reports a directory that was deleted by hand.
+            joined.agent.events.for_status.notify_one();
+            return Some(error.message);
         }
         let service = LastKnown::read(&self.dir)?.volumes.remove(name)?;
         Some(format!(

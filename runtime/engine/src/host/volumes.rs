@@ -153,15 +153,26 @@ impl Volumes {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Volume> {
-        self.lock_volume_map().get(name).cloned()
+        self.lock_volume_map()
+            .get(name)
+            .filter(|volume| !self.has_vanished(volume))
+            .cloned()
     }
 
-    /// All volumes except incoming ones, sorted by name.
+    /// Whether its data directory was deleted by hand. A mounted one is not touched, since its server may hang.
+    fn has_vanished(&self, volume: &Volume) -> bool {
+        volume.mark.is_none()
+            && volume.options.is_empty()
+            && fs::symlink_metadata(self.data_dir(&volume.name))
+                .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    }
+
+    /// All volumes except incoming and vanished ones, sorted by name.
     pub(crate) fn list(&self) -> Vec<Volume> {
         let by_name = self.lock_volume_map();
         by_name
             .values()
-            .filter(|volume| !volume.is_incoming())
+            .filter(|volume| !volume.is_incoming() && !self.has_vanished(volume))
             .cloned()
             .collect()
     }
@@ -215,7 +226,8 @@ impl Volumes {
             return Ok(false);
         }
         self.check_not_moved(name)?;
-        if self.gate.as_ref().is_some_and(|gate| gate.is_task(container)) {
+        let has_vanished = self.lock_volume_map().contains_key(name);
+        if has_vanished || self.gate.as_ref().is_some_and(|gate| gate.is_task(container)) {
             return Err(Failure::VolumeLost(format!(
                 "volume {name} has vanished from this host"
             )));
@@ -231,7 +243,14 @@ impl Volumes {
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
         if let Some(volume) = by_name.get(name) {
-            return Ok((volume.clone(), false));
+            if !self.has_vanished(volume) {
+                return Ok((volume.clone(), false));
+            }
+            // Only an empty directory can be replaced, so any other file in it is kept, and fails the creation.
+            let directory = self.root.join(name);
+            if fs::read_dir(&directory).is_ok_and(|entries| entries.count() == 1) {
+                drop(fs::remove_file(directory.join(METADATA_FILE)));
+            }
         }
         let volume = Volume {
             name: name.to_owned(),
