@@ -80,6 +80,8 @@ fn stopped_service_keeps_its_resources_with_and_without_a_cluster() {
     cluster
         .docker("volume rm old")
         .assert_fails("a service may need volume old");
+    cluster.docker("volume create").ok();
+    cluster.docker("volume prune -f").ok();
     assert_kept(&cluster);
 
     cluster.hosts().run_berth(0, &["leave", "--force"]).ok();
@@ -109,4 +111,15 @@ fn superseded_copies_are_removed_unless_a_user_has_tagged_them() {
     expect_eq(|| tags(&cluster, 1), "1 3 4 mine");
     assert_eq!(tags(&cluster, 0), "1 2 3 4");
     cluster.expect_lines("service logs --raw web", &["web:1", "web:2", "web:3", "web:4"]);
+}
+
+#[test]
+fn cluster_without_services_prunes_after_a_restart_without_quorum() {
+    let mut hosts = crate::start_cluster(3);
+    expect_eq(|| hosts.path(2, "data/cluster/last-known.json").exists(), true);
+    hosts.power_off(2);
+    hosts.start_host(2, "host2");
+    hosts.run_berth(2, &["volume", "create", "unused"]).ok();
+    hosts.run_berth(2, &["volume", "prune", "-af"]).ok();
+    assert_eq!(hosts.run_berth(2, &["volume", "ls", "-q"]).ok(), "");
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::last_known::LastKnown;
 use super::{AgentState, RETRY_INTERVAL};
 use crate::error::ClusterError;
 use crate::identity::local_host::ClusterDir;
@@ -47,10 +48,13 @@ pub(crate) async fn complete_view(store: &ClusterStore, host: &str) -> Option<Ar
 }
 
 impl AgentState {
-    /// False only if this host has loaded a state in which the cluster has never had a service.
+    /// False only if the cluster had never had a service when this host last loaded its state.
     pub(crate) fn may_have_services(&self) -> bool {
         let view = self.store.snapshot();
-        !view.is_synced || Feature::Services.is_used(&view)
+        if view.is_synced {
+            return Feature::Services.is_used(&view);
+        }
+        LastKnown::read(&self.identity.dir).is_none_or(|known| known.has_services)
     }
 
     /// What services own here, as a majority confirms. A member with a full disk cannot follow the store, and needs its

@@ -43,6 +43,11 @@ impl Cluster {
         } else {
             let view = joined.store.snapshot();
             ownership.owned = Owned::on_host(&view, &joined.identity.id);
+            if !view.is_synced
+                && let Some(known) = LastKnown::read(&self.dir)
+            {
+                ownership.owned.add(known.volumes);
+            }
             ownership.is_incomplete = (confirms || !view.is_synced) && joined.agent.may_have_services();
         }
         ownership

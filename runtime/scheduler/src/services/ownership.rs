@@ -97,6 +97,11 @@ impl Owned {
         Some(format!("{}{}", self.owner(resource)?, copy.unwrap_or_default()))
     }
 
+    /// Adds resources, each with the name of its service.
+    pub fn add(&mut self, resources: BTreeMap<String, String>) {
+        self.resources.extend(resources);
+    }
+
     fn add_volumes(
         &mut self,
         state: &State,

@@ -11,6 +11,7 @@ use super::ownership::{check_removal, unowned};
 use crate::host::random::new_id;
 use crate::host::volumes::{self, RemovedVolume, Volume, check_options};
 use crate::model::error::Failure;
+use crate::model::ownership::{Owner, Owners};
 
 /// The only supported volume driver.
 const DRIVER: &str = "local";
@@ -77,7 +78,7 @@ impl Volumes<'_> {
         if let Some(volume) = self.0.actions.shared.volumes.get(name) {
             volume.check_unmarked()?;
             if !force {
-                let owners = self.0.owners(true).await;
+                let owners = self.owners().await;
                 check_removal("volume", name, owners(name))?;
             }
         }
@@ -103,7 +104,7 @@ impl Volumes<'_> {
     /// # Errors
     /// If the engine is shutting down, or cannot find out what services own.
     pub async fn prune(self, should_prune: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
-        let owners = self.0.owners(true).await;
+        let owners = self.owners().await;
         // While holding the lock, only rename the volumes' directories; their files are deleted after the
         // lock is released.
         let guard = self.0.removal_lock.write().await;
@@ -154,6 +155,15 @@ impl Volumes<'_> {
             Ok(volumes.list().into_iter().map(sized).collect())
         })
         .await
+    }
+
+    /// Services rarely name an anonymous volume, so one has an owner only if that is known.
+    async fn owners(self) -> Owners {
+        let (owners, shared) = (self.0.owners(true).await, Arc::clone(&self.0.actions.shared));
+        Box::new(move |name: &str| {
+            let is_anonymous = || shared.volumes.get(name).is_some_and(|volume| volume.anonymous);
+            owners(name).filter(|owner| *owner != Owner::Unknown || !is_anonymous())
+        })
     }
 
     async fn run_blocking<T: Send + 'static>(
