@@ -5,7 +5,7 @@ use super::moves::{finish_moves, move_to_spare};
 use super::*;
 
 /// What a copy of a disk consists of here. The engine's other files name the bridge and cgroup of one simulated host.
-const DISK: &str = "cluster store* engine/volumes";
+const DISK: &str = "cluster former-cluster store* engine/volumes";
 
 #[test]
 fn no_row_is_lost_by_repairs() {
@@ -20,6 +20,7 @@ fn no_row_is_lost_by_repairs() {
     site.perform(put_a_missing_volume_back);
     site.perform(fill_a_new_volume_from_a_backup);
     site.perform(reinstall_and_keep_the_volumes);
+    site.perform(reinstall_and_keep_only_the_engine);
     site.perform(free_a_full_disk);
 }
 
@@ -42,13 +43,13 @@ fn save_disk(site: &mut Site, index: u8) {
     site.check();
 }
 
-fn boot_from_saved_disk(site: &mut Site, index: u8) {
+/// Leaves the host switched off.
+fn load_saved_disk(site: &mut Site, index: u8) {
     site.cut_power(index);
     site.shell(
         index,
         &format!("rm -rf {DISK}; tar -xf {}", site.file("disk.tar").display()),
     );
-    site.boot(index);
 }
 
 fn replace_a_corrupt_store(site: &mut Site) {
@@ -108,13 +109,25 @@ fn fill_a_new_volume_from_a_backup(site: &mut Site) {
     site.ok(0, "berth -H cluster compose scale db=1");
 }
 
-fn reinstall_and_keep_the_volumes(site: &mut Site) {
+fn reinstall(site: &mut Site, lost_files: &str) {
     let (home, _) = site.home_and_spare();
     site.lose(home);
-    site.shell(home, "rm -r cluster store*");
+    site.shell(home, &format!("rm -r {lost_files}"));
     site.boot(home);
     site.insist(0, &command_in(&site.fails(home, "berth join"), "berth hosts rm"));
     site.ok(home, "berth join");
+}
+
+fn reinstall_and_keep_the_volumes(site: &mut Site) {
+    reinstall(site, "cluster store*");
+}
+
+/// Nothing on the disk identifies the host, so its volume is used only by an order.
+fn reinstall_and_keep_only_the_engine(site: &mut Site) {
+    let (home, _) = site.home_and_spare();
+    reinstall(site, "cluster former-cluster store*");
+    let message = site.expect_waiting(&format!("the volume of that name on host{home}"), &[home]);
+    site.follow(0, &message, "berth volume abandon");
 }
 
 fn free_a_full_disk(site: &mut Site) {
@@ -140,7 +153,8 @@ fn join_a_clone(site: &mut Site) {
     let (home, spare) = site.home_and_spare();
     save_disk(site, home);
     site.ok(spare, "berth leave");
-    boot_from_saved_disk(site, spare);
+    load_saved_disk(site, spare);
+    site.boot(spare);
     let message = expect_clone(site, spare);
     site.check_at(0);
     site.follow(spare, &message, "berth leave");
@@ -153,7 +167,10 @@ fn drain_and_roll_back_the_disk(site: &mut Site) {
     save_disk(site, home);
     move_to_spare(site);
     site.check();
-    boot_from_saved_disk(site, home);
+    load_saved_disk(site, home);
+    // A member that has lost acknowledged entries rejects its leader.
+    site.shell(home, "mv store outdated");
+    site.boot(home);
     site.check_at(home);
     site.repeat(0, &format!("berth drain --undo host{home}"));
     discard_stale_copy(site, spare);
@@ -165,7 +182,8 @@ fn keep_the_clone(site: &mut Site) {
     let (copied_rows, (home, spare)) = (site.rows, site.home_and_spare());
     save_disk(site, home);
     site.ok(spare, "berth leave");
-    boot_from_saved_disk(site, spare);
+    load_saved_disk(site, spare);
+    site.boot(spare);
     expect_clone(site, spare);
     site.cut_power(home);
     site.stop(spare);
