@@ -417,3 +417,57 @@ fn recreate_leaves_other_containers_volumes_alone() {
         .filter(|step| matches!(step.call, EngineCall::Remove { volumes: false, .. }));
     assert_eq!(removals.count(), 2, "{plan}");
 }
+
+/// The warnings of `up` with this file, or its error.
+fn up_messages(text: String, existing: &ExistingResources) -> Result<String, String> {
+    let plan = load_project(text.leak()).plan_up(existing, &UpOptions::default());
+    plan.map(|plan| plan.warnings.concat())
+        .map_err(|error| error.to_string())
+}
+
+#[test]
+fn changed_network_fails_for_isolation_or_addresses_and_warns_otherwise() {
+    let (ipv6, icc) = (
+        "enable_ipv6: true",
+        "driver_opts: {com.docker.network.bridge.enable_icc: 0}",
+    );
+    let respelled = "ipam: {config: [{subnet: 10.1.0.9/24, gateway: 10.1.0.1}, {subnet: 'FD00:0::/64'}]}";
+    let gateway = "ipam: {config: [{subnet: 10.1.0.0/24, gateway: 10.1.0.2}]}";
+    for (owner, is_internal, keys, expected) in [
+        ("shop", false, "driver: bridge", "silent"),
+        ("shop", false, respelled, "silent"),
+        ("shop", true, "internal: true", "silent"),
+        ("shop", true, "external: true", "silent"),
+        ("blog", true, "", "silent"),
+        ("shop", true, "", "fails"),
+        ("shop", false, "internal: true", "fails"),
+        ("blog", false, "internal: true", "fails"),
+        ("shop", false, "ipam: {config: [{subnet: 10.1.0.0/25}]}", "fails"),
+        ("shop", false, gateway, "fails"),
+        ("shop", false, ipv6, "fails"),
+        ("shop", false, icc, "fails"),
+        ("shop", false, "driver: overlay", "warns"),
+        ("shop", false, "labels: [a=b]", "warns"),
+        (
+            "shop",
+            false,
+            "driver_opts: {com.docker.network.driver.mtu: 1400}",
+            "warns",
+        ),
+    ] {
+        let network = serde_json::json!({
+            "Name": "net", "Driver": "bridge", "Internal": is_internal,
+            "Labels": { "com.docker.compose.project": owner },
+            "IPAM": { "Config": [{ "Subnet": "10.1.0.0/24", "Gateway": "10.1.0.1" }, { "Subnet": "fd00::/64" }] },
+        });
+        let mut existing = ExistingResources::default();
+        existing.networks.push(serde_json::from_value(network).unwrap());
+        let text = format!("services: {{db: {{image: db}}}}\nnetworks: {{default: {{name: net, {keys}}}}}");
+        let outcome = match up_messages(text, &existing).as_deref() {
+            Ok("") => "silent",
+            Ok(_) => "warns",
+            Err(_) => "fails",
+        };
+        assert_eq!(outcome, expected, "{owner} {is_internal} {keys}");
+    }
+}

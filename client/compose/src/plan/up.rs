@@ -8,7 +8,7 @@ use berth_wire::labels::NEIGHBOURS_LABEL;
 use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::existing::service_dependency_graph;
 use super::leftovers::{ignored_options_warning, slot_volume_warnings};
-use super::{ContainerAction, EngineCall, ExistingResources, Plan};
+use super::{ContainerAction, EngineCall, ExistingResources, Plan, network_changes};
 use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
@@ -85,7 +85,8 @@ impl Project {
     /// Plans the steps that bring the engine in line with the Compose files.
     ///
     /// # Errors
-    /// Fails on an unknown service, a missing external network or volume, or a key that needs a stack.
+    /// Fails on an unknown service, a missing external network or volume, a changed network, or a key that needs a
+    /// stack.
     pub fn plan_up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
         if let Some([one, other]) = existing.hosts_with_duplicate_replica() {
             return Err(ComposeError::Usage(format!(
@@ -197,7 +198,12 @@ impl UpPlanner<'_> {
             };
             let name = &network.create.name;
             let mut known = self.existing.networks.iter();
-            if known.any(|known| known.name == *name || (network.external && known.id == *name)) {
+            if let Some(known) = known.find(|known| known.name == *name || (network.external && known.id == *name)) {
+                if !network.external {
+                    self.plan
+                        .warnings
+                        .extend(network_changes::check(&network.create, known)?);
+                }
                 continue;
             }
             if network.external {

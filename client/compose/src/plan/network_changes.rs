@@ -1,0 +1,117 @@
+//! Compares a network's definition with the network that exists, which no engine can change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkResource};
+
+use crate::error::{ComposeError, Result};
+use crate::names;
+
+/// The driver options that decide who reaches whom, each with its default.
+const ISOLATING_OPTIONS: [(&str, &str); 3] = [
+    ("com.docker.network.bridge.enable_icc", "true"),
+    ("com.docker.network.bridge.enable_ip_masquerade", "true"),
+    ("com.docker.network.bridge.host_binding_ipv4", "0.0.0.0"),
+];
+
+struct Comparison<'a> {
+    wanted: &'a NetworkCreate,
+    known: &'a NetworkResource,
+    /// Whether the project has created the network. If not, what the files leave out is no difference.
+    is_own: bool,
+}
+
+/// Fails if the two differ in isolation or addresses, and returns a warning if they differ otherwise.
+pub(super) fn check(wanted: &NetworkCreate, known: &NetworkResource) -> Result<Option<String>> {
+    let is_own = known.labels.get(names::PROJECT_LABEL) == wanted.labels.get(names::PROJECT_LABEL);
+    let comparison = Comparison { wanted, known, is_own };
+    let describe = |keys: &[&str]| {
+        let (name, keys) = (&wanted.name, keys.join(", "));
+        let removal = if is_own { "run compose down" } else { "remove it" };
+        format!(
+            "the network {name} differs from the files in {keys}, and cannot change: {removal} first, give the new \
+             network another name, or declare it external to use it as is"
+        )
+    };
+    let (essential, other) = (comparison.essential_keys(), comparison.other_keys());
+    if !essential.is_empty() {
+        return Err(ComposeError::Usage(describe(&essential)));
+    }
+    Ok((!other.is_empty()).then(|| describe(&other)))
+}
+
+impl Comparison<'_> {
+    fn essential_keys(&self) -> Vec<&'static str> {
+        let Self { wanted, known, is_own } = *self;
+        let mut keys = Vec::new();
+        if wanted.internal != known.internal && (is_own || wanted.internal) {
+            keys.push("internal");
+        }
+        let ipv6 = wanted.enable_ipv6.or(is_own.then_some(false));
+        if ipv6.is_some_and(|ipv6| ipv6 != known.enable_ipv6) {
+            keys.push("enable_ipv6");
+        }
+        let mut subnets = wanted.ipam.iter().flat_map(|ipam| &ipam.config);
+        if !subnets.all(|one| known.ipam.config.iter().any(|other| has_addresses(other, one))) {
+            keys.push("ipam");
+        }
+        for (key, default) in ISOLATING_OPTIONS {
+            let value = option(&wanted.options, key).or(is_own.then_some(default));
+            if value.is_some_and(|value| value != option(&known.options, key).unwrap_or(default)) {
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    fn other_keys(&self) -> Vec<&'static str> {
+        let Self { wanted, known, .. } = *self;
+        let has_driver = ["", "default", known.driver.as_str()].contains(&wanted.driver.as_str());
+        let differences = [
+            (!has_driver).then_some("driver"),
+            self.differs(&wanted.options, &known.options).then_some("driver_opts"),
+            self.differs(&wanted.labels, &known.labels).then_some("labels"),
+        ];
+        differences.into_iter().flatten().collect()
+    }
+
+    /// Ignores the keys that Compose and the cluster add.
+    fn differs(&self, wanted: &BTreeMap<String, String>, known: &BTreeMap<String, String>) -> bool {
+        let keys: BTreeSet<&String> = wanted.keys().chain(known.keys().filter(|_| self.is_own)).collect();
+        keys.into_iter()
+            .filter(|key| !key.starts_with("com.docker.compose.") && !key.starts_with("berth."))
+            .any(|key| wanted.get(key) != known.get(key))
+    }
+}
+
+fn option<'a>(options: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
+    options.get(key).map(|value| match value.as_str() {
+        "1" => "true",
+        "0" => "false",
+        other => other,
+    })
+}
+
+/// Whether a subnet has all that the files specify. The engine has chosen the rest.
+fn has_addresses(known: &IpamConfig, wanted: &IpamConfig) -> bool {
+    let fits = |known: &str, wanted: &str| wanted.is_empty() || prefix(known) == prefix(wanted);
+    fits(&known.subnet, &wanted.subnet)
+        && fits(&known.ip_range, &wanted.ip_range)
+        && fits(&known.gateway, &wanted.gateway)
+        && wanted
+            .auxiliary_addresses
+            .values()
+            .all(|one| known.auxiliary_addresses.values().any(|other| fits(other, one)))
+}
+
+/// The significant bits of an address or subnet and their number, which are the same for all its spellings.
+fn prefix(text: &str) -> Option<(u128, u32)> {
+    let (address, length) = text.split_once('/').unwrap_or((text, ""));
+    let (bits, width) = match address.parse::<IpAddr>().ok()? {
+        IpAddr::V4(address) => (u128::from(address.to_bits()), u32::BITS),
+        IpAddr::V6(address) => (address.to_bits(), u128::BITS),
+    };
+    let length: u32 = length.parse().unwrap_or(width);
+    Some((bits.checked_shr(width.checked_sub(length)?)?, length))
+}
