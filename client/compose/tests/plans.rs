@@ -471,3 +471,25 @@ fn changed_network_fails_for_isolation_or_addresses_and_warns_otherwise() {
         assert_eq!(outcome, expected, "{owner} {is_internal} {keys}");
     }
 }
+
+fn engine_after_up(text: &'static str) -> FakeEngine {
+    let project = load_project(text);
+    let mut engine = FakeEngine::with_images(&project);
+    engine.execute(
+        &project
+            .plan_up(&engine.resources, &UpOptions::default())
+            .expect("a plan"),
+    );
+    engine
+}
+
+#[test]
+fn up_names_an_anonymous_volume_that_another_mount_replaces() {
+    let mut engine = engine_after_up("services: {db: {image: db, volumes: [/data]}}");
+    let volume = engine.container("shop-db-1").mounts[0].name.clone();
+    for (mount, is_named) in [("data:/data", true), ("./data:/data", true), ("data:/other", false)] {
+        let text = format!("services: {{db: {{image: db, volumes: ['{mount}']}}}}\nvolumes: {{data: {{}}}}");
+        let warnings = up_messages(text, &engine.resources).unwrap();
+        assert_eq!(warnings.contains(&volume), is_named, "{mount}");
+    }
+}

@@ -8,6 +8,7 @@ use super::EngineCall;
 use super::engine_state::{
     SHORT_ID_LEN, container_name_of, has_unknown_state, is_running, parse_temporary_name, replica_number,
 };
+use super::leftovers::replaced_volume_warnings;
 use super::up::{RecreatePolicy, UpPlanner};
 use crate::names::HOST_LABEL;
 use crate::service::{ContainerRef, Service};
@@ -180,7 +181,10 @@ impl UpPlanner<'_> {
         let interim = format!("{short}_{name}");
         let mut request = self.build_create_request(service, number);
         if !self.options.new_volumes {
-            reuse_anonymous_volumes(&mut request, old, &self.inherited_volumes(service));
+            let inherited = self.inherited_volumes(service);
+            reuse_anonymous_volumes(&mut request, old, &inherited);
+            let warnings = replaced_volume_warnings(old, &request, &inherited);
+            self.plan.warnings.extend(warnings);
             if has_unknown_state(old) {
                 self.on_unresponsive_host = Some(name.clone());
             }

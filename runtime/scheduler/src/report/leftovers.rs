@@ -141,7 +141,8 @@ pub fn failover_warning(container: &Container) -> Option<String> {
     let moves = *policy == ReschedulePolicy::Always || status.restarts && *policy != ReschedulePolicy::Never;
     (moves && status.requirements.bound.is_none() && !status.anonymous_volumes.is_empty()).then(|| {
         format!(
-            "after a failover or move, the anonymous volume at {} is empty: name the volume, or set -e reschedule:no",
+            "after a failover or move, the anonymous volume at {} is empty: copy its data to a named volume, or set \
+             -e reschedule:no",
             status.anonymous_volumes.join(", ")
         )
     })
