@@ -35,6 +35,7 @@ pub(super) async fn up(
 ) -> Result<(), Failure> {
     // An error in the files should not wait for a build.
     project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    project.check_stack_renames(&state.stack, &state.tasks, options)?;
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
     work.run(client, &mut state, args.quiet_pull).await?;

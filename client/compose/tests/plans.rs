@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use berth_compose::stack::StackStatus;
 use berth_compose::{
     ContainerAction, DownOptions, EngineCall, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project,
     RecreatePolicy, UpOptions, replica_number, service_name_of,
@@ -492,4 +493,37 @@ fn up_names_an_anonymous_volume_that_another_mount_replaces() {
         let warnings = up_messages(text, &engine.resources).unwrap();
         assert_eq!(warnings.contains(&volume), is_named, "{mount}");
     }
+}
+
+#[test]
+fn renamed_service_never_runs_beside_its_orphan() {
+    let mut engine = engine_after_up("services: {db: {image: db}}");
+    let old = engine.container("shop-db-1");
+    (old.image, old.command) = ("db:16".to_owned(), "entry serve 'a b'".to_owned());
+    let mount = serde_json::json!({ "Type": "volume", "Name": "shop_data", "Destination": "/data", "RW": true });
+    old.mounts.push(serde_json::from_value(mount).unwrap());
+    let file = |keys: &str, target: &str| {
+        format!("services: {{pg: {{{keys}, volumes: ['data:{target}']}}}}\nvolumes: {{data: {{}}}}")
+    };
+    for (keys, target, fails) in [
+        ("image: 'db:17'", "/data", true),
+        ("build: ., command: [serve, a b]", "/data", true),
+        ("image: db", "/data:ro", false),
+        ("image: db", "/other", false),
+        ("image: backup", "/data", false),
+        ("image: db, command: backup", "/data", false),
+        ("image: db, labels: [berth.overlap=true]", "/data", false),
+    ] {
+        let messages = up_messages(file(keys, target), &engine.resources);
+        assert_eq!(messages.is_err(), fails, "{keys} {target}: {messages:?}");
+    }
+    let (renamed, mut options) = (load_project(file("build: .", "/data").leak()), UpOptions::default());
+    for removes in [false, true] {
+        options.remove_orphans = removes;
+        let as_stack = renamed.check_stack_renames(&StackStatus::default(), &engine.resources.containers, &options);
+        assert_eq!(as_stack.is_ok(), removes);
+    }
+    let plan = renamed.plan_up(&engine.resources, &options).unwrap();
+    let is_removal = |at: &usize| matches!(plan.steps[*at].call, EngineCall::Remove { .. });
+    assert!(plan.steps.last().unwrap().after.iter().any(is_removal), "{plan}");
 }

@@ -51,6 +51,7 @@ pub(in crate::compose) async fn dry_run(
     args: &ContainerCreationArgs,
 ) -> Outcome {
     let mut plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    project.check_stack_renames(&state.stack, &state.tasks, options)?;
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
     work.print()?;

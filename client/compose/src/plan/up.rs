@@ -79,14 +79,16 @@ pub(super) struct UpPlanner<'a> {
     pub(super) on_unresponsive_host: Option<String>,
     /// Indexes of the steps that wait for a `depends_on` condition, keyed by service and condition.
     awaited: BTreeMap<(String, &'static str), Vec<usize>>,
+    /// The steps that remove orphans, whose volumes and ports other services may take over.
+    orphan_steps: Vec<usize>,
 }
 
 impl Project {
     /// Plans the steps that bring the engine in line with the Compose files.
     ///
     /// # Errors
-    /// Fails on an unknown service, a missing external network or volume, a changed network, or a key that needs a
-    /// stack.
+    /// Fails on an unknown service, a missing external network or volume, a changed network, a renamed service
+    /// beside its orphan, or a key that needs a stack.
     pub fn plan_up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
         if let Some([one, other]) = existing.hosts_with_duplicate_replica() {
             return Err(ComposeError::Usage(format!(
@@ -107,6 +109,9 @@ impl Project {
         for name in scaled.dependency_order(&selected)? {
             if let Some(service) = scaled.services.get(&name) {
                 service.check_plain()?;
+                if !options.remove_orphans && existing.service_containers(&name).is_empty() {
+                    self.check_rename(service, &service.config.labels, &existing.containers)?;
+                }
                 planner.plan_service(service);
             }
         }
@@ -182,6 +187,7 @@ impl<'a> UpPlanner<'a> {
             recreated: BTreeSet::new(),
             on_unresponsive_host: None,
             awaited: BTreeMap::new(),
+            orphan_steps: Vec::new(),
         }
     }
 }
@@ -255,8 +261,8 @@ impl UpPlanner<'_> {
                 volumes: false,
                 stop: true,
             };
-            self.plan
-                .add_ordered_steps(&orphans, &service_dependency_graph(self.existing, None), action);
+            let dependencies = service_dependency_graph(self.existing, None);
+            self.orphan_steps = self.plan.add_ordered_steps(&orphans, &dependencies, action);
         } else if !orphans.is_empty() {
             let names: Vec<&str> = orphans.into_iter().map(container_name_of).collect();
             self.plan.warnings.push(format!(
@@ -285,7 +291,7 @@ impl UpPlanner<'_> {
 
     /// The steps that must complete before a service may start.
     pub(super) fn dependency_steps(&mut self, service: &Service) -> Vec<usize> {
-        let mut after = Vec::new();
+        let mut after = self.orphan_steps.clone();
         for (name, dependency) in &service.depends_on {
             if !self.names.contains_key(name) {
                 continue;

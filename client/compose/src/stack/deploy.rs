@@ -73,8 +73,12 @@ impl<'a> Deployment<'a> {
 
     /// Whether its volumes must behave as on a single host.
     pub(super) fn keeps_data(&self) -> bool {
+        !self.mode.is_global && !self.is_stateless()
+    }
+
+    pub(super) fn is_stateless(&self) -> bool {
         let stateless = self.labels.get("berth.stateless");
-        !self.mode.is_global && stateless.is_none_or(|value| !value.eq_ignore_ascii_case("true"))
+        stateless.is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     pub(super) fn mode_document(&self) -> ServiceMode {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::service::{EndpointSpec, PortConfig, ServiceSpec};
-use berth_wire::docker::{CreateRequest, ImageConfig, ImageInspect};
+use berth_wire::docker::{ContainerSummary, CreateRequest, ImageConfig, ImageInspect};
 use berth_wire::labels::{NEIGHBOURS_LABEL, VOLUMES_LABEL};
 use serde_json::{Value, json};
 
@@ -110,6 +110,29 @@ impl Project {
             Some(format!("constraint:{key}{operator}{value}"))
         });
         Ok(translated.collect())
+    }
+
+    /// Checks the new services whose images are named after them, so that the cluster cannot recognize a rename.
+    ///
+    /// # Errors
+    /// If one would write the data of an orphan among `tasks`.
+    pub fn check_stack_renames(
+        &self,
+        status: &StackStatus,
+        tasks: &[ContainerSummary],
+        options: &UpOptions,
+    ) -> Result<()> {
+        let selected = self.with_dependencies(&options.services, options.no_deps)?;
+        let new = selected
+            .iter()
+            .filter(|name| !options.remove_orphans && status.service(name).is_none());
+        for service in new.filter_map(|name| self.services.get(name)) {
+            let deployment = Deployment::read(self, service, None, &Warnings::default())?;
+            if !self.has_explicit_image_name(service) && !deployment.is_stateless() && !deployment.mode.is_job {
+                self.check_rename(service, &deployment.labels, tasks)?;
+            }
+        }
+        Ok(())
     }
 
     /// Translates the services that `options` selects. `images` is keyed by the names that they use.
