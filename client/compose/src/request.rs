@@ -1,5 +1,7 @@
 //! Builds container create requests from a service.
 
+use std::collections::BTreeSet;
+
 use berth_wire::docker::{CreateRequest, EndpointSettings, NetworkingConfig};
 use berth_wire::labels::NEIGHBOURS_LABEL;
 use sha2::{Digest as _, Sha256};
@@ -179,25 +181,37 @@ impl Project {
         ] {
             labels.insert(name.to_owned(), value);
         }
-        let neighbours = self.neighbours(service);
+        let neighbours: BTreeSet<&str> = self.neighbours(service).into_iter().map(|(_, name)| name).collect();
         if !neighbours.is_empty() {
-            labels.insert(NEIGHBOURS_LABEL.to_owned(), neighbours.join(","));
+            labels.insert(NEIGHBOURS_LABEL.to_owned(), Vec::from_iter(neighbours).join(","));
         }
         request
     }
 
     /// Whether other projects can be expected in the network with this key.
-    pub(crate) fn is_shared_network(&self, key: &str) -> bool {
+    fn is_shared_network(&self, key: &str) -> bool {
         let network = self.networks.get(key);
         network.is_some_and(|network| network.create.name != format!("{}_{key}", self.name))
     }
 
-    /// The other services in those of a service's networks that are not private to the project.
-    fn neighbours(&self, service: &Service) -> Vec<&str> {
-        let is_shared =
-            |key: &String| service.networks.iter().any(|(own, _)| own == key) && self.is_shared_network(key);
-        let others = self.services.values().filter(|other| other.name != service.name);
-        let neighbours = others.filter(|other| other.networks.iter().any(|(key, _)| is_shared(key)));
-        neighbours.map(|other| other.name.as_str()).collect()
+    /// The names and aliases of the other services in a service's networks, each after that of the network. Only a
+    /// service that can meet other projects has any.
+    pub(crate) fn neighbours(&self, service: &Service) -> Vec<(&str, &str)> {
+        let mut entries = Vec::new();
+        if !service.networks.iter().any(|(key, _)| self.is_shared_network(key)) {
+            return entries;
+        }
+        for other in self.services.values().filter(|other| other.name != service.name) {
+            for (key, settings) in &other.networks {
+                let is_common = service.networks.iter().any(|(own, _)| own == key);
+                if let Some(network) = self.networks.get(key).filter(|_| is_common) {
+                    // The aliases of an inactive profile are unknown, so they would seem to have left the files.
+                    let aliases = settings.aliases.iter().flatten().filter(|_| !other.has_profiles);
+                    let names = aliases.chain([&other.name]);
+                    entries.extend(names.map(|name| (network.create.name.as_str(), name.as_str())));
+                }
+            }
+        }
+        entries
     }
 }

@@ -11,6 +11,7 @@ use berth_compose::{
     RecreatePolicy, UpOptions, replica_number, service_name_of,
 };
 use berth_wire::docker::{ContainerSummary, MountPoint, NetworkResource, VolumeResource};
+use berth_wire::labels::NEIGHBOURS_LABEL;
 
 struct InMemoryComposeFile(&'static str);
 
@@ -526,4 +527,18 @@ fn renamed_service_never_runs_beside_its_orphan() {
     let plan = renamed.plan_up(&engine.resources, &options).unwrap();
     let is_removal = |at: &usize| matches!(plan.steps[*at].call, EngineCall::Remove { .. });
     assert!(plan.steps.last().unwrap().after.iter().any(is_removal), "{plan}");
+}
+
+#[test]
+fn container_in_a_shared_network_knows_its_private_neighbours_and_their_aliases() {
+    let text = "services: {web: {image: web, networks: [back, proxy]}, far: {image: db}, \
+                db: {image: db, networks: {back: {aliases: [sql]}}}}\nnetworks: {back: {}, proxy: {name: proxy}}";
+    let mut engine = engine_after_up(text);
+    assert_eq!(engine.container("shop-web-1").labels[NEIGHBOURS_LABEL], "db,sql");
+    assert!(!engine.container("shop-db-1").labels.contains_key(NEIGHBOURS_LABEL));
+    for (alias, is_recreated) in [("sql", false), ("sql, pg", false), ("pg", true)] {
+        let project = load_project(text.replace("sql", alias).leak());
+        let plan = project.plan_up(&engine.resources, &UpOptions::default()).unwrap();
+        assert_eq!(format_steps(&plan).contains("web-1"), is_recreated, "{alias}");
+    }
 }

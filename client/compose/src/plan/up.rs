@@ -341,7 +341,8 @@ impl UpPlanner<'_> {
         let image_changed =
             image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE_LABEL));
         // The container could not find a service that has moved to another project.
-        let is_gone = |name: &str| !self.project.defines(name);
+        let neighbours = self.project.neighbours(service);
+        let is_gone = |name: &str| !self.project.defines(name) && neighbours.iter().all(|(_, other)| *other != name);
         let has_lost_neighbour = label(NEIGHBOURS_LABEL).split_terminator(',').any(is_gone);
         label(names::CONFIG_HASH_LABEL) != hash || image_changed || has_lost_neighbour
     }

@@ -11,24 +11,8 @@ use crate::service::Service;
 
 /// The value that the files ask for.
 pub(super) fn wanted(project: &Project, service: &Service) -> String {
-    if !service.networks.iter().any(|(key, _)| project.is_shared_network(key)) {
-        return String::new();
-    }
-    let mut entries = BTreeSet::new();
-    for other in project.services.values().filter(|other| other.name != service.name) {
-        for (key, settings) in &other.networks {
-            let is_common = service.networks.iter().any(|(own, _)| own == key);
-            if let Some(network) = project.networks.get(key).filter(|_| is_common) {
-                // The aliases of an inactive profile are unknown, so they would seem to have left the files.
-                let aliases = settings.aliases.iter().flatten().filter(|_| !other.has_profiles);
-                entries.extend(
-                    aliases
-                        .chain([&other.name])
-                        .map(|name| format!("{}/{name}", network.create.name)),
-                );
-            }
-        }
-    }
+    let neighbours = project.neighbours(service).into_iter();
+    let entries: BTreeSet<String> = neighbours.map(|(network, name)| format!("{network}/{name}")).collect();
     Vec::from_iter(entries).join(",")
 }
 
