@@ -661,3 +661,22 @@ fn a_service_wants_neither_retired_nor_forgotten_tasks() {
         assert_eq!(status(&[&db]).service("db").expect("db").wants_task(id), wanted, "{id}");
     }
 }
+
+#[test]
+fn a_global_service_lets_replicas_choose_the_host_of_their_volume_first() {
+    let shop = |keys: &str| {
+        let common = "image: app, volumes: ['data:/data']";
+        project(&format!(
+            "agent: {{{common}, deploy: {{mode: global}}}}, web: {{{common}, {keys}}}"
+        ))
+    };
+    let (first, mut web) = (&mut rollout(&shop(""), &[], &[]), service("web", 1, "deploying"));
+    assert_eq!(poll(first, &[]), "web");
+    for (state, written) in [("pending", ""), ("starting", "agent")] {
+        web["tasks"][0]["state"] = json!(state);
+        assert_eq!([poll(first, &[&web]), poll(first, &[&web])].concat(), written);
+    }
+    let dependent = shop("depends_on: [agent]");
+    assert_eq!(poll(&mut rollout(&dependent, &[], &[]), &[]), "agent");
+    assert!(stack_warnings(&dependent, &ExistingResources::default()).contains("shop_data on several hosts"));
+}

@@ -40,6 +40,8 @@ pub struct Target {
     pub name: String,
     /// The services that come first, if they are part of the rollout.
     pub depends_on: BTreeMap<String, Dependency>,
+    /// The services that must have a host first, since this one would create their volumes on others.
+    pub follows: BTreeSet<String>,
     /// What its spec changes.
     pub action: DeployAction,
     /// The version of the service that `action` refers to; `None` if it is new.
@@ -104,6 +106,8 @@ struct Watch {
     earlier_failures: u32,
     /// Whether dependents may proceed before the cluster's monitoring period has ended.
     is_serving: bool,
+    /// Whether a task of the deploy has got a host.
+    is_placed: bool,
     /// Whether the deploy has replaced tasks, which `depends_on.restart` reacts to.
     is_recreated: bool,
 }
@@ -115,6 +119,7 @@ impl Target {
         Self {
             name: service.compose_name().to_owned(),
             depends_on: service.dependencies(),
+            follows: BTreeSet::new(),
             action,
             version: Some(service.version),
             is_forced: false,
@@ -142,13 +147,20 @@ impl Rollout {
     pub fn advance(&mut self, status: &StackStatus) -> Vec<ServiceWrite> {
         let mut writes = Vec::new();
         for index in 0..self.entries.len() {
+            let follows = &self.entries[index].target.follows;
+            let mut followed = self.entries.iter().filter(|other| follows.contains(&other.target.name));
+            let is_skipped = followed.clone().any(|other| other.phase == Phase::Skipped);
+            let waits =
+                followed.any(|other| matches!(other.phase, Phase::Queued | Phase::Deploying) && !other.watch.is_placed);
             let (earlier, rest) = self.entries.split_at_mut(index);
             let entry = &mut rest[0];
             let stored = status.service(&entry.target.name);
             if entry.phase == Phase::Deploying {
                 entry.observe(stored);
             }
-            if entry.phase == Phase::Queued {
+            if entry.phase == Phase::Queued && is_skipped {
+                entry.phase = Phase::Skipped;
+            } else if entry.phase == Phase::Queued && !waits {
                 writes.extend(entry.begin_after(earlier, stored));
             }
         }
@@ -305,6 +317,8 @@ impl Entry {
         // A later version may be the rollback of this deploy, which says so only when it has ended.
         let is_own = stored.version == watch.version;
         watch.is_serving = is_own && watch.is_new && !stored.is_job() && stored.up_to_date >= stored.desired.max(1);
+        let is_placed = |task: &StackTask| task.is_up_to_date && !["new", "pending"].contains(&task.state.as_str());
+        watch.is_placed |= stored.tasks.iter().any(is_placed);
         self.progress = watch.progress(stored);
         if stored.state == ServiceState::Deploying {
             let failures = failures_in_a_row(stored);

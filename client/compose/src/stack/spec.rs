@@ -14,7 +14,9 @@ use super::neighbours;
 use super::networks::{attachments, take_ports};
 use super::rollout::{DeployAction, Target};
 use super::status::StackStatus;
-use super::storage::{VolumeGroup, check_volume_options, mounts, named_volumes, needs_project_host, reads_files_of};
+use super::storage::{
+    VolumeGroup, check_volume_options, mounts, named_volumes, needs_project_host, reads_files_of, shared_volumes,
+};
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Volume};
 use crate::error::{ComposeError, Result};
 use crate::interpolate::Warnings;
@@ -176,6 +178,7 @@ impl Project {
                 target: Target {
                     name: service.name.clone(),
                     depends_on: service.depends_on.clone(),
+                    follows: translator.followed_services(deployment, existing)?,
                     version: status.service(&service.name).map(|stored| stored.version),
                     is_forced: options.forces_recreate(&service.name),
                     ..Target::default()
@@ -316,6 +319,41 @@ impl Translator<'_> {
         let host = needs_host.then(|| self.project_host(deployment.service));
         constraints.extend(host.map(|host| format!("node.id=={host}")));
         (constraints, host)
+    }
+
+    /// A global or stateless service creates its volumes on many hosts. Those that need one copy could then not tell
+    /// which is current, so they choose their host first.
+    fn followed_services(&self, deployment: &Deployment<'_>, existing: &ExistingResources) -> Result<BTreeSet<String>> {
+        let (service, mut followed) = (deployment.service, BTreeSet::new());
+        let spreads_volumes = |one: &Deployment<'_>| !one.keeps_data() && !one.service.volumes.is_empty();
+        if !spreads_volumes(deployment) {
+            return Ok(followed);
+        }
+        for volume in named_volumes(self.project, service) {
+            let volume = volume.create.name.as_str();
+            let is_new = existing.volumes.iter().all(|known| known.name != volume);
+            for other in self.deployments {
+                let name = &other.service.name;
+                let has_chosen = !is_new && self.status.service(name).is_some();
+                if has_chosen || !shared_volumes(self.project, other).contains(volume) {
+                    continue;
+                }
+                // Waiting for one that needs such a service itself might never end.
+                let needed = self.project.with_dependencies(std::slice::from_ref(name), false)?;
+                let mut needed = self.deployments.iter().filter(|one| needed.contains(&one.service.name));
+                if !needed.any(spreads_volumes) {
+                    followed.insert(name.clone());
+                } else if is_new && !other.chooses_hosts() {
+                    let message = format!(
+                        "services.{name}: {} may first create the volume {volume} on several hosts, and {name} then \
+                         waits until deploy.placement.constraints chooses one",
+                        service.name
+                    );
+                    self.warnings.add(&other.service.location, &message);
+                }
+            }
+        }
+        Ok(followed)
     }
 
     fn check_mode(&self, deployment: &Deployment<'_>) -> Result<()> {

@@ -44,7 +44,7 @@ pub(super) fn named_volumes<'a>(project: &'a Project, service: &Service) -> Vec<
     volumes.filter(|volume| !volume.create.name.contains("{{")).collect()
 }
 
-fn shared_volumes<'a>(project: &'a Project, deployment: &Deployment<'_>) -> BTreeSet<&'a str> {
+pub(super) fn shared_volumes<'a>(project: &'a Project, deployment: &Deployment<'_>) -> BTreeSet<&'a str> {
     named_volumes(project, deployment.service)
         .into_iter()
         .map(|volume| &volume.create)

@@ -175,3 +175,16 @@ fn lookalike_can_be_updated_only_if_it_writes_already() {
         );
     }
 }
+
+#[test]
+fn new_service_joins_the_shared_copy_that_replicas_use() {
+    let labels = json!({ "berth.volumes": "data" });
+    let mut web = start(1, &json!({ "/Labels": labels }));
+    for host in HOSTS {
+        web.cluster
+            .publish_status(host, |status| status.inventory.volumes = ["data".to_owned()].into());
+    }
+    add_next(&mut web, 2, &json!({ "/Labels": labels, "Image": "proxy" }));
+    web.settle();
+    assert_eq!(web.hosts(), ["a"; 3]);
+}

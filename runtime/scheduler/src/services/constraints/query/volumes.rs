@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Candidates, TaskQuery};
+use crate::model::slot_volumes::VolumeCopy;
 use crate::model::volumes::is_volume_reported;
 use crate::placement::HostUsage;
 use crate::services::constraints::copies::SlotCopies;
@@ -98,6 +99,9 @@ impl<'a> TaskQuery<'_, 'a> {
         });
         if holders.is_empty() {
             holders = self.hosts_where(|usage| usage.has_volume(&name));
+            if let Some(host) = self.host_of_replicas(volume).filter(|host| holders.contains(host)) {
+                holders = BTreeSet::from([host]);
+            }
         }
         if holders.is_empty() {
             // A job can end before its host has reported the volume that it filled.
@@ -106,6 +110,15 @@ impl<'a> TaskQuery<'_, 'a> {
             holders = self.hosts_where(|usage| users.iter().any(|one| one.task.data_host() == usage.host.id));
         }
         holders
+    }
+
+    /// The one host whose copy the replicas of any service have used, unless the constraints choose another.
+    fn host_of_replicas(&self, volume: &str) -> Option<&'a str> {
+        let state = self.ledger.state;
+        let is_used = |host: &&String| state.recorded_copy(host, volume).is_some_and(VolumeCopy::has_replica);
+        let mut hosts = state.slot_volumes.keys().filter(is_used);
+        let host = hosts.next()?;
+        (hosts.next().is_none() && meets_constraints(state, self.service, host)).then_some(host.as_str())
     }
 
     /// Whether a volume that all replicas share decides the task's host.
