@@ -122,7 +122,7 @@ impl Drain<'_> {
         let (code, name) = (report_drain(self).await?, &self.host.name);
         if !have_volumes_moved {
             eprint_line(&format!(
-                "not all volumes have left {name}; repeat the command to try again"
+                "not all volumes have left {name}; remove the causes above, then repeat the command"
             ));
             return Ok(FAILED);
         }

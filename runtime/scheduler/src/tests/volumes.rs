@@ -298,7 +298,7 @@ fn a_host_with_a_volume_of_that_name_is_no_target() {
             .cluster
             .explain_placement("db")
             .stays
-            .ends_with("has no volume data: not b, c")
+            .contains("has no volume data: not b, c; b has a separate volume data")
     );
     assert!(drain.cluster.steps.is_empty());
 }

@@ -66,7 +66,25 @@ impl<'a> SchedulingRound<'a, '_> {
                 .map(|host| HostCheck::OneOf(String::new(), vec![host])),
         );
         let choice = query.select_host(self.ledger());
-        choice.host.ok_or_else(|| Obstacle::Stays(choice.rejection_message()))
+        choice.host.ok_or_else(|| {
+            let advice = set.volumes.iter().find_map(|name| self.namesake_advice(source, name));
+            Obstacle::Stays(choice.rejection_message() + &advice.unwrap_or_default())
+        })
+    }
+
+    /// Explains a volume of the same name that excludes a host, although no replica has used it.
+    fn namesake_advice(&self, source: &str, name: &str) -> Option<String> {
+        let state = self.state;
+        let host = state.hosts.values().find(|host| {
+            host.id != source
+                && state.reports_volume(&host.id, name) == Some(true)
+                && state.recorded_copy(&host.id, name).is_none()
+        })?;
+        Some(format!(
+            "; {0} has a separate volume {name}, as any container there creates by mounting that name: if it holds \
+             nothing that you need, run berth volume rm {name} at {0}'s own socket",
+            host.name
+        ))
     }
 
     fn volume_target_filters(&self, source: &'a str, set: &VolumeSet<'a>, drain: &VolumeDrain) -> Vec<HostCheck<'a>> {
