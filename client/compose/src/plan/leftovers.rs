@@ -96,8 +96,8 @@ pub fn host_path_warnings(removed: &[&ContainerSummary]) -> BTreeSet<String> {
             .filter(|mount| mount.kind == "bind" && mount.rw && holds_files(&mount.source));
         warnings.extend(written.map(|mount| {
             format!(
-                "service {service}: its files in {} stay on {host}: run the next up there, or constrain the service \
-                 to that host",
+                "service {service}: the files that it last used in {} stay on {host}: run the next up there to use \
+                 them again, or constrain the service to that host",
                 mount.source
             )
         }));

@@ -100,7 +100,7 @@ pub(super) fn warning(state: &State, service: &Service, spec: &TaskSpec) -> Opti
         let (name, label) = (&service.name, Switch::Overlap.label());
         Some(format!(
             "replicas of {name} on the same host all write to one copy of volume {volume}, which corrupts a database: \
-             run one replica, or confirm that with the service label {label}=true"
+             run one replica, or silence this warning with the service label {label}=true"
         ))
     })
 }
