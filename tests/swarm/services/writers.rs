@@ -122,3 +122,32 @@ fn neither_a_rename_nor_a_scale_starts_a_second_writer() {
         .ok();
     cluster.expect_running("shop_new", 4);
 }
+
+/// The global service has the first name, and `db` an image that is named after it.
+const SHIPPER: &str = "
+x-common: &common {command: sleep 10000, stop_signal: KILL, deploy: {update_config: {monitor: 200ms}}}
+volumes: {data: {}}
+networks: {default: {internal: false}}
+services:
+  agent: {<<: *common, image: app, volumes: ['data:/logs:ro'], deploy: {mode: global, update_config: {monitor: 200ms}}}
+  db: {<<: *common, build: {dockerfile_inline: FROM app}, volumes: ['data:/data']}
+";
+
+#[test]
+fn compose_deploys_beside_a_global_reader_and_refuses_unsafe_edits() {
+    let cluster = Fixture::start_berth();
+    for (name, up) in [("stack", "up -d"), ("plain", "up -d --no-stack db")] {
+        let project = Project::new(cluster.hosts(), name, SHIPPER);
+        project.compose(up).ok();
+        project.compose("exec -T db touch /data/rows").ok();
+        project.write("compose.yaml", &SHIPPER.replace("internal: false", "internal: true"));
+        project.compose(up).assert_fails("differs from the files in internal");
+        project.write("compose.yaml", &SHIPPER.replace("db:", "pg:"));
+        let up = up.replace("db", "pg");
+        project.compose(&up).assert_fails(&format!("still writes {name}_data"));
+        let renamed = project.compose(&format!("{up} --remove-orphans"));
+        renamed.ok();
+        assert!(!renamed.stderr.contains("differs"), "{renamed:?}");
+        project.compose("exec -T pg cat /data/rows").ok();
+    }
+}
