@@ -275,6 +275,9 @@ impl Translator<'_> {
         let group = VolumeGroup::of(self.project, deployment, self.deployments);
         let mut labels = self.service_labels(deployment, &group);
         let (constraints, host) = self.constraints(deployment, &group);
+        if host.is_some() {
+            self.warn_of_new_host_constraint(service, &group);
+        }
         labels.extend(host.map(|host| (PROJECT_HOST_LABEL.to_owned(), host.to_owned())));
         let mut request = self.request(deployment, image);
         let ports = take_ports(deployment, &mut request, self.warnings);
@@ -356,6 +359,27 @@ impl Translator<'_> {
         Ok(followed)
     }
 
+    /// The files do not show the constraint to the project's host, so the deploy that adds it says what it costs.
+    fn warn_of_new_host_constraint(&self, service: &Service, group: &VolumeGroup<'_>) {
+        let stored = self.status.service(&service.name);
+        if stored.is_some_and(|stored| stored.labels.contains_key(PROJECT_HOST_LABEL)) {
+            return;
+        }
+        let effect = if !group.volumes.is_empty() {
+            "so it cannot reach volumes that are on another"
+        } else if service.scale > 1 {
+            "so all its replicas fail with that host"
+        } else {
+            return;
+        };
+        let message = format!(
+            "services.{}: a bind, device or host address constrains it to one host, {effect}; use configs for files, \
+             or choose hosts that have them in deploy.placement.constraints",
+            service.name
+        );
+        self.warnings.add(&service.location, &message);
+    }
+
     fn check_mode(&self, deployment: &Deployment<'_>) -> Result<()> {
         let name = &deployment.service.name;
         match self.status.service(name) {
@@ -416,7 +440,8 @@ impl Translator<'_> {
         if *host != self.status.host_id && !self.status.former_host_ids.contains(host) {
             let message = format!(
                 "services.{}: it uses the paths, devices and addresses of host {host:.12}, where the stack was first \
-                 deployed, and not those of this host; deploy.placement.constraints chooses another",
+                 deployed, and not those of this host; to move it, first copy its files, then choose the host in \
+                 deploy.placement.constraints",
                 service.name
             );
             self.warnings.add(&service.location, &message);

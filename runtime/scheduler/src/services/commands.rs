@@ -118,8 +118,9 @@ fn check_volume_hosts(state: &State, old: &Service, new: &Service, spec: &TaskSp
         {
             let (name, slot, host) = (&old.name, task.slot, state.host_name(task.data_host()));
             let message = format!(
-                "the constraints exclude {host}, where {name}.{slot} has its volume {volume}; the label \
-                 berth.stateless=true lets it leave the data behind"
+                "the constraints exclude {host}, where {name}.{slot} has its volume {volume}: keep it there with \
+                 the constraint node.hostname=={host}, or first move the volume with berth drain --volumes {host}. \
+                 With the label berth.stateless=true, it would start without its data"
             );
             return Err(error(409, message));
         }
