@@ -702,3 +702,13 @@ fn the_deploy_that_ties_replicas_or_volumes_to_the_host_of_a_bind_says_so() {
         assert_eq!(warnings(&[&tied]), "", "{keys}");
     }
 }
+
+#[test]
+fn a_service_whose_tasks_have_all_succeeded_is_not_shown_as_running() {
+    let mut web = service("web", 1, "running");
+    (web["running"], web["completed"]) = (json!(0), json!(1));
+    let rollout = &mut rollout(&web_with("scale: 1"), &[], &[]);
+    assert_eq!(poll(rollout, &[]), "web");
+    poll(rollout, &[&web]);
+    assert_eq!(progress(rollout), ["Completed"]);
+}

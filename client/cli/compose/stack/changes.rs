@@ -137,7 +137,9 @@ impl Planner {
     async fn check_volume(&self, volume: &Volume) -> anyhow::Result<()> {
         let name = &volume.create.name;
         match self.client.inspect_volume(name).await {
-            Err(error) if error.engine_status() != Some(404) => Err(error.into()),
+            Err(error) if error.engine_status() != Some(404) => {
+                Err(anyhow::Error::from(error).context("cannot deploy it (up --no-deps SERVICE deploys another alone)"))
+            }
             Err(_) if volume.external => Err(anyhow::anyhow!(
                 "the volume {name:?} is external and does not exist: create it with berth volume create {name}"
             )),

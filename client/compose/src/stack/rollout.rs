@@ -357,6 +357,7 @@ impl Watch {
             stored.up_to_date
         };
         let activity = match stored.state {
+            ServiceState::Running if stored.running == 0 && stored.completed > 0 => return "Completed".to_owned(),
             ServiceState::Running => return format!("Running {}/{}", stored.running, stored.desired),
             ServiceState::Completed => return "Completed".to_owned(),
             ServiceState::Scheduled => return "Scheduled".to_owned(),
