@@ -18,6 +18,7 @@ fn no_row_is_lost_by_restores() {
     }
     let mut site = Site::start();
     site.perform(restore_a_backup_from_before_the_deploy);
+    site.perform(restore_without_the_old_copy);
     site.perform(restore_with_a_saved_cluster_directory);
     site.perform(restore_without_a_host_that_joined_since);
     site.perform(restore_during_a_move);
@@ -61,6 +62,19 @@ fn restore_a_backup_from_before_a_move(site: &mut Site) {
     restore(site, &[0, 1, 2]);
     site.expect_ready();
     finish_moves(site);
+    assert_eq!(site.holders(), [spare]);
+}
+
+/// Only the stopped container on the new host shows that the volume has moved.
+fn restore_without_the_old_copy(site: &mut Site) {
+    let (_, spare) = site.home_and_spare();
+    back_up(site);
+    move_to_spare(site);
+    finish_moves(site);
+    (0..3).for_each(|index| site.cut_power(index));
+    restore(site, &[0, 1, 2]);
+    site.expect_ready();
+    site.check();
     assert_eq!(site.holders(), [spare]);
 }
 

@@ -392,3 +392,31 @@ fn host_of_an_old_copy_creates_the_volume_only_once_it_is_abandoned() {
     report(&mut web, "c", &[OLD_COPY, "data"]);
     assert_eq!(web.hosts(), ["c"]);
 }
+
+#[test]
+fn slot_follows_its_last_task_once_its_recorded_copy_is_gone() {
+    let mut web = database();
+    web.update(|spec| spec.settings.restart.condition = RestartCondition::Never);
+    let first = Task::clone(web.active()[0].task);
+    // After a restore, hosts report the ends of their tasks before any volume counts as missing.
+    web.exit(1, "v1", 1);
+    let written_back = Task {
+        id: "f".repeat(first.id.len()),
+        host: "c".to_owned(),
+        home: "c".to_owned(),
+        sequence: first.sequence + 1,
+        desired: Desired::Shutdown,
+        ..first
+    };
+    web.cluster
+        .put_json(&crate::services::keys::task(&written_back.id), &written_back);
+    for host in ["b", "c"] {
+        web.cluster
+            .publish_status(host, |status| status.inventory.volumes = ["data".to_owned()].into());
+    }
+    report(&mut web, "a", &[]);
+    assert!(web.cluster.state.slot_volumes.keys().eq(["c"]));
+    web.set_image("v2");
+    web.wait(MONITOR_MS);
+    assert_eq!(web.hosts(), ["c"]);
+}
