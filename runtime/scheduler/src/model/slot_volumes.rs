@@ -206,15 +206,21 @@ impl State {
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
         let holder = self.host_name(host);
-        let cause = if self.hosts.contains_key(host) {
-            format!("volume {name} has vanished from {holder}: put it back there while its services are stopped")
+        let (cause, remedy) = if self.hosts.contains_key(host) {
+            (
+                format!("has vanished from {holder}"),
+                "put it back there while its services are stopped",
+            )
         } else if let Some(new) = self.successor_of(host) {
-            format!(
-                "volume {name} is on {}, which has joined again with a new ID: mount it by that exact name",
-                new.name
+            (
+                format!("is on {}, which has joined again with a new ID", new.name),
+                "mount it by that exact name",
             )
         } else {
-            format!("volume {name} is on {holder}, which has left the cluster: berth join there brings it back")
+            (
+                format!("is on {holder}, which has left the cluster"),
+                "berth join there brings it back",
+            )
         };
         let others = || self.hosts.values();
         let promotion = others().find_map(|other| {
@@ -226,12 +232,22 @@ impl State {
         });
         let has_spare =
             |id: &str| self.reports_volume(id, name) == Some(true) && self.recorded_copy(id, name).is_none();
-        let substitute = match others().find(|other| has_spare(&other.id)) {
-            Some(other) => format!("the volume of that name on {}", other.name),
-            None => "a start without it".to_owned(),
-        };
-        let promotion = promotion.unwrap_or_default();
-        let abandon = self.abandon_command(host, name);
-        format!("{cause}{promotion}; {abandon} gives up its data for {substitute}")
+        let (promotion, abandon) = (promotion.unwrap_or_default(), self.abandon_command(host, name));
+        let spares = others()
+            .filter(|other| has_spare(&other.id))
+            .map(|other| other.name.as_str());
+        match spares.min_by_key(|other| *other != holder) {
+            None => format!(
+                "volume {name} {cause}: {remedy}{promotion}; {abandon} gives up its data for a start without it"
+            ),
+            Some(other) if other == holder && self.successor_of(host).is_none() => format!(
+                "volume {name} was on an earlier host named {holder}. If this is the same disk, {abandon} switches to \
+                 the volume of that name on {other} and deletes nothing{promotion}"
+            ),
+            Some(other) => format!(
+                "volume {name} {cause}: {remedy}, unless {other} has the current data, as after a move. Then {abandon} \
+                 switches to the volume of that name on {other} and deletes nothing{promotion}"
+            ),
+        }
     }
 }

@@ -98,7 +98,15 @@ impl<'a> SlotCopies<'_, 'a> {
     pub(crate) fn unused(&self) -> Vec<String> {
         let (state, mut notes) = (self.state, Vec::new());
         for volume in self.volumes().into_iter().filter(|_| self.task.slot != 0) {
-            let has_own = self.own(volume).is_some();
+            let own = self.own(volume);
+            // Another copy may be all that is left.
+            if own
+                .as_ref()
+                .is_some_and(|own| own.copy.is_lost(state, own.host, &own.name) || state.is_host_lost(own.host))
+            {
+                continue;
+            }
+            let has_own = own.is_some();
             for (id, host) in &state.hosts {
                 let (name, host) = (expand(volume, state, self.service, self.task, id), &host.name);
                 if state.recorded_copy(id, &name).is_some() || state.move_of_volume(&name).is_some() {

@@ -85,7 +85,13 @@ fn volume_of_the_same_name_is_used_only_by_order() {
     remove_host(&mut web, "a");
     assert!(check_not_lost(&web.cluster.state, "data").is_err());
     report(&mut web, "c", &["data"]);
-    assert_waits(&web, "abandon data gives up its data for the volume of that name on c");
+    assert_waits(&web, "abandon data switches to the volume of that name on c");
+    let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
+    assert!(!reasons.concat().contains("no replica uses"), "{reasons:?}");
+    web.cluster
+        .set_host_document("c", |host| "a".clone_into(&mut host.name));
+    web.settle();
+    assert_waits(&web, "was on an earlier host named a");
     abandon(&mut web, "data");
     assert_eq!(web.hosts(), ["c"]);
 }
