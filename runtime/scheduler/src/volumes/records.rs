@@ -10,9 +10,9 @@ use berth_wire::transaction::Transaction;
 
 use super::{MovePhase, SlotVolumes, VolumeCopy};
 use crate::model::slot_volumes::user_key;
-use crate::model::{State, TransactionBuilder, keys};
+use crate::model::{Feature, State, TransactionBuilder, keys};
 use crate::services::constraints::pinning_volumes;
-use crate::services::template::{expand, is_per_task};
+use crate::services::template::{expand, is_per_task, slot_in_name, volume_pattern};
 use crate::services::{Service, TaskRef, TaskState};
 
 /// Each record takes a condition and a write, of the store's 100. Further ones wait for the next round.
@@ -60,6 +60,11 @@ impl<'a> Records<'a> {
         }
         for service in state.services.live().filter(|one| one.current.settings.is_stateless) {
             records.release_service(service);
+        }
+        if Feature::SlotVolumes.hosts_without(state).next().is_some() {
+            for service in state.services.live() {
+                records.note_idle_service(service);
+            }
         }
         records
     }
@@ -172,6 +177,30 @@ impl<'a> Records<'a> {
                 user.slots.insert(task.slot);
                 if volume.contains(".Node.") {
                     user.template.clone_from(volume);
+                }
+            }
+        }
+    }
+
+    /// Records the only copies of a service without replicas, since an older version removes a host without doing so.
+    fn note_idle_service(&mut self, service: &Service) {
+        let (state, current) = (self.state, &service.current);
+        let is_idle = current.settings.replicas == Some(0) && !current.settings.is_stateless;
+        let Some(revision) = state.services.revision(&current.revision).filter(|_| is_idle) else {
+            return;
+        };
+        for volume in &revision.spec.volumes {
+            for (host, status) in &state.status {
+                let pattern = volume_pattern(volume, state, service, current, host);
+                let names = status.inventory.volumes.iter();
+                for name in names.filter(|name| **name == pattern || slot_in_name(&pattern, name).is_some()) {
+                    let holders = state
+                        .hosts
+                        .keys()
+                        .filter(|other| state.reports_volume(other, name) == Some(true));
+                    if self.hosts_where(name, |_, _| true).is_empty() && holders.eq([host]) {
+                        self.edit(host, name).was_reported = true;
+                    }
                 }
             }
         }

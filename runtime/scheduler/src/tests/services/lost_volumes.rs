@@ -426,3 +426,23 @@ fn slot_follows_its_last_task_once_its_recorded_copy_is_gone() {
     web.wait(MONITOR_MS);
     assert_eq!(web.hosts(), ["c"]);
 }
+
+pub(super) fn downgrade(web: &mut Web, host: &str) {
+    web.cluster
+        .set_host_document(host, |host| drop(host.facts.remove(Feature::SlotVolumes.attribute())));
+}
+
+#[test]
+fn service_without_replicas_waits_for_an_older_host_that_has_left() {
+    for (template, name) in [("data", "data"), ("data-{{.Task.Slot}}", "data-1")] {
+        let mut web =
+            Web::create(|spec| (spec.settings.replicas, spec.task.volumes) = (Some(0), [template.to_owned()].into()));
+        downgrade(&mut web, "a");
+        report(&mut web, "a", &[name]);
+        remove_host(&mut web, "a");
+        scale(&mut web, 1);
+        assert_waits(&web, "is on a, which has left the cluster");
+        abandon(&mut web, name);
+        assert_eq!(web.hosts(), ["b"]);
+    }
+}
