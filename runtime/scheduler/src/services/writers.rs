@@ -11,8 +11,8 @@ use berth_wire::host_paths::holds_files;
 
 use super::parse::Options;
 use super::template::{expand, is_per_task};
-use super::{Service, ServiceError, Switch, Task, TaskSpec};
-use crate::model::State;
+use super::{Service, ServiceError, Switch, Task, TaskSpec, error};
+use crate::model::{Feature, State};
 
 /// The volumes and host paths in which a task may change data that its successor gets. They may contain templates.
 pub(crate) fn written_sources(spec: &TaskSpec) -> BTreeSet<String> {
@@ -81,10 +81,13 @@ pub fn writer_warnings(state: &State, id: &str) -> Vec<String> {
         && (settings.update.starts_first || settings.rollback.starts_first)
         && settings.job.is_none()
     {
-        warnings.push(format!(
-            "{name} uses stop-first instead of start-first, so that two tasks never write {source} at once: mount it \
-             read-only, or allow that with the service label {label}=true"
-        ));
+        warnings.push(match Feature::SlotVolumes.hosts_without(state).next() {
+            Some(older) => describe_overlap(service, source, &older.name),
+            None => format!(
+                "{name} uses stop-first instead of start-first, so that two tasks never write {source} at once: mount \
+                 it read-only, or allow that with the service label {label}=true"
+            ),
+        });
     }
     if let Some(revision) = state.services.revision(&service.current.revision) {
         warnings.extend(replicas::warning(state, service, &revision.spec));
@@ -96,7 +99,44 @@ pub fn writer_warnings(state: &State, id: &str) -> Vec<String> {
 /// Refuses a spec that asks for a second writer. Docker's client would drop a warning about a stack's new service.
 pub(super) fn check_writers(state: &State, service: &Service, spec: &TaskSpec) -> Result<(), ServiceError> {
     lookalikes::check(state, service, spec)?;
-    replicas::check(state, service, spec)
+    replicas::check(state, service, spec)?;
+    certain_overlap(state, service, spec).map_or(Ok(()), |message| Err(error(409, message)))
+}
+
+/// Describes a start-first replacement that neither the scheduler nor the task's host would turn into stop-first.
+fn certain_overlap(state: &State, service: &Service, spec: &TaskSpec) -> Option<String> {
+    let is_older = |id: &str| {
+        state
+            .hosts
+            .get(id)
+            .is_some_and(|host| !Feature::SlotVolumes.is_supported_by(host))
+    };
+    let settings = &service.current.settings;
+    let is_enforced = state.scheduler.as_ref().is_some_and(|role| !is_older(&role.host));
+    if is_enforced
+        || !service.rollout_policy().starts_first
+        || settings.job.is_some()
+        || settings.replicas == Some(0)
+        || Switch::Overlap.is_on(service)
+    {
+        return None;
+    }
+    let source = written_sources(spec).pop_first()?;
+    let replaced = state.services.tasks.values().find(|task| {
+        task.service == service.id
+            && !task.is_retired()
+            && task.revision != service.current.revision
+            && is_older(&task.host)
+    })?;
+    Some(describe_overlap(service, &source, state.host_name(&replaced.host)))
+}
+
+fn describe_overlap(service: &Service, source: &str, older_host: &str) -> String {
+    let (name, label) = (&service.name, Switch::Overlap.label());
+    format!(
+        "with start-first, two tasks of {name} can write {source} at once while {older_host} has an older berth: \
+         upgrade it, choose the order stop-first, or allow that with the service label {label}=true"
+    )
 }
 
 /// Whether the user has said that the service's data needs no protection from other slots and services.

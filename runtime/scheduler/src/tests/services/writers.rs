@@ -139,3 +139,20 @@ fn host_stops_first_even_if_an_older_scheduler_has_planned_an_overlap() {
         web.is_slow = slow_stop;
     });
 }
+
+#[test]
+fn start_first_is_refused_where_only_older_hosts_would_replace_the_writer() {
+    let mut web = database(mount("volume", "data", false), Some(1));
+    super::lost_volumes::downgrade(&mut web, "a");
+    assert!(writer_warnings(&web.cluster.state, "web")[0].contains("while a has an older berth"));
+    let status = |web: &Web| {
+        update_service(&web.cluster.state, "web", 1, &web.deploy())
+            .err()
+            .map(|error| error.status)
+    };
+    assert_eq!(status(&web), None);
+    web.spec.task.volumes.insert("more".to_owned());
+    assert_eq!(status(&web), Some(409));
+    web.spec.settings.update.starts_first = false;
+    assert_eq!(status(&web), None);
+}
