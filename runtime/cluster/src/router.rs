@@ -47,6 +47,7 @@ mod lists;
 mod merge;
 mod names;
 mod networks;
+mod older_hosts;
 mod overlays;
 mod pins;
 mod request;
@@ -287,7 +288,7 @@ impl Router {
             ("GET", ["networks"]) => self.list_networks(head).await,
             ("GET", ["volumes"]) => self.list_volumes(head).await,
             ("GET", ["system", "df"]) => self.disk_usage(head).await,
-            ("POST", [kind, "prune"]) if *kind != "build" || lists::has_node_filter(head) => self.prune(head),
+            ("POST", [kind, "prune"]) if *kind != "build" || lists::has_node_filter(head) => self.prune(head, kind),
             ("GET", ["containers", reference, "json"]) => self.inspect_container(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
             ("POST", ["containers", reference, "start" | "restart"]) => self.start(head, reference).await,

@@ -4,7 +4,7 @@ use berth_harness::{Hosts, Project, Swarm, is_full_run, need_root, report_skip};
 
 use super::*;
 use crate::join::cluster_key_request;
-use crate::rolling_upgrade::{RELEASE_COMMIT, SERVICES_V1_COMMIT, build_commit};
+use crate::rolling_upgrade::{RELEASE_COMMIT, SERVICES_V1_COMMIT, STACKS_COMMIT, build_commit};
 use crate::{berth, fetch_json_list, start_cluster};
 
 const CREATE_JOB: &str = "service create -q --no-resolve-image --name job --mode global-job app true";
@@ -151,4 +151,32 @@ fn released_version_cannot_join_a_cluster_with_services() {
     upgrade(cluster.swarm.hosts(), 1);
     cluster.hosts().run_berth(1, &["join", token.ok()]).ok();
     cluster.expect_running("agent", 2);
+}
+
+#[test]
+fn newer_host_protects_what_services_have_on_an_older_one() {
+    if !is_full_run() {
+        return report_skip("a host of the first version with stacks, without BERTH_TEST_FULL=1");
+    }
+    need_root();
+    let mut hosts = Hosts::start(&build_commit(STACKS_COMMIT), 2);
+    hosts.set_binary(&berth());
+    upgrade(&mut hosts, 0);
+    hosts.join_all();
+    let cluster = Fixture::new(Swarm::berth(hosts));
+    for name in ["data", "unused"] {
+        cluster.hosts().run_berth(1, &["volume", "create", name]).ok();
+    }
+    cluster
+        .create("db", &format!("--replicas 0 --mount src=data,dst=/data {IDLE}"))
+        .ok();
+    let docker = crate::cluster_docker_cli(cluster.hosts(), 0);
+    let run = |line: &str| docker.run(&line.split(' ').collect::<Vec<_>>());
+    expect_eq(|| run("volume ls -qf dangling=true").stdout, "unused\n");
+    for kind in ["volume", "image"] {
+        run(&format!("{kind} prune -f --filter node=host1")).assert_fails("host1 has an older berth");
+    }
+    run("volume rm data").assert_fails("is in use by service db");
+    run("volume rm unused").ok();
+    run("volume rm -f data").ok();
 }

@@ -151,6 +151,12 @@ impl Router {
                 Some((host, image))
             })
             .collect();
+        for (host, image) in holders
+            .iter()
+            .filter(|(_, image)| !head.flag("force") && image.repo_tags.len() <= 1)
+        {
+            super::older_hosts::check_removal(&view, &host.id, "image", &image.id)?;
+        }
         // The tag may refer to different images on different hosts. Remove the newest last, so that a partial
         // failure cannot leave the tag pointing to an older image.
         let current = holders

@@ -16,7 +16,7 @@ use super::filters::{matches, parse};
 use super::find::is_stale_copy;
 use super::merge::{self, HostContainers};
 use super::request_head::RequestHead;
-use super::{HostResponses, Route, Router};
+use super::{HostResponses, Route, Router, older_hosts};
 use crate::agent::documents::is_overlay;
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -377,7 +377,13 @@ impl Router {
                         others.retain(|volume| !own.contains(volume.name.as_str()));
                     }
                 }
-                let volumes = merge::dedup_by_field(volumes, |volume| volume.mountpoint.clone());
+                let mut volumes = merge::dedup_by_field(volumes, |volume| volume.mountpoint.clone());
+                let dangling = parse_filters(head).remove("dangling").unwrap_or_default();
+                if dangling.iter().any(|value| value == "true" || value == "1") {
+                    for owned in older_hosts::unprotected(&self.store.snapshot()) {
+                        volumes.retain(|volume| owned.owner(&volume.name).is_none());
+                    }
+                }
                 Route::json(&json!({ "Volumes": volumes, "Warnings": (!skipped.is_empty()).then_some(&skipped) }))
             }
             Err(error) => Ok(error),
@@ -397,7 +403,7 @@ impl Router {
 
     /// Routes a prune request. It must name one host, because an object that is unused on a host may be the
     /// cluster's only copy.
-    pub(super) fn prune(&self, head: &RequestHead) -> Result<Route, ClusterError> {
+    pub(super) fn prune(&self, head: &RequestHead, kinds: &str) -> Result<Route, ClusterError> {
         let mut filters = parse_filters(head);
         let nodes = filters.remove("node").unwrap_or_default();
         let hosts = self.hosts();
@@ -410,6 +416,7 @@ impl Router {
                 "a prune is for one host: name it with --filter node=NAME, or use that host's own socket",
             ));
         };
+        older_hosts::check_prune(&self.store.snapshot(), &host.id, kinds)?;
         let others = json!(filters).to_string();
         let others = if filters.is_empty() { "" } else { &others };
         Ok(Route::Forward(host.id.clone(), head.with_parameter("filters", others)))

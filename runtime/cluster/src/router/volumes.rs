@@ -222,7 +222,11 @@ impl Router {
                 hosts.join(", ")
             )));
         }
-        Ok(Route::Forward(self.find_volume(name).await?, head.target.clone()))
+        let host = self.find_volume(name).await?;
+        if !head.flag("force") {
+            super::older_hosts::check_removal(&self.store.snapshot(), &host, "volume", name)?;
+        }
+        Ok(Route::Forward(host, head.target.clone()))
     }
 
     /// Creating a volume that exists returns that volume, as on one host.
