@@ -76,7 +76,7 @@ fn stopped_service_keeps_its_resources_with_and_without_a_cluster() {
     cluster.swarm.hosts().start_host(0, "host0");
     cluster
         .docker("image prune -af")
-        .assert_fails("a service may need image");
+        .assert_fails("no image was pruned, since a service may need image");
     cluster
         .docker("volume rm old")
         .assert_fails("a service may need volume old");

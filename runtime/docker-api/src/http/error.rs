@@ -128,9 +128,10 @@ fn engine_error_status(failure: &EngineFailure) -> StatusCode {
         | EngineFailure::Exec(_)
         | EngineFailure::Record(_)
         | EngineFailure::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        EngineFailure::Stopping | EngineFailure::TooManyExecs(_) | EngineFailure::OwnerUnknown { .. } => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
+        EngineFailure::Stopping
+        | EngineFailure::TooManyExecs(_)
+        | EngineFailure::OwnerUnknown { .. }
+        | EngineFailure::PruneUnconfirmed { .. } => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 

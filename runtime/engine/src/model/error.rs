@@ -194,6 +194,11 @@ pub enum Failure {
          and try again, or remove it by name with --force"
     )]
     OwnerUnknown { kind: &'static str, name: String },
+    #[error(
+        "no {kind} was pruned, since a service may need {kind} {name} and this host cannot read the cluster's current \
+         state: check berth hosts and try again"
+    )]
+    PruneUnconfirmed { kind: &'static str, name: String },
     #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
     VolumeMoving { name: String, is_incoming: bool },
     #[error(

@@ -39,7 +39,7 @@ pub(super) fn unowned<T>(
             Some(Owner::Service(_) | Owner::FormerCluster) => {}
             Some(Owner::Unknown) => {
                 let name = key(&candidate).to_owned();
-                return Err(Failure::OwnerUnknown { kind, name });
+                return Err(Failure::PruneUnconfirmed { kind, name });
             }
         }
     }
