@@ -408,7 +408,10 @@ impl Cluster {
         agents.spawn(Arc::clone(&joined.monitor).track_moves(joined.heartbeat.renewed.subscribe()));
         agents.spawn(report_faults(Arc::clone(&joined.agent), joined.promotion.subscribe()));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
-        agents.spawn(agent::tasks::run(Arc::clone(&joined.agent)));
+        agents.spawn(agent::tasks::run(
+            Arc::clone(&joined.agent),
+            Arc::clone(&joined.network),
+        ));
         agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::old_images::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::last_known::run(Arc::clone(&joined.agent)));

@@ -28,7 +28,7 @@ use berth_scheduler::{Feature, State};
 use berth_wire::network::{HostNetwork, Mode};
 use berth_wire::prometheus::Page;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::agent::AgentState;
 use crate::identity::Identity;
@@ -44,6 +44,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command waits for the first probe results to reach the scheduler. A closed port takes all of it.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after a join or start tasks wait for the host's block. After that they get local addresses.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a shutdown waits for the store. After that, other hosts notice it only by their probes.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -74,6 +76,7 @@ pub(crate) struct NetworkAgent {
     /// The view's `reloads` when a member reported this host as removed. A later quorum read overrides that.
     removed_at: watch::Sender<Option<u64>>,
     is_shutting_down: AtomicBool,
+    entry_deadline: Instant,
 }
 
 /// The tunnel document of a host that has a number.
@@ -106,6 +109,7 @@ impl NetworkAgent {
             problem: watch::Sender::default(),
             removed_at: watch::Sender::default(),
             is_shutting_down: AtomicBool::default(),
+            entry_deadline: Instant::now() + ENTRY_TIMEOUT,
         }
     }
 
@@ -146,6 +150,21 @@ impl NetworkAgent {
                 .wait_for(|applied| applied.network.is_some())
                 .await,
         );
+    }
+
+    /// Waits until a container would get an address of this host's block, or the host is known to have none.
+    pub(crate) async fn wait_for_entry(&self) {
+        let (mut applied, mut problem) = (self.applied.subscribe(), self.problem.subscribe());
+        let stays_out = self.store.wait_for_cached_state(ENTRY_TIMEOUT, |view| {
+            let has_failed = tunnel_of(view, &self.identity.id).is_some_and(|tunnel| tunnel.problem.is_some());
+            (has_failed || view.network.mode() == Mode::Off).then_some(())
+        });
+        tokio::select! {
+            _ = applied.wait_for(|applied| applied.network.is_some()) => {}
+            _ = problem.wait_for(Option::is_some) => {}
+            _ = stays_out => {}
+            () = sleep_until(self.entry_deadline) => {}
+        }
     }
 
     /// Waits until this host has applied the cluster's mode and the scheduler knows which hosts it reaches.

@@ -135,3 +135,20 @@ fn last_host_keeps_its_services_for_the_next_cluster() {
     cluster.expect_lines("service ls -q", &[]);
     cluster.expect_lines("secret ls -q", &[]);
 }
+
+#[test]
+fn waiting_replica_starts_inside_the_cluster_network() {
+    let cluster = Fixture::new(Swarm::berth(start_cluster(1)));
+    berth(&cluster, 0, "up --network encrypted").ok();
+    cluster.run_service("db", 1, COUNTER);
+    let gateway = |starts: &str| {
+        let id = expect_starts(&cluster, starts).container;
+        let line = format!("inspect -f {{{{.NetworkSettings.Networks.bridge.Gateway}}}} {id}");
+        cluster.docker(&line).ok().to_owned()
+    };
+    let before = gateway("x");
+    assert!(before.contains('.'), "{before}");
+    berth(&cluster, 0, "leave").ok();
+    berth(&cluster, 0, "up").ok();
+    assert_eq!(gateway("xx"), before);
+}

@@ -25,6 +25,7 @@ use super::{AgentState, MAX_CONCURRENT_STEPS, RETRY_INTERVAL, commit_transaction
 use crate::error::ClusterError;
 use crate::identity::local_host::ClusterDir;
 use crate::identity::machine::now_nanos;
+use crate::network::NetworkAgent;
 use crate::secrets::TaskFiles;
 use crate::state::view::View;
 use observer::TaskObserver;
@@ -89,9 +90,9 @@ pub(super) fn publish_fences(agent: &AgentState) {
 }
 
 /// Runs this host's tasks until it leaves or the daemon exits.
-pub(crate) async fn run(agent: Arc<AgentState>) {
+pub(crate) async fn run(agent: Arc<AgentState>, network: Arc<NetworkAgent>) {
     let mut views = agent.store.view.clone();
-    let (mut observer, mut running) = (TaskObserver::default(), RunningSteps::default());
+    let (mut observer, mut running) = (TaskObserver::default(), RunningSteps::new(network));
     let (mut offline, mut awaited) = (OfflineRestarts::default(), AwaitedRegistrations::default());
     // The version of the view that the last pass used; `None` forces another pass.
     let mut version = None;
@@ -172,8 +173,9 @@ async fn reconcile(
 }
 
 /// The steps in progress.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct RunningSteps {
+    network: Arc<NetworkAgent>,
     set: JoinSet<()>,
     steps: HashMap<Id, RunningStep>,
 }
@@ -186,6 +188,14 @@ struct RunningStep {
 }
 
 impl RunningSteps {
+    fn new(network: Arc<NetworkAgent>) -> Self {
+        Self {
+            network,
+            set: JoinSet::new(),
+            steps: HashMap::new(),
+        }
+    }
+
     /// Starts the steps of the tasks that have none in progress. The limit applies to each kind of step, so that slow
     /// image fetches and drains delay no report.
     fn spawn(&mut self, agent: &Arc<AgentState>, planned: Vec<(String, TaskStep)>) {
@@ -200,7 +210,10 @@ impl RunningSteps {
             if *count < MAX_CONCURRENT_STEPS && !busy.contains(&task) {
                 *count += 1;
                 let changes_container = !matches!(step, TaskStep::Write(_));
-                let handle = self.set.spawn(steps::execute(Arc::clone(agent), task.clone(), step));
+                let network = Arc::clone(&self.network);
+                let handle = self
+                    .set
+                    .spawn(steps::execute(Arc::clone(agent), network, task.clone(), step));
                 self.steps.insert(
                     handle.id(),
                     RunningStep {

@@ -16,6 +16,7 @@ use super::publish_fences;
 use crate::agent::documents::user_defined_networks;
 use crate::agent::{AgentState, RETRY_INTERVAL, commit_transaction, images, ports};
 use crate::error::ClusterError;
+use crate::network::NetworkAgent;
 use crate::transport::engine_api::CreateOptions;
 
 /// How long the engine may take to learn of new overlays. After that, the task is rejected.
@@ -23,7 +24,10 @@ const OVERLAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because the first tasks of a stack follow its networks at once.
 const OVERLAY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn execute(agent: Arc<AgentState>, id: String, step: TaskStep) {
+pub(super) async fn execute(agent: Arc<AgentState>, network: Arc<NetworkAgent>, id: String, step: TaskStep) {
+    if matches!(step, TaskStep::Create | TaskStep::Start) {
+        network.wait_for_entry().await;
+    }
     let result = match &step {
         TaskStep::Write(transaction) => {
             commit_transaction(&agent, &id, transaction, false).await;
