@@ -540,6 +540,9 @@ impl Cluster {
                 self.engine_slot.clone(),
             ),
         )?);
+        let (local, endpoints) = (Arc::clone(&self.local_network), agent.tasks.endpoints.subscribe());
+        let network = NetworkAgent::new(Arc::clone(&identity), Arc::clone(&store), local, endpoints);
+        let network = Arc::new(network);
         let heartbeat = Arc::new(Heartbeat::new(Arc::clone(&agent), Arc::clone(&upstreams)));
         Ok(JoinedHost {
             rotation: Arc::new(Rotation {
@@ -557,15 +560,10 @@ impl Cluster {
                 self.settings.services.clone(),
                 self.settings.metrics_address,
             )),
-            network: Arc::new(NetworkAgent::new(
-                Arc::clone(&identity),
-                Arc::clone(&store),
-                Arc::clone(&self.local_network),
-                agent.tasks.endpoints.subscribe(),
-            )),
             cached_hosts: tokio::sync::Mutex::default(),
             access: watch::Sender::default(),
-            router: Arc::new(Router::new(Arc::clone(&agent))),
+            router: Arc::new(Router::new(Arc::clone(&agent), Arc::clone(&network))),
+            network,
             identity,
             store,
             transport,

@@ -26,6 +26,7 @@ use tokio::time::{sleep, timeout};
 use crate::agent::AgentState;
 use crate::error::ClusterError;
 use crate::identity::Identity;
+use crate::network::NetworkAgent;
 use crate::state::ClusterStore;
 use crate::transport::engine_api::RESPONSE_TIMEOUT;
 use crate::transport::engines::Engines;
@@ -76,6 +77,7 @@ pub(crate) struct Router {
     store: Arc<ClusterStore>,
     engines: Arc<Engines>,
     agent: Arc<AgentState>,
+    network: Arc<NetworkAgent>,
     /// Host ID of each recent exec instance, by exec ID.
     execs: Mutex<HashMap<String, String>>,
     /// Volumes from `volume create` that no container has used yet.
@@ -101,12 +103,13 @@ impl Route {
 }
 
 impl Router {
-    pub(crate) fn new(agent: Arc<AgentState>) -> Self {
+    pub(crate) fn new(agent: Arc<AgentState>, network: Arc<NetworkAgent>) -> Self {
         Self {
             identity: Arc::clone(&agent.identity),
             store: Arc::clone(&agent.store),
             engines: Arc::clone(&agent.engines),
             agent,
+            network,
             execs: Mutex::default(),
             requested_volumes: Mutex::default(),
             unresponsive_hosts: Mutex::default(),

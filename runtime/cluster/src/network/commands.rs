@@ -135,15 +135,24 @@ impl NetworkAgent {
         Ok(())
     }
 
-    /// Gives the engine the overlays that other hosts have just created.
+    pub(crate) fn has_overlays(&self) -> bool {
+        self.local.current().is_some_and(|network| !network.overlays.is_empty())
+    }
+
+    /// Gives the engine the overlays that other hosts have just created, and takes those that they have removed.
     pub(crate) async fn refresh(&self) {
         let catch_up = async {
             let call = KeysCall::get(&format!("{DIRECTORY}/networks"), false, false, true);
+            let mut removed: BTreeSet<String> = self.store.snapshot().network.overlays.keys().cloned().collect();
             let overlays = self.store.writer.send(&call).await.ok()?.event.node.nodes;
-            let index = overlays.iter().map(|node| node.modified_index).max()?;
-            self.store
-                .wait_for_cached_state(REFRESH_TIMEOUT, |view| (view.index >= index).then_some(()))
-                .await
+            for id in overlays.iter().filter_map(|node| node.key.rsplit('/').next()) {
+                removed.remove(id);
+            }
+            let index = overlays.iter().map(|node| node.modified_index).max().unwrap_or(0);
+            let current = self.store.wait_for_cached_state(REFRESH_TIMEOUT, |view| {
+                (view.index >= index && !removed.iter().any(|id| view.network.overlays.contains_key(id))).then_some(())
+            });
+            current.await
         };
         drop(timeout(REFRESH_TIMEOUT, catch_up).await);
         self.flush().await;

@@ -341,6 +341,10 @@ impl Router {
 
     /// Lists networks. Every host has `bridge`, `host` and `none`, so only the local ones are shown.
     pub(super) async fn list_networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+        // A deploy does not create a network that is still listed after its removal at another host.
+        if self.network.has_overlays() && self.has_held_lease_continuously() {
+            Box::pin(self.network.refresh()).await;
+        }
         match self
             .list_on_all_hosts(head, parse_list_entries::<Verbatim<NetworkResource>>)
             .await
