@@ -192,7 +192,7 @@ fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
     hosts.start_host(1, "host1");
     hosts
         .run_berth(1, &["join", &token])
-        .assert_fails("berth hosts rm host1");
+        .assert_fails("berth hosts rm --force host1");
     assert_eq!(host_list(&hosts, 0).len(), 3);
     hosts.run_berth(0, &["hosts", "rm", "--force", "host1"]).ok();
     hosts.run_berth(1, &["join", &token]).ok();

@@ -114,7 +114,7 @@ fn reinstall(site: &mut Site, lost_files: &str) {
     site.lose(home);
     site.shell(home, &format!("rm -r {lost_files}"));
     site.boot(home);
-    site.insist(0, &command_in(&site.fails(home, "berth join"), "berth hosts rm"));
+    site.follow(0, &site.fails(home, "berth join"), "berth hosts rm");
     site.ok(home, "berth join");
 }
 

@@ -73,7 +73,7 @@ fn leave_behind_a_partition(site: &mut Site) {
     let left = site.follow(home, &site.fails(home, "berth leave"), "berth leave --force");
     crate::wait_until_host_is_lost(&site.hosts, 0, home);
     site.hosts.lan.heal();
-    site.insist(0, &command_in(&left, "berth hosts rm"));
+    site.follow(0, &left, "berth hosts rm");
     site.ok(home, "berth join");
 }
 

@@ -125,7 +125,7 @@ impl Cluster {
                     "the host leaves without notifying the others"
                 );
                 warning = Some(format!(
-                    "if the other hosts still list this one, run there: berth hosts rm {}",
+                    "if the other hosts still list this one, run there: berth hosts rm --force {}",
                     joined.identity.name()
                 ));
                 false

@@ -305,8 +305,8 @@ fn check_cluster_accepts_join(
         |old: &&Arc<HostDocument>| old.is_member && old.id != joining.id && old.address == joining.address;
     state.hosts.values().find(is_replaced).map_or(Ok(()), |old| {
         Err(ClusterError::bad_request(format!(
-            "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm {0} on another host \
-             and join again",
+            "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm --force {0} \
+             on another host and join again",
             old.name, old.address
         )))
     })
