@@ -71,7 +71,7 @@ impl Api {
             .route("/berth/moves", get(placement::plan_moves).post(placement::request_move))
             .route(
                 "/berth/authority",
-                get(swarm::get_ca_mismatch_advice).post(swarm::rotate_ca),
+                get(swarm::get_silence_advice).post(swarm::rotate_ca),
             )
             .route("/berth/network", get(network::report).post(network::change_setting))
             .route("/berth/network/local", get(network::local_report))

@@ -66,6 +66,7 @@ mod member;
 mod network;
 mod ownership;
 mod renewal;
+mod silence;
 
 pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
@@ -430,7 +431,7 @@ impl Cluster {
             &joined.agent,
         )));
         agents.spawn(network::watch_removal(Arc::clone(joined)));
-        agents.spawn(ca_rotation::watch_ca_mismatch(Arc::clone(joined)));
+        agents.spawn(silence::log_causes(Arc::clone(joined)));
         agents.spawn(maintenance::run(self.this.clone(), Arc::clone(joined)));
         agents
     }

@@ -197,3 +197,29 @@ fn keep_the_clone(site: &mut Site) {
     site.follow(home, &message, "berth join");
     discard_stale_copy(site, spare);
 }
+
+#[test]
+fn member_with_a_rolled_back_store_says_how_to_repair_it() {
+    let mut hosts = crate::start_cluster(3);
+    let restart_after = |hosts: &mut Hosts, script: &str| {
+        assert!(hosts.process(2).stop().success());
+        crate::run_shell_on_host(hosts, 2, &format!("cd {}; {script}", hosts.path(2, "data").display()));
+        hosts.start_host(2, "host2");
+    };
+    // After an election the member catches up by itself, so the rollback is repeated.
+    let is_advised = (0..5).any(|_| {
+        restart_after(&mut hosts, "cp -a store saved");
+        crate::put_key(&hosts, 2, "later", "1");
+        restart_after(&mut hosts, "rm -r store; mv saved store");
+        berth_harness::eventually("advice or quorum", 4 * crate::TIMEOUT, || {
+            let is_advised = hosts
+                .run_berth(2, &["hosts"])
+                .stderr
+                .contains("move the store directory away");
+            (is_advised || hosts.run_berth(2, &["ls", "--quorum", "/"]).code == 0).then_some(is_advised)
+        })
+    });
+    assert!(is_advised);
+    restart_after(&mut hosts, "mv store outdated");
+    crate::put_key(&hosts, 2, "repaired", "1");
+}

@@ -188,6 +188,6 @@ pub(super) async fn rotate_ca(State(cluster): State<Arc<Cluster>>, _: InCluster)
     json_response(&cluster.rotate_ca().await?)
 }
 
-pub(super) async fn get_ca_mismatch_advice(InCluster(joined): InCluster) -> ApiResult {
-    json_response(&joined.ca_mismatch_advice().await)
+pub(super) async fn get_silence_advice(InCluster(joined): InCluster) -> ApiResult {
+    json_response(&joined.silence_advice().await)
 }

@@ -27,9 +27,6 @@ use crate::transport::tls::{PeerService, is_unknown_ca, peer_has_host_id};
 const STEP_TIMEOUT: Duration = Duration::from_secs(12);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often a host without a lease checks whether its peers use a different CA.
-const CA_MISMATCH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
 impl Cluster {
     /// Rotates the cluster CA. Returns the names of the hosts skipped because they were down.
     pub(crate) async fn rotate_ca(&self) -> Result<Vec<String>, ClusterError> {
@@ -211,23 +208,5 @@ impl JoinedHost {
              --force {} on another host; then berth leave --force and berth join here",
             own.name
         ))
-    }
-}
-
-/// Periodically checks whether the cluster uses a CA that this host does not trust, and logs each occurrence once.
-pub(super) async fn watch_ca_mismatch(joined: Arc<JoinedHost>) {
-    let mut logged = None;
-    loop {
-        sleep(CA_MISMATCH_CHECK_INTERVAL).await;
-        let has_lease = joined.heartbeat.renewed.borrow().elapsed() < CA_MISMATCH_CHECK_INTERVAL;
-        let problem = if has_lease {
-            None
-        } else {
-            joined.ca_mismatch_advice().await
-        };
-        if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
-            tracing::error!("{problem}");
-        }
-        logged = problem;
     }
 }

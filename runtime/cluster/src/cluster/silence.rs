@@ -1,0 +1,67 @@
+//! Explains why a host stays silent although its cluster works.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::keys::document_key;
+use http::Method;
+use tokio::time::{sleep, timeout};
+
+use super::JoinedHost;
+use super::maintenance::send_to_any_member;
+
+/// How long a member may take to catch up after its start. After that, it asks the others for a cause.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Short, since `berth hosts` waits for it. After that, the other members count as having no quorum either.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a host without a lease looks for the cause.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+impl JoinedHost {
+    /// The cause and its remedy, if this host can find one.
+    pub(crate) async fn silence_advice(&self) -> Option<String> {
+        let (authority, store) = tokio::join!(self.ca_mismatch_advice(), Box::pin(self.stuck_member_advice()));
+        authority.or(store)
+    }
+
+    /// A member that has lost acknowledged entries ignores its leader. From outside the store, that resembles a closed
+    /// port, so only the operator may set its data aside.
+    async fn stuck_member_advice(&self) -> Option<String> {
+        let own = self.identity.local_config();
+        let silent_for = self.heartbeat.renewed.borrow().elapsed();
+        if !own.is_member || self.store.snapshot().is_synced || silent_for < CATCH_UP_TIMEOUT {
+            return None;
+        }
+        let target = format!("/v2/keys{}?quorum=true", document_key("hosts", &own.id));
+        let read = send_to_any_member(
+            &self.transport,
+            &own.key,
+            &own.peers,
+            (Method::GET, &target),
+            String::new(),
+        );
+        timeout(PROBE_TIMEOUT, read).await.ok()?.ok()?;
+        (!self.store.snapshot().is_synced).then(|| {
+            format!(
+                "the other members have quorum, but this one has not caught up since it started, and may run replaced \
+                 tasks. If its disk was rolled back: stop berth, move the store directory away, and start berth. \
+                 Otherwise check its free space and port {}",
+                own.peer_port
+            )
+        })
+    }
+}
+
+/// Logs each cause once.
+pub(super) async fn log_causes(joined: Arc<JoinedHost>) {
+    let mut logged = None;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let has_lease = joined.heartbeat.renewed.borrow().elapsed() < CHECK_INTERVAL;
+        let problem = if has_lease { None } else { joined.silence_advice().await };
+        if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
+            tracing::error!("{problem}");
+        }
+        logged = problem;
+    }
+}
