@@ -152,3 +152,18 @@ fn waiting_replica_starts_inside_the_cluster_network() {
     berth(&cluster, 0, "up").ok();
     assert_eq!(gateway("xx"), before);
 }
+
+#[test]
+fn kept_services_return_only_to_their_network_and_unused_volumes() {
+    let cluster = Fixture::new(Swarm::berth(start_cluster(1)));
+    berth(&cluster, 0, "up --network encrypted").ok();
+    cluster.run_service("db", 1, COUNTER);
+    expect_starts(&cluster, "x");
+    berth(&cluster, 0, "leave").ok();
+    berth(&cluster, 0, "up --range 10.200.0.0/16").assert_fails("they need its network");
+    berth(&cluster, 0, "run -d --name plain -v data:/data app sleep 10000").ok();
+    berth(&cluster, 0, "up").assert_fails("container plain writes data of service db");
+    berth(&cluster, 0, "rm -f plain").ok();
+    berth(&cluster, 0, "up").ok();
+    expect_starts(&cluster, "xx");
+}

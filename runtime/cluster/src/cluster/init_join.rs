@@ -120,6 +120,7 @@ impl Cluster {
         };
         let listener = bind_cluster_port(&own).await?;
         let kept = self.kept_services()?;
+        Box::pin(self.check_return(&kept, network)).await?;
         let authority = generate_ca()?;
         let (secret, public) = generate_key_pair()?;
         self.dir.write(CA_CERT_FILE, &authority.certificate)?;

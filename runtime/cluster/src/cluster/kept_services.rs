@@ -3,18 +3,28 @@
 //! They are kept in a file that only root reads, since any client may write to a standalone store. To the new cluster,
 //! the host is one that has joined again. Its earlier CA keys only decrypt, as after a rotation.
 
+use std::collections::BTreeSet;
+
+use berth_scheduler::network::change_setting;
+use berth_scheduler::services::writers::sole_writers;
 use berth_scheduler::{State, StoredHostSettings, keys};
 use berth_sdk::{EtcdClient, KeysCall};
 use berth_wire::cluster::{Availability, DIRECTORY};
+use berth_wire::docker::ContainerSummary;
 use berth_wire::network::NetworkSetting;
 use berth_wire::transaction::{Transaction, Write};
+use bytes::Bytes;
+use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::net::UnixStream;
 
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::local_host::{CA_KEY_FILE, ClusterDir};
 use crate::identity::machine::now_nanos;
+use crate::transport::engines::LOCAL_TIMEOUT;
+use crate::transport::http::send_request;
 
 const FILE: &str = "services.json";
 /// The keys that are kept begin with one of these. Tasks say which jobs have run.
@@ -68,6 +78,15 @@ impl KeptServices {
             settings,
             documents: documents.into_iter().map(|(_, key, value)| (key, value)).collect(),
         })
+    }
+
+    fn to_state(&self) -> State {
+        let mut state = State::default();
+        let network = self.network.iter().map(|one| (keys::network(), json!(one).to_string()));
+        for (key, value) in network.chain(self.documents.iter().cloned()) {
+            state.apply(&key, Some(value.as_str()), state.index + 1);
+        }
+        state
     }
 
     fn transactions(&self, host: &str) -> Vec<Transaction> {
@@ -143,6 +162,50 @@ impl Cluster {
         }
         serde_json::from_str(&dir.read(FILE)?)
             .map_err(|error| ClusterError::internal(&format!("reading {}", dir.path(FILE).display()), &error))
+    }
+
+    /// Checks that the kept services fit the `chosen` network, and that no container writes their data.
+    pub(super) async fn check_return(
+        &self,
+        kept: &KeptServices,
+        chosen: Option<&NetworkSetting>,
+    ) -> Result<(), ClusterError> {
+        if kept.documents.is_empty() {
+            return Ok(());
+        }
+        let containers = self.running_containers().await?;
+        let (state, file) = (kept.to_state(), self.former_dir().path(FILE));
+        let conflict = |cause: &str| {
+            ClusterError::Conflict(format!(
+                "the services of this host's last cluster would return, but {cause}. To start without them and their \
+                 secrets, move {} away",
+                file.display()
+            ))
+        };
+        if kept.network.is_some() && chosen.is_some_and(|one| change_setting(&state, one, &BTreeSet::new()).is_err()) {
+            return Err(conflict(
+                "they need its network: repeat this without --network and --range",
+            ));
+        }
+        let writers = sole_writers(&state);
+        for container in &containers {
+            let written = container.mounts.iter().filter(|mount| mount.rw);
+            let mut sources = written.flat_map(|mount| [&mount.name, &mount.source]);
+            if let Some((source, service)) = sources.find_map(|source| writers.get_key_value(source)) {
+                let name = container.names.first().unwrap_or(&container.id).trim_start_matches('/');
+                return Err(conflict(&format!(
+                    "container {name} writes {source} of service {service}: remove that container first"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn running_containers(&self) -> Result<Vec<ContainerSummary>, ClusterError> {
+        let failed = |error: std::io::Error| ClusterError::internal("listing this host's containers", &error);
+        let engine = UnixStream::connect(&self.settings.engine).await.map_err(failed)?;
+        let response = send_request(engine, Method::GET, "/containers/json", Bytes::new(), LOCAL_TIMEOUT).await;
+        response.map_err(failed)?.error_for_status()?.json().map_err(failed)
     }
 
     /// Call once a cluster has them again.

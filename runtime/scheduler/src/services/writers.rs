@@ -4,7 +4,7 @@
 mod lookalikes;
 pub(super) mod replicas;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::{Mount, VolumeKind};
 use berth_wire::host_paths::holds_files;
@@ -67,6 +67,25 @@ pub(super) fn written_by(state: &State, task: &Task) -> BTreeSet<String> {
     sources
         .map(|source| expand(&source, state, service, task, &task.host))
         .collect()
+}
+
+/// The name of the service that must be the only writer, by volume or host path.
+#[must_use]
+pub fn sole_writers(state: &State) -> BTreeMap<String, String> {
+    let mut writers = BTreeMap::new();
+    for task in state.services.tasks.values().filter(|task| !task.is_retired()) {
+        if let Some(service) = state.services.all.get(&task.service)
+            && !service.is_removed()
+            && !allows_sharing(service)
+        {
+            writers.extend(
+                written_by(state, task)
+                    .into_iter()
+                    .map(|source| (source, service.name.clone())),
+            );
+        }
+    }
+    writers
 }
 
 /// What the deploy of the service with this ID must say about the writers of its volumes.
