@@ -260,6 +260,9 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     }
     let hosts: Vec<HostRow> = details.iter().map(|host| host.row.clone()).collect();
     if hosts.is_empty() {
+        if let Ok(Some(problem)) = engine.authority_problem().await {
+            return Err(Failure::usage(problem));
+        }
         return Err(Failure::usage(
             "this host belongs to no cluster: berth up creates one, berth join joins one. If its store was \
              replaced while it was in a cluster, put that store back, or first run berth leave --force, which deletes \

@@ -167,3 +167,29 @@ fn kept_services_return_only_to_their_network_and_unused_volumes() {
     berth(&cluster, 0, "up").ok();
     expect_starts(&cluster, "xx");
 }
+
+#[test]
+fn interrupted_leave_of_the_last_host_says_how_to_finish() {
+    let mut cluster = Fixture::new(Swarm::berth(start_cluster(1)));
+    cluster.run_service("db", 1, COUNTER);
+    expect_starts(&cluster, "x");
+    let data = cluster.hosts().path(0, "data");
+    let shell = |cluster: &Fixture, script: &str| {
+        crate::run_shell_on_host(cluster.hosts(), 0, &format!("cd {}; {script}", data.display()));
+    };
+    shell(&cluster, "cp -a cluster saved");
+    berth(&cluster, 0, "leave").ok();
+    // The cluster's keys are deleted, but the host still has its identity.
+    assert!(cluster.swarm.hosts().process(0).stop().success());
+    shell(&cluster, "rm -rf cluster; mv saved cluster");
+    cluster.swarm.hosts().start_host(0, "host0");
+    for line in ["hosts", "up"] {
+        expect_that(
+            || berth(&cluster, 0, line).stderr,
+            |text| text.contains("run berth leave, then berth up"),
+        );
+    }
+    berth(&cluster, 0, "leave").ok();
+    berth(&cluster, 0, "up").ok();
+    expect_starts(&cluster, "xx");
+}

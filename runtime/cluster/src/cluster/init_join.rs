@@ -97,8 +97,10 @@ impl Cluster {
         network: Option<&NetworkSetting>,
     ) -> Result<String, ClusterError> {
         let _guard = self.change_lock.lock().await;
-        if self.joined().is_some() {
-            return Err(already_joined_error());
+        if let Some(joined) = self.joined() {
+            return Err(joined
+                .unfinished_change_advice()
+                .map_or_else(already_joined_error, ClusterError::Unavailable));
         }
         self.store_control.check_role_change()?;
         let addresses = resolve(listen_addr, advertise_addr, None, &self.settings.bridge).await?;

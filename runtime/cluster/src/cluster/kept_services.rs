@@ -116,6 +116,23 @@ impl KeptServices {
     }
 }
 
+impl JoinedHost {
+    /// Advice for a host whose cluster has no hosts, while that cluster's services are kept.
+    pub(super) fn unfinished_change_advice(&self) -> Option<String> {
+        let (view, dir) = (self.store.snapshot(), &self.identity.dir);
+        if !view.is_synced || !view.hosts.is_empty() {
+            return None;
+        }
+        let kept: KeptServices = serde_json::from_str(&dir.former().read(FILE).ok()?).ok()?;
+        let advice = "this host has not finished ending or creating its cluster. If that was interrupted, run berth \
+                      leave, then berth up, which brings its services back";
+        dir.read(CA_KEY_FILE)
+            .ok()?
+            .contains(&kept.ca_keys)
+            .then(|| advice.to_owned())
+    }
+}
+
 impl Cluster {
     fn former_dir(&self) -> ClusterDir {
         ClusterDir::former_in(&self.settings.data_dir)

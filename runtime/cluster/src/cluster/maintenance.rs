@@ -170,7 +170,9 @@ async fn update_host_record(joined: &JoinedHost) -> Result<(), ClusterError> {
     let view = joined.store.snapshot();
     let document = joined.identity.host_record();
     let Some(known) = view.hosts.get(&joined.identity.id) else {
-        if view.is_synced {
+        if let Some(advice) = joined.unfinished_change_advice() {
+            tracing::warn!("{advice}");
+        } else if view.is_synced {
             tracing::warn!(
                 "this host was removed from its cluster: berth leave --force, and then berth join with a new token"
             );

@@ -1,4 +1,4 @@
-//! Explains why a host stays silent although its cluster works.
+//! Explains why a host stays silent, where a lost majority is not the cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ impl JoinedHost {
     /// The cause and its remedy, if this host can find one.
     pub(crate) async fn silence_advice(&self) -> Option<String> {
         let (authority, store) = tokio::join!(self.ca_mismatch_advice(), Box::pin(self.stuck_member_advice()));
-        authority.or(store)
+        self.unfinished_change_advice().or(authority).or(store)
     }
 
     /// A member that has lost acknowledged entries ignores its leader. From outside the store, that resembles a closed
