@@ -206,7 +206,12 @@ impl State {
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
         let holder = self.host_name(host);
-        let (cause, remedy) = if self.hosts.contains_key(host) {
+        let (cause, remedy) = if self.old_copy_on(host, name).is_some() {
+            (
+                format!("has moved away from {holder}"),
+                "first bring back any removed host that may have its newer data",
+            )
+        } else if self.hosts.contains_key(host) {
             (
                 format!("has vanished from {holder}"),
                 "put it back there while its services are stopped",

@@ -446,3 +446,11 @@ fn service_without_replicas_waits_for_an_older_host_that_has_left() {
         assert_eq!(web.hosts(), ["b"]);
     }
 }
+
+#[test]
+fn old_copy_on_the_recorded_host_points_to_newer_data() {
+    let mut web = database();
+    report(&mut web, "a", &[OLD_COPY]);
+    web.exit(1, "v1", 1);
+    assert_waits(&web, "has moved away from a: first bring back");
+}
