@@ -5,12 +5,17 @@ mod advice;
 mod copies;
 mod deploys;
 mod disks;
+mod edits;
 mod membership;
 mod moves;
+mod obstacles;
 mod one_host;
 mod recovery;
+mod replicas;
+mod restarts;
 mod security;
 mod site;
+mod two_hosts;
 
 use std::fs;
 

@@ -32,7 +32,7 @@ pub(super) fn back_up(site: &Site) {
 }
 
 /// Restores the backup on stopped hosts, and starts them.
-fn restore(site: &mut Site, members: &[u8]) {
+pub(super) fn restore(site: &mut Site, members: &[u8]) {
     let entry = |index: &u8| format!("host{index}=https://{}:2380", site.hosts.lan.address(*index));
     let list = members.iter().map(entry).collect::<Vec<_>>().join(",");
     for &index in members {
@@ -49,7 +49,7 @@ fn restore(site: &mut Site, members: &[u8]) {
     }
 }
 
-fn stop_all(site: &mut Site) {
+pub(super) fn stop_all(site: &mut Site) {
     (0..3).for_each(|index| site.stop(index));
 }
 

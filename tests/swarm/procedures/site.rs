@@ -42,7 +42,8 @@ fn report(text: &str) {
 
 pub(super) struct Site {
     pub(super) hosts: Hosts,
-    count: u8,
+    /// The hosts below this index belong to the cluster.
+    pub(super) count: u8,
     /// The database has acknowledged the rows from 1 to this number.
     pub(super) rows: usize,
 }
@@ -55,10 +56,15 @@ impl Site {
 
     /// Joins three hosts, and deploys the database on `host1`.
     pub(super) fn deploy_on(hosts: Hosts) -> Self {
+        Self::deploy_at(hosts, 3, 1)
+    }
+
+    /// Joins `count` hosts, and deploys the database on `home`.
+    pub(super) fn deploy_at(hosts: Hosts, count: u8, home: u8) -> Self {
         hosts.join_all();
-        let mut site = Self::new(hosts, 3);
+        let mut site = Self::new(hosts, count);
         site.expect_ready();
-        site.only_on(1, |site| site.ok(0, UP));
+        site.only_on(home, |site| site.ok(0, UP));
         site.check();
         site
     }
@@ -239,7 +245,7 @@ impl Site {
         serde_json::from_slice(&response.body).unwrap_or_default()
     }
 
-    /// Waits until all hosts are ready, vote, and reach each other.
+    /// Waits until all hosts are ready and reach each other, and the store has its voters.
     pub(super) fn expect_ready(&self) {
         let count = usize::from(self.count);
         for index in 0..self.count {
@@ -249,8 +255,17 @@ impl Site {
                 is_ready.then_some(()).ok_or(rows)
             });
         }
-        expect_voters(&self.hosts, count);
+        expect_voters(&self.hosts, if count < 3 { 1 } else { 3 });
         expect_published_paths(&self.hosts, count);
+    }
+
+    /// Waits until a host shows itself with this role in `berth hosts`.
+    pub(super) fn expect_store_role(&self, index: u8, role: &str) {
+        let has_role = |line: &str| line.starts_with(&format!("host{index} ")) && line.contains(role);
+        expect_that(
+            || self.run(index, "berth hosts").stdout,
+            |table| table.lines().any(has_role),
+        );
     }
 
     /// The hosts that have the volume on their disks, whether they run or not.
