@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::node_filters::{MANAGER, role};
-use super::swarm_options::{address_pool, check_host, check_spec, own_spec, unsupported};
+use super::swarm_options::{SwarmRequest, address_pool, check_host, check_spec, own_spec, unsupported};
 use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -64,18 +64,17 @@ fn cluster_document() -> Value {
 }
 
 pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
-    let request: Value = parse(&body)?;
-    let text = |name: &str| request[name].as_str().unwrap_or_default();
-    if request["ForceNewCluster"] == true && cluster.joined().is_some() {
+    let request: SwarmRequest = parse(&body)?;
+    if request.force_new_cluster && cluster.joined().is_some() {
         let reason = "without a majority, use berth backup --stale and berth restore";
         return Err(unsupported("--force-new-cluster", reason));
     }
     check_host(&request)?;
-    let (ignored, pool) = (check_spec(&request["Spec"])?, address_pool(&request)?);
-    let network = Option::<NetworkSetting>::deserialize(&request["BerthNetwork"])
+    let (ignored, pool) = (check_spec(&request.spec)?, address_pool(&request)?);
+    let network = Option::<NetworkSetting>::deserialize(&request.berth_network)
         .map_err(|error| ClusterError::bad_request(format!("invalid BerthNetwork: {error}")))?;
     let id = cluster
-        .create_cluster(text("ListenAddr"), text("AdvertiseAddr"), network.or(pool).as_ref())
+        .create_cluster(&request.listen_addr, &request.advertise_addr, network.or(pool).as_ref())
         .await?;
     if let Some(joined) = cluster.joined() {
         warn_about_ignored(&joined, &ignored);
@@ -85,15 +84,16 @@ pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Ap
 }
 
 pub(super) async fn join(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
-    check_host(&parse(&body)?)?;
+    let request: SwarmRequest = parse(&body)?;
+    check_host(&request)?;
     let response = notes_response(Vec::new(), &cluster.join(&parse(&body)?).await?);
-    set_availability(&cluster, &parse(&body)?).await?;
+    set_availability(&cluster, &request).await?;
     response
 }
 
 /// Applies `--availability` to a host that has just joined.
-async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), ClusterError> {
-    let wanted = Availability::deserialize(&request["Availability"]).unwrap_or_default();
+async fn set_availability(cluster: &Cluster, request: &SwarmRequest) -> Result<(), ClusterError> {
+    let wanted = Availability::deserialize(&request.availability).unwrap_or_default();
     let Some(joined) = cluster.joined().filter(|_| wanted != Availability::Active) else {
         return Ok(());
     };

@@ -6,8 +6,9 @@ use std::time::Duration;
 use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_scheduler::network::RANGE_PREFIX_LENGTHS;
 use berth_wire::cluster::Availability;
+use berth_wire::docker::nullable;
 use berth_wire::network::{Cidr, NEW_CLUSTER_MODE, NetworkSetting};
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::error::ClusterError;
@@ -103,31 +104,53 @@ fn split_port(address: &str) -> (&str, Option<u16>) {
     (host.trim_matches(['[', ']']), port.parse().ok())
 }
 
+/// The body of `init` or `join`, except for the token and the hosts to join.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct SwarmRequest {
+    #[serde(deserialize_with = "nullable")]
+    pub(super) listen_addr: String,
+    #[serde(deserialize_with = "nullable")]
+    pub(super) advertise_addr: String,
+    #[serde(deserialize_with = "nullable")]
+    pub(super) force_new_cluster: bool,
+    pub(super) spec: Value,
+    pub(super) berth_network: Value,
+    pub(super) availability: Value,
+    #[serde(deserialize_with = "nullable")]
+    auto_lock_managers: bool,
+    #[serde(deserialize_with = "nullable")]
+    data_path_addr: String,
+    #[serde(deserialize_with = "nullable")]
+    data_path_port: u32,
+    subnet_size: Option<u32>,
+    default_addr_pool: Value,
+}
+
 /// Checks the options of `init` or `join` that concern the host itself.
-pub(super) fn check_host(request: &Value) -> Result<(), ClusterError> {
-    if is_set(&request["AutoLockManagers"]) {
+pub(super) fn check_host(request: &SwarmRequest) -> Result<(), ClusterError> {
+    if request.auto_lock_managers {
         return Err(ClusterError::bad_request(format!(
             "--autolock is not supported: {NO_AUTOLOCK}"
         )));
     }
-    if is_set(&request["Availability"]) && Availability::deserialize(&request["Availability"]).is_err() {
+    if is_set(&request.availability) && Availability::deserialize(&request.availability).is_err() {
         return Err(ClusterError::bad_request("availability must be active, pause or drain"));
     }
-    let [listen, advertised] =
-        ["ListenAddr", "AdvertiseAddr"].map(|name| split_port(request[name].as_str().unwrap_or_default()));
+    let [listen, advertised] = [split_port(&request.listen_addr), split_port(&request.advertise_addr)];
     let address = if advertised.0.is_empty() {
         listen.0
     } else {
         advertised.0
     };
-    if is_set(&request["DataPathAddr"]) && request["DataPathAddr"] != address {
+    if !request.data_path_addr.is_empty() && request.data_path_addr != address {
         return Err(unsupported(
             "--data-path-addr",
             "all traffic between hosts uses --advertise-addr",
         ));
     }
     let port = advertised.1.or(listen.1).unwrap_or(DEFAULT_CLUSTER_PORT);
-    if is_set(&request["DataPathPort"]) && request["DataPathPort"] != port {
+    if request.data_path_port != 0 && request.data_path_port != u32::from(port) {
         let reason = format!("the cluster network uses the port of --listen-addr, here {port}/udp");
         return Err(unsupported("--data-path-port", &reason));
     }
@@ -135,13 +158,13 @@ pub(super) fn check_host(request: &Value) -> Result<(), ClusterError> {
 }
 
 /// The cluster network that `--default-addr-pool` asks for.
-pub(super) fn address_pool(request: &Value) -> Result<Option<NetworkSetting>, ClusterError> {
+pub(super) fn address_pool(request: &SwarmRequest) -> Result<Option<NetworkSetting>, ClusterError> {
     // Docker's client sends 24 unasked.
-    if !matches!(request["SubnetSize"].as_u64(), None | Some(0 | 22 | 24)) {
+    if !matches!(request.subnet_size, None | Some(0 | 22 | 24)) {
         let reason = "an overlay gets a /22, unless it is created with --subnet";
         return Err(unsupported("--default-addr-pool-mask-length", reason));
     }
-    let pools = &request["DefaultAddrPool"];
+    let pools = &request.default_addr_pool;
     if !is_set(pools) {
         return Ok(None);
     }
