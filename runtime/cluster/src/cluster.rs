@@ -426,7 +426,9 @@ impl Cluster {
             Arc::clone(&joined.store),
             Arc::clone(&joined.transport),
         ));
-        agents.spawn(Arc::clone(&joined.network).run(Arc::clone(&joined.agent), Arc::clone(&joined.transport)));
+        let own = Arc::clone(&joined.agent);
+        let is_view_current = move || own.current_view().is_some();
+        agents.spawn(Arc::clone(&joined.network).run(is_view_current, Arc::clone(&joined.transport)));
         agents.spawn(agent::tasks::endpoints::expire_held_addresses(Arc::clone(
             &joined.agent,
         )));

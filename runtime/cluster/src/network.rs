@@ -30,7 +30,6 @@ use berth_wire::prometheus::Page;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::agent::AgentState;
 use crate::identity::Identity;
 use crate::state::ClusterStore;
 use crate::transport::tls::PeerTransport;
@@ -115,7 +114,11 @@ impl NetworkAgent {
 
     /// Runs the loops until the task is aborted. Waits for the engine first: until it has reported all
     /// attachments, their claims would look orphaned.
-    pub(crate) async fn run(self: Arc<Self>, agent: Arc<AgentState>, transport: Arc<PeerTransport>) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        is_view_current: impl Fn() -> bool + Send + Sync,
+        transport: Arc<PeerTransport>,
+    ) {
         let Ok(engine) = self.local.wait_for_engine(Duration::MAX).await else {
             return;
         };
@@ -127,7 +130,7 @@ impl NetworkAgent {
             self.publish_tunnel(&*engine),
             self.publish_claims(),
             self.probe_peers(),
-            self.poll_peer_endpoints(&agent, &transport),
+            self.poll_peer_endpoints(is_view_current, &transport),
         );
     }
 

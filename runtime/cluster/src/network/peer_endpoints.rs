@@ -13,7 +13,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::NetworkAgent;
-use crate::agent::AgentState;
 use crate::transport::http::post_json;
 use crate::transport::tls::{PeerService, PeerTransport};
 
@@ -57,13 +56,17 @@ async fn fetch(transport: Arc<PeerTransport>, peer: u8, endpoint: SocketAddr) ->
 }
 
 impl NetworkAgent {
-    pub(super) async fn poll_peer_endpoints(&self, agent: &AgentState, transport: &Arc<PeerTransport>) {
+    pub(super) async fn poll_peer_endpoints(
+        &self,
+        is_view_current: impl Fn() -> bool + Send + Sync,
+        transport: &Arc<PeerTransport>,
+    ) {
         let mut last = None;
         loop {
             self.wait_until_active().await;
             sleep(POLL_INTERVAL).await;
             let mut reports = Withdrawals::new();
-            if let Some(network) = self.local.current().filter(|_| agent.current_view().is_none()) {
+            if let Some(network) = self.local.current().filter(|_| !is_view_current()) {
                 let mut peers: BTreeSet<u8> = network.task_hosts.values().copied().collect();
                 peers.retain(|peer| !network.liveness.silent.contains(peer));
                 let mut requests = JoinSet::new();

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::model::State;
+use crate::model::services::Service;
 use crate::model::volumes::{old_copy_name, original_name};
-use crate::services::constraints::task_volumes;
-use crate::services::{Service, TaskState};
 
 /// The volumes on one host that slots have used. For a removed host, also the others that it had.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,32 +94,6 @@ impl VolumeCopy {
                 && revision.is_none_or(|revision| revision.spec.volumes.contains(template))
         });
         (!is_renamed).then_some(successor.id.as_str())
-    }
-
-    /// Whether a volume of this name on `other` counts as this copy, once `host` has lost it.
-    pub(crate) fn would_follow(&self, state: &State, host: &str, name: &str, other: &str) -> bool {
-        // A restore, or a scheduler of an older version, leaves no other trace of a move than the old copy and tasks.
-        self.fallbacks.contains(other)
-            || state.old_copy_on(host, name).is_some()
-            || self.heir(state, host) == Some(other)
-            || self.was_last_used_on(state, name, other)
-    }
-
-    /// Whether the latest task of one of its replicas had the volume on `other`.
-    fn was_last_used_on(&self, state: &State, name: &str, other: &str) -> bool {
-        let was_there = |service: &str, slot: u64| {
-            let mut placed = state
-                .services
-                .tasks_where(|task| task.slot == slot && task.service == service && !task.host.is_empty());
-            placed.retain(|one| one.state() != TaskState::Rejected);
-            let latest = placed.iter().map(|one| one.task).max_by_key(|task| task.sequence);
-            latest.is_some_and(|task| {
-                task.host == other && task.data_host() == other && task_volumes(state, task).contains(name)
-            })
-        };
-        self.users
-            .values()
-            .any(|user| user.slots.iter().any(|slot| *slot != 0 && was_there(&user.id, *slot)))
     }
 
     /// Whether its host reports that it no longer has it. After a restore it may be on any host that has yet to report.

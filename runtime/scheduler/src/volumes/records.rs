@@ -11,7 +11,7 @@ use berth_wire::transaction::Transaction;
 use super::{MovePhase, SlotVolumes, VolumeCopy};
 use crate::model::slot_volumes::user_key;
 use crate::model::{Feature, State, TransactionBuilder, keys};
-use crate::services::constraints::pinning_volumes;
+use crate::services::constraints::{pinning_volumes, task_volumes};
 use crate::services::template::{expand, is_per_task, slot_in_name, volume_pattern};
 use crate::services::{Service, TaskRef, TaskState};
 
@@ -257,6 +257,34 @@ impl<'a> Records<'a> {
             writes.replace(keys::slot_volumes(host), old, new);
         }
         Some(writes.build()).filter(|transaction| !transaction.writes.is_empty())
+    }
+}
+
+impl VolumeCopy {
+    /// Whether a volume of this name on `other` counts as this copy, once `host` has lost it.
+    pub(super) fn would_follow(&self, state: &State, host: &str, name: &str, other: &str) -> bool {
+        // A restore, or a scheduler of an older version, leaves no other trace of a move than the old copy and tasks.
+        self.fallbacks.contains(other)
+            || state.old_copy_on(host, name).is_some()
+            || self.heir(state, host) == Some(other)
+            || self.was_last_used_on(state, name, other)
+    }
+
+    /// Whether the latest task of one of its replicas had the volume on `other`.
+    fn was_last_used_on(&self, state: &State, name: &str, other: &str) -> bool {
+        let was_there = |service: &str, slot: u64| {
+            let mut placed = state
+                .services
+                .tasks_where(|task| task.slot == slot && task.service == service && !task.host.is_empty());
+            placed.retain(|one| one.state() != TaskState::Rejected);
+            let latest = placed.iter().map(|one| one.task).max_by_key(|task| task.sequence);
+            latest.is_some_and(|task| {
+                task.host == other && task.data_host() == other && task_volumes(state, task).contains(name)
+            })
+        };
+        self.users
+            .values()
+            .any(|user| user.slots.iter().any(|slot| *slot != 0 && was_there(&user.id, *slot)))
     }
 }
 
