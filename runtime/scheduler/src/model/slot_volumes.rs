@@ -175,6 +175,26 @@ impl State {
         Some(format!("no replica uses the copy on {}; {other}", self.host_name(host)))
     }
 
+    /// Advice for each host with an old copy. Nothing records which slot such a copy came from.
+    fn describe_promotions(&self, host: &str, name: &str) -> String {
+        let lost = self.recorded_copy(host, name);
+        let others = self.slot_volumes.keys().filter(|other| *other != host);
+        let mut copies = others.filter_map(|other| self.recorded_copy(other, name));
+        let has_sibling = copies.any(|copy| lost.is_some_and(|lost| lost.is_sibling_of(copy)));
+        let caution = if has_sibling {
+            ", but check first that it is not another replica's"
+        } else {
+            ""
+        };
+        let advice = self.hosts.values().filter_map(|other| {
+            let (old, other) = (self.old_copy_on(&other.id, name)?, &other.name);
+            Some(format!(
+                "; berth volume promote {old} on {other} returns to an old copy{caution}"
+            ))
+        });
+        advice.collect()
+    }
+
     /// Says what has become of a lost copy, and which commands help.
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
@@ -201,16 +221,9 @@ impl State {
             )
         };
         let others = || self.hosts.values();
-        let promotion = others().find_map(|other| {
-            let old = self.old_copy_on(&other.id, name)?;
-            Some(format!(
-                "; berth volume promote {old} on {} returns to an old copy",
-                other.name
-            ))
-        });
         let has_spare =
             |id: &str| self.reports_volume(id, name) == Some(true) && self.recorded_copy(id, name).is_none();
-        let (promotion, abandon) = (promotion.unwrap_or_default(), self.abandon_command(host, name));
+        let (promotion, abandon) = (self.describe_promotions(host, name), self.abandon_command(host, name));
         let spares = others()
             .filter(|other| has_spare(&other.id))
             .map(|other| other.name.as_str());
