@@ -2,6 +2,7 @@
 //! A test runs several on one cluster. `CASE=NAME,…` selects them by the names of their functions.
 
 mod advice;
+mod alternatives;
 mod copies;
 mod deploys;
 mod disks;
@@ -11,6 +12,7 @@ mod moves;
 mod obstacles;
 mod one_host;
 mod recovery;
+mod replacements;
 mod replicas;
 mod restarts;
 mod security;

@@ -7,7 +7,7 @@ use crate::volumes::volume_names;
 
 /// Gives the database a second replica on the host `second`, and returns the number of its rows. It takes Docker's
 /// client, since Compose's replicas share one copy.
-fn add_replica(site: &mut Site, second: u8) -> usize {
+pub(super) fn add_replica(site: &mut Site, second: u8) -> usize {
     let (home, _) = site.home_and_spare();
     let third = 3 - home - second;
     site.down();
@@ -26,14 +26,14 @@ fn add_replica(site: &mut Site, second: u8) -> usize {
 
 /// [`Site::check_at`] for the second replica. Returns its new number of rows.
 #[track_caller]
-fn check_second(site: &mut Site, index: u8, rows: usize) -> usize {
+pub(super) fn check_second(site: &mut Site, index: u8, rows: usize) -> usize {
     let first = std::mem::replace(&mut site.rows, rows);
     site.check_at(index);
     std::mem::replace(&mut site.rows, first)
 }
 
 /// Lets `spare` join again, and returns to the project with only the first replica's volume.
-fn remove_replica(site: &mut Site, spare: u8) {
+pub(super) fn remove_replica(site: &mut Site, spare: u8) {
     site.ok(spare, "berth join");
     site.expect_ready();
     site.ok(0, "docker stack rm shop");
