@@ -206,7 +206,7 @@ impl<'a> Copies<'a> {
         let lost = state.hosts_that_lost(self.volume);
         if lost.len() > 1 {
             steps.insert(
-                "several copies are lost: berth volume abandon --on HOST gives this one to that host's replica"
+                "several copies are lost: berth volume abandon NAME --on HOST gives this one to that host's replica"
                     .to_owned(),
             );
         } else if let Some(removed) = lost.first().filter(|id| !state.hosts.contains_key(**id)) {
