@@ -26,6 +26,9 @@ pub struct VolumeCopy {
     pub users: BTreeMap<String, VolumeUser>,
     /// Whether the host has reported the volume, so that a status without it is not just late.
     pub was_reported: bool,
+    /// Whether it has vanished while a service had it, so that no prune explains that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_vanished: bool,
     /// The hosts that had only an old copy while this one was out of reach. Their engines create the volume only
     /// by an order that names it, so one that appears there replaces a lost copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -105,7 +108,12 @@ impl VolumeCopy {
 
     /// Whether only an operator can bring it back. Once its services are removed, a prune may rightly take it.
     pub(crate) fn is_lost(&self, state: &State, host: &str, name: &str) -> bool {
-        !state.hosts.contains_key(host) || self.is_missing(state, host, name) && self.has_live_user(state)
+        !state.hosts.contains_key(host) || self.is_missing(state, host, name) && self.needs_order(state)
+    }
+
+    /// Whether slots do without it only by an order.
+    pub(crate) fn needs_order(&self, state: &State) -> bool {
+        self.has_vanished || self.has_live_user(state)
     }
 }
 

@@ -59,7 +59,7 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
 pub fn forget_removed_volume(state: &State, host: &str, name: &str) -> Option<Transaction> {
     state
         .recorded_copy(host, name)
-        .filter(|copy| copy.has_live_user(state) && state.move_of_volume(name).is_none())?;
+        .filter(|copy| copy.needs_order(state) && state.move_of_volume(name).is_none())?;
     abandon_on_host(state, host, &[name])
 }
 
@@ -71,7 +71,7 @@ pub fn forget_removed_volume(state: &State, host: &str, name: &str) -> Option<Tr
 pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) -> Result<(), ServiceError> {
     let replaced = Records::stored(state).hosts_where(name, |holder, copy| {
         if holder == host {
-            return copy.was_reported && copy.has_live_user(state);
+            return copy.was_reported && copy.needs_order(state);
         }
         (copy.is_lost(state, holder, name) || !state.is_host_ready(holder))
             && (copy.would_follow(state, holder, name, host) || state.old_copy_on(host, name).is_some())

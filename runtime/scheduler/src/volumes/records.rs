@@ -103,16 +103,19 @@ impl<'a> Records<'a> {
                 .fallbacks
                 .insert(host.to_owned());
         } else if is_reported && state.is_host_ready(host) {
-            if !copy.was_reported || !copy.fallbacks.is_empty() {
+            if !copy.was_reported || copy.has_vanished || !copy.fallbacks.is_empty() {
                 let copy = self.edit(host, name);
-                copy.was_reported = true;
+                (copy.was_reported, copy.has_vanished) = (true, false);
                 copy.fallbacks.clear();
             }
         } else if let Some(holder) = new_holder(state, host, name, copy) {
             self.transfer(name, host, holder).was_reported = true;
-        } else if state.is_host_ready(host) && !copy.has_live_user(state) && is_removed(state, host, name) {
+        } else if state.is_host_ready(host) && !copy.needs_order(state) && is_removed(state, host, name) {
             self.remove(host, name);
         } else {
+            if !copy.has_vanished && is_removed(state, host, name) && copy.is_lost(state, host, name) {
+                self.edit(host, name).has_vanished = true;
+            }
             self.note_fallbacks(host, name);
         }
     }

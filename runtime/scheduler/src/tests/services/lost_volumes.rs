@@ -212,6 +212,17 @@ fn vanished_volume_is_not_created_again() {
 }
 
 #[test]
+fn new_deploy_does_not_end_the_wait_for_a_vanished_volume() {
+    let mut web = database();
+    report(&mut web, "a", &[]);
+    remove_web(&mut web);
+    deploy_as(&mut web, "web");
+    assert_waits(&web, "volume data has vanished from a");
+    abandon(&mut web, "data");
+    assert!(!web.active()[0].task.host.is_empty());
+}
+
+#[test]
 fn removed_volume_is_forgotten() {
     let mut web = database();
     scale(&mut web, 0);
