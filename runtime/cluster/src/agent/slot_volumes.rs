@@ -13,6 +13,9 @@ use crate::state::commit::CommitOutcome;
 /// If the store rejects this many, the volume counts as vanished, and its slots wait for `berth volume abandon`.
 const MAX_ATTEMPTS: usize = 10;
 
+/// All removals change one record, so concurrent ones would use up their attempts on each other.
+static RECORD_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// Takes the removal of a volume as the order to do without it.
 pub(super) fn forget_if_removed(agent: &Arc<AgentState>, event: &EventMessage) {
     if event.kind != "volume" || event.action != "destroy" {
@@ -20,6 +23,7 @@ pub(super) fn forget_if_removed(agent: &Arc<AgentState>, event: &EventMessage) {
     }
     let (agent, name) = (Arc::clone(agent), event.actor.id.clone());
     tokio::spawn(async move {
+        let _guard = RECORD_LOCK.lock().await;
         for _ in 0..MAX_ATTEMPTS {
             let Some(transaction) = forget_removed_volume(&agent.store.snapshot(), &agent.identity.id, &name) else {
                 return;
