@@ -509,6 +509,7 @@ fn renamed_service_never_runs_beside_its_orphan() {
     for (keys, target, fails) in [
         ("image: 'db:17'", "/data", true),
         ("build: ., command: [serve, a b]", "/data", true),
+        ("build: .", "/data", false),
         ("image: db", "/data:ro", false),
         ("image: db", "/other", false),
         ("image: backup", "/data", false),
@@ -518,6 +519,7 @@ fn renamed_service_never_runs_beside_its_orphan() {
         let messages = up_messages(file(keys, target), &engine.resources);
         assert_eq!(messages.is_err(), fails, "{keys} {target}: {messages:?}");
     }
+    "shop-db".clone_into(&mut engine.container("shop-db-1").image);
     let (renamed, mut options) = (load_project(file("build: .", "/data").leak()), UpOptions::default());
     for removes in [false, true] {
         options.remove_orphans = removes;

@@ -42,7 +42,10 @@ impl Project {
 
     fn may_run_same_program(&self, service: &Service, container: &ContainerSummary) -> bool {
         // A generated name changes with the service's, and a list has the image's ID once its tag has moved.
-        let is_unknown = !self.has_explicit_image_name(service) || container.image == container.image_id;
+        let was_built = base_name(&container.image).is_some_and(|name| name.starts_with(&self.name));
+        let is_comparable = was_built || service.config.cmd.is_some();
+        let is_unknown =
+            !self.has_explicit_image_name(service) && is_comparable || container.image == container.image_id;
         let words = service.config.cmd.iter().flat_map(|words| &words.0);
         // The list has the entrypoint first, and quotes some words.
         let command = words

@@ -8,7 +8,7 @@ use super::{allows_sharing, written_sources};
 use crate::model::State;
 use crate::services::commands::live_service;
 use crate::services::constraints::meets_constraints;
-use crate::services::template::volume_pattern;
+use crate::services::template::{is_per_slot, volume_pattern};
 use crate::services::{Service, ServiceError, Switch, TaskSpec, error};
 
 /// A service that keeps running tasks which write data.
@@ -64,7 +64,18 @@ impl<'a> Writer<'a> {
             let files: BTreeSet<&String> = one.spec.files.iter().map(|file| &file.secret).collect();
             (BTreeSet::from_iter(&container.env), &container.dir, files)
         });
-        self.stack() == other.stack() && own != theirs
+        self.stack() == other.stack() && (own != theirs || self.has_other_mount(other))
+    }
+
+    /// Whether the two mount different things at one target. A slot's own volume is named after its service.
+    fn has_other_mount(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|one| &one.spec.template.container_spec.mounts);
+        let mut fixed = own.iter().filter(|mount| !is_per_slot(&mount.source));
+        fixed.any(|mount| {
+            theirs
+                .iter()
+                .any(|one| one.target == mount.target && one.source != mount.source)
+        })
     }
 
     /// The data that both would write with the same program.
