@@ -538,9 +538,14 @@ fn container_in_a_shared_network_knows_its_private_neighbours_and_their_aliases(
     let mut engine = engine_after_up(text);
     assert_eq!(engine.container("shop-web-1").labels[NEIGHBOURS_LABEL], "db,sql");
     assert!(!engine.container("shop-db-1").labels.contains_key(NEIGHBOURS_LABEL));
-    for (alias, is_recreated) in [("sql", false), ("sql, pg", false), ("pg", true)] {
+    for (alias, warns) in [("sql", false), ("sql, pg", false), ("pg", true)] {
         let project = load_project(text.replace("sql", alias).leak());
         let plan = project.plan_up(&engine.resources, &UpOptions::default()).unwrap();
-        assert_eq!(format_steps(&plan).contains("web-1"), is_recreated, "{alias}");
+        assert!(!format_steps(&plan).contains("web-1"), "{alias}");
+        assert_eq!(
+            plan.warnings.concat().contains("shop-web-1 finds sql"),
+            warns,
+            "{alias}"
+        );
     }
 }

@@ -134,6 +134,7 @@ impl UpPlanner<'_> {
     }
 
     fn keep_existing_container(&mut self, service: &Service, container: &ContainerSummary, dependencies: &[usize]) {
+        self.warn_of_former_neighbours(service, container);
         let name = self.final_name(service, container).to_owned();
         let subject = format!("Container {name}");
         let mut after = dependencies.to_vec();

@@ -340,10 +340,21 @@ impl UpPlanner<'_> {
         let image = self.existing.images.get(&service.image);
         let image_changed =
             image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE_LABEL));
-        // The container could not find a service that has moved to another project.
-        let neighbours = self.project.neighbours(service);
-        let is_gone = |name: &str| !self.project.defines(name) && neighbours.iter().all(|(_, other)| *other != name);
-        let has_lost_neighbour = label(NEIGHBOURS_LABEL).split_terminator(',').any(is_gone);
-        label(names::CONFIG_HASH_LABEL) != hash || image_changed || has_lost_neighbour
+        label(names::CONFIG_HASH_LABEL) != hash || image_changed
+    }
+
+    /// A kept container still takes the names of former neighbours for its project's own.
+    pub(super) fn warn_of_former_neighbours(&mut self, service: &Service, container: &ContainerSummary) {
+        let project = self.project;
+        let neighbours = project.neighbours(service);
+        let is_gone = |name: &&str| !project.defines(name) && neighbours.iter().all(|(_, other)| other != name);
+        let label = ExistingResources::container_label(container, NEIGHBOURS_LABEL);
+        let gone = Vec::from_iter(label.split_terminator(',').filter(is_gone)).join(", ");
+        if !gone.is_empty() {
+            let (container, service) = (container_name_of(container), &service.name);
+            self.plan.warnings.push(format!(
+                "{container} finds {gone} in no other project until up --force-recreate {service}"
+            ));
+        }
     }
 }
