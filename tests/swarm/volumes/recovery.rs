@@ -77,7 +77,11 @@ fn promote_after_the_loss(hosts: &mut Hosts, old_copy: &str) {
     wait_until_host_is_lost(hosts, 0, 2);
     promote(hosts).assert_fails("host2 does not respond");
     hosts.run_berth(0, &["hosts", "rm", "--force", "host2"]).ok();
-    docker_on(hosts, 1, "volume create data").assert_fails(&format!("berth volume promote {old_copy}"));
+    // The advice changes once host1 has seen the removal.
+    crate::network::expect_that(
+        || docker_on(hosts, 1, "volume create data"),
+        |output| output.code != 0 && output.stderr.contains(&format!("berth volume promote {old_copy}")),
+    );
     assert_mentions(
         &promote(hosts),
         0,
