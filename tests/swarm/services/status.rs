@@ -26,16 +26,16 @@ fn swarm_options_take_effect_or_are_named() {
     let of_network = [
         "--data-path-port 7789",
         "--data-path-addr 127.0.0.1",
-        "--default-addr-pool 172.28.0.0/20",
-        "--default-addr-pool 172.28.0.0/16 --default-addr-pool 172.29.0.0/16",
+        "--default-addr-pool 172.20.0.0/20",
+        "--default-addr-pool 172.20.0.0/16 --default-addr-pool 172.21.0.0/16",
         "--default-addr-pool-mask-length 26",
     ];
     assert_refused("swarm init", &of_network);
     assert_refused("swarm join --token x 127.0.0.1:1", &["--data-path-addr 127.0.0.1"]);
 
-    docker("swarm init --default-addr-pool 172.28.0.0/16 --data-path-port 2377 --max-snapshots 3").ok();
+    docker("swarm init --default-addr-pool 172.20.0.0/16 --data-path-port 2377 --max-snapshots 3").ok();
     docker("network create -d overlay -o com.docker.network.driver.overlay.vxlanid_list=7 shop").ok();
-    assert_prints(&docker("network inspect shop"), 0, &["\"172.28."]);
+    assert_prints(&docker("network inspect shop"), 0, &["\"172.20."]);
     assert!(
         hosts
             .log(0)
