@@ -13,6 +13,8 @@ use crate::etcdctl::{Etcdctl, REAL_ETCDCTL, etcdctl_symlink};
 
 /// Command lines, run in order. A `TEXT |` prefix supplies stdin.
 const COMMAND_TABLE: &str = include_str!("etcdctl/auth.txt");
+/// On a busy machine, etcd needs more than the default 2 s to check a password.
+const TIMEOUT_FLAGS: &str = "--timeout 20s --total-timeout 20s";
 
 fn command_lines() -> impl Iterator<Item = &'static str> {
     COMMAND_TABLE
@@ -30,7 +32,11 @@ fn run_command_lines(program: PathBuf, url: &str) -> Vec<(i32, String, String)> 
     };
     command_lines()
         .map(|line| {
-            let (code, stdout, stderr) = ctl.normalize(&ctl.run(url, line));
+            let line = match line.split_once(" | ") {
+                Some((input, command)) => format!("{input} | {TIMEOUT_FLAGS} {command}"),
+                None => format!("{TIMEOUT_FLAGS} {line}"),
+            };
+            let (code, stdout, stderr) = ctl.normalize(&ctl.run(url, &line));
             let stderr: String = stderr
                 .split_inclusive('\n')
                 .filter(|line| !line.starts_with("stty: "))
