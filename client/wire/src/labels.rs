@@ -12,7 +12,8 @@ pub const COMPOSE_BUILD_LABEL: &str = "berth.compose.context";
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// A Compose service's dependencies, as `NAME:CONDITION:RESTART,…`.
 pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
-/// The other services of a container's Compose project in networks that projects can share, separated by commas.
+/// For a member of a shared network, the names of its project's other services, separated by commas. On a service,
+/// each is `NETWORK/NAME`.
 pub const NEIGHBOURS_LABEL: &str = "berth.compose.neighbours";
 /// The label of services and containers that names their stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";

@@ -17,7 +17,7 @@ pub struct Liveness {
     pub silent: BTreeSet<u8>,
     /// The hosts without a lease.
     pub lost: BTreeSet<u8>,
-    /// The addresses of this host's tasks that do not run or are unhealthy.
+    /// The addresses of tasks that do not run or are unhealthy: this host's and, without quorum, its peers'.
     pub withdrawn: BTreeSet<Ipv4Addr>,
 }
 
@@ -40,7 +40,7 @@ impl HostNetwork {
         if good.is_empty() { doubtful } else { good }
     }
 
-    /// The addresses for a DNS answer. A name keeps resolving if none is live, or the search would go on elsewhere.
+    /// The addresses for a DNS answer. A name keeps resolving if none is live, or the search would continue.
     #[must_use]
     pub fn live_or_all(&self, addresses: &BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
         let live = self.live(addresses);

@@ -53,7 +53,7 @@ impl LastKnown {
             return true;
         }
         if old.is_some_and(|old| !old.has_services) {
-            // On a full disk, the old file would go on allowing every prune.
+            // On a full disk, the old file would still allow every prune.
             drop(dir.remove_file(FILE));
         }
         dir.write(FILE, &serde_json::to_string(self).unwrap_or_default())

@@ -161,7 +161,7 @@ impl<'a> SlotView<'a> {
         self.service.current.settings.job.is_some()
     }
 
-    /// Points out a task that goes on serving although it should be replaced.
+    /// Points out a task that still serves although it should be replaced.
     fn running_task_note(&self) -> Option<String> {
         let one = self
             .active()

@@ -21,7 +21,7 @@ pub struct FutureTask<'a> {
     pub body: Value,
 }
 
-/// The tasks that follow a move's volumes. During an update, a slot may go on with either revision.
+/// The tasks that follow a move's volumes. During an update, a slot may continue with either revision.
 #[must_use]
 pub fn future_tasks<'a>(state: &'a State, moving: &VolumeMove) -> Vec<FutureTask<'a>> {
     let mut found = BTreeMap::new();

@@ -1,6 +1,6 @@
 //! Ends the balanced TCP connections to lost tasks.
 //!
-//! Without its conntrack entry, a client's next segment is balanced anew, and whoever gets it sends a reset. A client
+//! Without its conntrack entry, a client's next segment is balanced again, and its receiver sends a reset. A client
 //! that waits for a response sends nothing, and this host lacks the sequence number that a reset needs. But TCP
 //! acknowledges a stray SYN on an open connection (RFC 5961), so this host sends one.
 

@@ -31,7 +31,7 @@ fn count_users(state: &State, service: &Service, volume: &str, host: &str) -> us
     user.map_or(0, |user| user.slots.len())
 }
 
-/// The volumes of which no slot may join another slot's copy. A service whose slots share one may go on doing so.
+/// The volumes of which no slot may join another slot's copy. A service whose slots share one may keep doing so.
 pub(crate) fn unshared_volumes(state: &State, service: &Service, spec: &TaskSpec) -> Vec<String> {
     let mut volumes = contended_volumes(service, spec);
     volumes.retain(|volume| {

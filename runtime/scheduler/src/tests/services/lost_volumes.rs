@@ -364,7 +364,7 @@ fn promoted_copy_goes_to_one_of_several_waiting_slots_by_order() {
 }
 
 #[test]
-fn unused_copy_is_told_from_the_current_one() {
+fn unused_copy_is_distinguished_from_the_current_one() {
     let mut web = database();
     report(&mut web, "b", &["data"]);
     let state = &web.cluster.state;
