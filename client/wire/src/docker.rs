@@ -43,6 +43,7 @@ mod frames;
 mod host;
 mod image;
 mod keys;
+mod mount;
 mod network;
 #[doc(hidden)]
 pub mod service;
@@ -64,13 +65,14 @@ pub use frames::{
     Frame, FrameDecoder, FrameError, MAX_FRAME_PAYLOAD, Stream, encode_frame, frame_header, whole_frames,
 };
 pub use host::{
-    BindOptions, DeviceMapping, DeviceRequest, HostConfig, LogConfig, Mount, PortBinding, PortMap, RestartPolicy,
-    ThrottleDevice, TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions, WeightDevice,
+    DeviceMapping, DeviceRequest, HostConfig, LogConfig, PortBinding, PortMap, RestartPolicy, ThrottleDevice, Ulimit,
+    WeightDevice,
 };
 pub use image::{
     ImageConfig, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, RootFs, SearchResult,
 };
 pub use keys::{DetachKeys, DetachKeysError};
+pub use mount::{BindOptions, Mount, TmpfsOptions, VolumeDriver, VolumeOptions};
 pub use network::{
     EndpointIpam, EndpointSettings, IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated,
     NetworkDisconnect, NetworkIpam, NetworkReference, NetworkResource, NetworkSettings, NetworkingConfig,

@@ -8,6 +8,8 @@ pub const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 pub const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
 /// On an image that `berth compose` has built: the digest of its inputs.
 pub const COMPOSE_BUILD_LABEL: &str = "berth.compose.context";
+/// On an image that holds a copied bind. Unless it has a tag, an engine removes it once nothing needs it.
+pub const COMPOSE_COPY_LABEL: &str = "berth.compose.copy";
 /// `True` for a container created by `compose run`, which is not an instance of its service.
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// A Compose service's dependencies, as `NAME:CONDITION:RESTART,…`.

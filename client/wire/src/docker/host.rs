@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Words;
+use super::{Mount, Words};
 
 /// Published ports by `port/protocol`. A port without bindings gets a free host port.
 pub type PortMap = BTreeMap<String, Option<Vec<PortBinding>>>;
@@ -150,59 +150,5 @@ document! {
         pub name: String,
         pub soft: i64,
         pub hard: i64,
-    }
-
-    /// An entry of `--mount`.
-    pub struct Mount {
-        #[serde(rename = "Type")]
-        pub kind: String,
-        pub source: String,
-        pub target: String,
-        pub read_only: bool,
-        pub consistency: String,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub bind_options: Option<BindOptions>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub volume_options: Option<VolumeOptions>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub tmpfs_options: Option<TmpfsOptions>,
-    }
-
-    /// Options of a bind mount.
-    pub struct BindOptions {
-        pub propagation: String,
-        pub non_recursive: bool,
-        pub create_mountpoint: bool,
-        pub read_only_non_recursive: bool,
-        pub read_only_force_recursive: bool,
-    }
-
-    /// Options of a volume mount.
-    pub struct VolumeOptions {
-        pub no_copy: bool,
-        pub labels: BTreeMap<String, String>,
-        pub driver_config: Option<VolumeDriver>,
-        pub subpath: String,
-    }
-
-    /// The driver of a volume.
-    pub struct VolumeDriver {
-        pub name: String,
-        pub options: BTreeMap<String, String>,
-    }
-
-    /// Options of a tmpfs mount.
-    pub struct TmpfsOptions {
-        pub size_bytes: i64,
-        pub mode: u32,
-    }
-}
-
-impl Mount {
-    /// The driver options with which the mount's volume is created, if any.
-    #[must_use]
-    pub fn driver_options(&self) -> &BTreeMap<String, String> {
-        let driver = self.volume_options.as_ref().and_then(|all| all.driver_config.as_ref());
-        driver.map_or(const { &BTreeMap::new() }, |driver| &driver.options)
     }
 }

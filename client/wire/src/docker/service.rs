@@ -283,10 +283,11 @@ const MOUNT: Field = Object(&[
     ("Consistency", CONSISTENCY),
     ("BindOptions", BIND_OPTIONS),
     ("VolumeOptions", VOLUME_OPTIONS),
+    ("ImageOptions", Object(&[("Subpath", Text)])),
     ("TmpfsOptions", TMPFS_OPTIONS),
 ]);
 
-const MOUNT_TYPE: Field = Choice(&["bind", "volume", "tmpfs"], &["npipe", "cluster", "image"]);
+const MOUNT_TYPE: Field = Choice(&["bind", "volume", "tmpfs", "image"], &["npipe", "cluster"]);
 
 const CONSISTENCY: Field = Choice(&["", "default", "consistent", "cached", "delegated"], &[]);
 
@@ -402,8 +403,17 @@ mod tests {
 
     #[test]
     fn the_types_hold_everything_that_the_fields_admit() {
-        serde_json::from_value::<ServiceSpec>(extreme(ServiceSpec::FIELD, false)).unwrap();
-        let mut sent = extreme(ServiceSpec::FIELD, true);
+        // The options of an image and of a volume exclude each other.
+        let [low, mut sent] = [false, true].map(|is_high| {
+            let [mut other, mut image] = [MOUNT; 2].map(|field| extreme(field, is_high));
+            other.as_object_mut().unwrap().remove("ImageOptions");
+            image.as_object_mut().unwrap().remove("VolumeOptions");
+            image["Type"] = json!("image");
+            let mut spec = extreme(ServiceSpec::FIELD, is_high);
+            spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([other, image]);
+            spec
+        });
+        serde_json::from_value::<ServiceSpec>(low).unwrap();
         let spec: ServiceSpec = serde_json::from_value(sent.clone()).unwrap();
         sent["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["VolumeOptions"]["Subpath"] = json!("");
         assert_eq!(json!(spec), sent);
