@@ -30,6 +30,8 @@ pub enum Feature {
     Access,
     /// Documents that list many things are stored in parts. The scheduler starts this by itself.
     SplitDocuments,
+    /// Image mounts, and the other additions for Compose projects that an older host would get wrong.
+    Projects,
 }
 
 /// What keeps older versions out once a feature has been used.
@@ -44,7 +46,7 @@ struct Guard {
 
 impl Feature {
     /// Every feature. This version has them all.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Handover,
         Self::Secrets,
         Self::Network,
@@ -53,6 +55,7 @@ impl Feature {
         Self::SlotVolumes,
         Self::Access,
         Self::SplitDocuments,
+        Self::Projects,
     ];
 
     /// The host attribute and the guard. Other versions read these names and numbers.
@@ -70,6 +73,7 @@ impl Feature {
             Self::SlotVolumes => ("slot-volumes", None),
             Self::Access => ("access", guard("access-guard", 4, "enforce the cluster's access rules")),
             Self::SplitDocuments => ("split-documents", guard("split-guard", 5, "run the cluster's services")),
+            Self::Projects => ("projects", guard("projects-guard", 6, "run the cluster's projects")),
         }
     }
 
@@ -206,6 +210,7 @@ mod tests {
             ("slot-volumes", None),
             ("access", Some(("/_berth/cluster/access-guard", 4))),
             ("split-documents", Some(("/_berth/cluster/split-guard", 5))),
+            ("projects", Some(("/_berth/cluster/projects-guard", 6))),
         ];
         let new = HostDocument {
             name: "a".to_owned(),

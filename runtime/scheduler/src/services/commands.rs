@@ -19,7 +19,7 @@ use super::writers::check_writers;
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
-use crate::model::{Feature, Image, State, TransactionBuilder, budget};
+use crate::model::{Image, State, TransactionBuilder, budget};
 
 /// Further services are rejected, because every host keeps all specs in memory.
 const MAX_SERVICES: usize = 1_000;
@@ -317,8 +317,8 @@ fn write_service(state: &State, service: &Service, revision: &Revision) -> Resul
     check_alias(state, service)?;
     check_writers(state, service, &revision.spec)?;
     let mut writes = TransactionBuilder::default();
-    if let Some(feature) = guard::v2_feature(&service.current.settings, revision) {
-        Feature::ServicesV2.require(state, feature, &mut writes.0)?;
+    for (feature, subject) in guard::used_features(&service.current.settings, revision) {
+        feature.require(state, subject, &mut writes.0)?;
     }
     for overlay in revision.spec.overlays.keys() {
         if !state.network.overlays.contains_key(overlay) {
@@ -382,7 +382,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::model::keys::document_key;
-    use crate::model::to_json;
+    use crate::model::{Feature, to_json};
     use crate::services::parse::parse_spec;
     use crate::services::parse::tests::{cluster, spec_with, spec_with_options};
     use crate::services::standby::missing_images;

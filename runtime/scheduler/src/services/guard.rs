@@ -1,6 +1,7 @@
 //! The guard key. Every change of a service, secret or config compares and rewrites it, which makes checks of names,
 //! ports and limits atomic. Once it exists, hosts that do not support services can neither join nor start.
 
+use berth_wire::docker::Mount;
 use berth_wire::labels::{ALIAS_LABEL, OPTIONS_LABEL, VOLUMES_LABEL};
 use berth_wire::transaction::Transaction;
 
@@ -17,7 +18,7 @@ pub fn check_supported(state: &State) -> Result<(), ServiceError> {
 }
 
 /// Names the first feature of a spec that a host without [`Feature::ServicesV2`] would silently get wrong.
-pub(super) fn v2_feature(settings: &Settings, revision: &Revision) -> Option<&'static str> {
+fn v2_feature(settings: &Settings, revision: &Revision) -> Option<&'static str> {
     let container = &revision.spec.template.container_spec;
     let features = [
         (container.labels.contains_key(ALIAS_LABEL), "a Compose stack"),
@@ -29,6 +30,20 @@ pub(super) fn v2_feature(settings: &Settings, revision: &Revision) -> Option<&'s
         (has_escape(container), "an escape in a template"),
     ];
     features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
+}
+
+/// The same for [`Feature::Projects`].
+fn projects_feature(_settings: &Settings, revision: &Revision) -> Option<&'static str> {
+    let container = &revision.spec.template.container_spec;
+    let features = [(container.mounts.iter().any(Mount::is_image), "an image mount")];
+    features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
+}
+
+/// The guarded features that a spec uses, each with the name of one use.
+pub(super) fn used_features(settings: &Settings, revision: &Revision) -> Vec<(Feature, &'static str)> {
+    let v2 = v2_feature(settings, revision).map(|name| (Feature::ServicesV2, name));
+    let projects = projects_feature(settings, revision).map(|name| (Feature::Projects, name));
+    v2.into_iter().chain(projects).collect()
 }
 
 /// Ends a transaction by comparing and rewriting the guard. The first one also fails if a host has joined.

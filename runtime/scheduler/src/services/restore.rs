@@ -55,12 +55,12 @@ fn deployed_revisions(service: &Service) -> impl Iterator<Item = &str> {
         .map(|deployment| deployment.revision.as_str())
 }
 
-fn uses_v2(saved: &SavedService) -> bool {
-    let mut deployments = saved.service.kept_deployments();
-    deployments.any(|deployment| {
-        let mut revisions = saved.revisions.values();
-        revisions.any(|revision| guard::v2_feature(&deployment.settings, revision).is_some())
-    })
+fn used_features(saved: &SavedService) -> BTreeSet<Feature> {
+    let uses = saved.service.kept_deployments().flat_map(|deployment| {
+        let revisions = saved.revisions.values();
+        revisions.flat_map(move |revision| guard::used_features(&deployment.settings, revision))
+    });
+    uses.map(|(feature, _)| feature).collect()
 }
 
 /// What the disk should hold: the services of `local` and of the host's active tasks, and the stopped ones that last
@@ -225,9 +225,10 @@ fn restore_service(
     if !is_lasting {
         return None;
     }
-    if !Feature::ServicesV2.is_used(state) && saved.is_some_and(uses_v2) {
+    let features = saved.into_iter().flat_map(used_features);
+    for feature in features.filter(|feature| !feature.is_used(state)) {
         // The tasks run already, even if the backup lists hosts with an older version.
-        Feature::ServicesV2.mark_used(&mut writes);
+        feature.mark_used(&mut writes);
     }
     let mut revisions: BTreeSet<&str> = lost.iter().flat_map(deployed_revisions).collect();
     revisions.extend(tasks.iter().map(|task| task.revision.as_str()));

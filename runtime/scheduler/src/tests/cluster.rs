@@ -192,6 +192,7 @@ impl Cluster {
                 Feature::ServicesV2,
                 Feature::SlotVolumes,
                 Feature::SplitDocuments,
+                Feature::Projects,
             ]
             .map(Feature::advertisement)
             .into(),
