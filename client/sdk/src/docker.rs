@@ -39,7 +39,7 @@ use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::{Attached, FrameStream, LineStream};
 use crate::tls::ClientTls;
-use crate::transport::{Answer, Call, Transport};
+use crate::transport::{Answer, Call, Connector, Transport};
 
 /// Path prefix for the Docker API version that this client uses.
 const API_PREFIX: &str = "/v1.44";
@@ -106,6 +106,18 @@ impl EngineClient {
     pub fn with_tls(self, tls: Option<ClientTls>) -> Self {
         Self {
             transport: self.transport.with_tls(tls),
+        }
+    }
+
+    /// Gets every connection from `connect`. The endpoint then only names the engine, in headers and errors.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_connector<F>(self, connect: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = std::io::Result<tokio::net::UnixStream>> + Send + 'static,
+    {
+        Self {
+            transport: self.transport.with_connector(Connector::new(connect).into()),
         }
     }
 

@@ -72,11 +72,29 @@ impl Endpoint {
         })
     }
 
+    /// Names a server behind an `ssh://` URL, for a client with a connector. It cannot be dialed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn behind_ssh(url: &str) -> Self {
+        Self::Tcp {
+            host: url.to_owned(),
+            port: 0,
+            tls: false,
+        }
+    }
+
+    /// Whether this came from [`Self::behind_ssh`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_behind_ssh(&self) -> bool {
+        matches!(self, Self::Tcp { host, port: 0, .. } if host.starts_with("ssh://"))
+    }
+
     /// The value for the `Host` header.
     pub(crate) fn authority(&self) -> String {
         match self {
-            Self::Tcp { host, port, .. } => format!("{host}:{port}"),
-            Self::Unix(_) => "localhost".to_owned(),
+            Self::Tcp { host, port, .. } if !self.is_behind_ssh() => format!("{host}:{port}"),
+            Self::Tcp { .. } | Self::Unix(_) => "localhost".to_owned(),
         }
     }
 }
@@ -97,6 +115,7 @@ fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Tcp { host, .. } if self.is_behind_ssh() => f.write_str(host),
             Self::Tcp { host, port, tls } => {
                 let scheme = if *tls { "https" } else { "http" };
                 write!(f, "{scheme}://{host}:{port}")

@@ -205,9 +205,7 @@ impl EtcdClient {
     where
         F: Future<Output = std::io::Result<tokio::net::UnixStream>> + Send + 'static,
     {
-        let connector = Arc::new(Connector(std::panic::AssertUnwindSafe(Box::new(move || {
-            Box::pin(connect())
-        }))));
+        let connector = Arc::new(Connector::new(connect));
         let members = self.members.iter().cloned();
         self.members = Arc::new(
             members

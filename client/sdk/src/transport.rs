@@ -130,7 +130,16 @@ fn bytes_body(bytes: Bytes) -> Body {
 type Connecting = Pin<Box<dyn Future<Output = io::Result<UnixStream>> + Send>>;
 
 /// Opens connections in place of dialing the endpoint. The wrapper keeps [`Transport`] unwind safe.
-pub(crate) struct Connector(pub(crate) AssertUnwindSafe<Box<dyn Fn() -> Connecting + Send + Sync>>);
+pub(crate) struct Connector(AssertUnwindSafe<Box<dyn Fn() -> Connecting + Send + Sync>>);
+
+impl Connector {
+    pub(crate) fn new<F>(connect: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<UnixStream>> + Send + 'static,
+    {
+        Self(AssertUnwindSafe(Box::new(move || Box::pin(connect()))))
+    }
+}
 
 impl std::fmt::Debug for Connector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -170,8 +179,8 @@ impl Transport {
         }
     }
 
-    pub(crate) fn has_connector(&self) -> bool {
-        self.connector.is_some()
+    pub(crate) fn is_own_store(&self) -> bool {
+        self.connector.is_some() && !self.endpoint.is_behind_ssh()
     }
 
     /// Disables TCP keepalive so that connections survive network outages. Used for the engine, since an
@@ -355,14 +364,14 @@ impl Transport {
         let mut body = Vec::new();
         loop {
             // A long poll sends nothing until its event.
-            let limit = (self.has_connector() && !body.is_empty()).then_some(STALL_TIMEOUT);
+            let limit = (self.is_own_store() && !body.is_empty()).then_some(STALL_TIMEOUT);
             let chunk = self.with_timeout(limit, next_chunk(&mut incoming)).await?;
             let chunk = chunk.map_err(|source| SdkError::Broken {
                 endpoint: self.endpoint.clone(),
                 source: Box::new(source),
             })?;
             let Some(chunk) = chunk else { break };
-            if !self.has_connector() && body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+            if !self.is_own_store() && body.len() + chunk.len() > MAX_RESPONSE_BYTES {
                 return Err(SdkError::TooLong {
                     endpoint: self.endpoint.clone(),
                     limit: MAX_RESPONSE_BYTES,

@@ -72,7 +72,7 @@ impl EtcdClient {
     #[doc(hidden)]
     #[must_use]
     pub fn is_in_process(&self) -> bool {
-        self.member_transport(0).has_connector()
+        self.member_transport(0).is_own_store()
     }
 
     /// Opens a host's feed.
