@@ -10,6 +10,8 @@ pub mod duration;
 pub mod etcd;
 pub mod failure;
 #[doc(hidden)]
+pub mod forecast;
+#[doc(hidden)]
 pub mod host_paths;
 #[doc(hidden)]
 pub mod keys_labels;

@@ -1,0 +1,176 @@
+//! The documents of `POST /berth/stacks/NAME/forecast`: where a project would run, and what a host's loss would stop.
+//! Hosts are given by name, and services by their names in the Compose files.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// A deploy. The default asks about the project as it runs.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ForecastRequest {
+    /// The services, in the order in which the client sends them.
+    pub services: Vec<PlannedService>,
+    /// The IDs of the services that it removes first.
+    pub without: Vec<String>,
+    /// The names of the overlays that it creates first, if they are missing.
+    pub networks: Vec<String>,
+    /// Likewise for secrets.
+    pub secrets: Vec<String>,
+    /// Likewise for configs.
+    pub configs: Vec<String>,
+}
+
+/// One service of a deploy.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlannedService {
+    /// Its name.
+    pub name: String,
+    /// Docker's `ServiceSpec`. The stored `ForceUpdate` replaces its own.
+    pub spec: Value,
+    /// The services that it waits for, if they are part of the deploy.
+    pub after: BTreeSet<String>,
+    /// Whether its tasks are replaced even if the spec is unchanged.
+    pub is_forced: bool,
+}
+
+/// The project after the deploy.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Forecast {
+    /// The number of hosts in the cluster.
+    pub host_count: usize,
+    /// One for each service of the request, in its order.
+    pub changes: Vec<SpecChange>,
+    /// All services of the project, by name.
+    pub services: Vec<ServiceForecast>,
+}
+
+/// What sending a spec would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SpecChange {
+    /// `create`, `update`, `scale` or `none`.
+    pub action: String,
+    /// The names of what differs.
+    pub changes: Vec<String>,
+    /// Why the image may not be the newest.
+    pub warnings: Vec<String>,
+    /// The `ForceUpdate` with which the spec must be sent.
+    pub force_update: u64,
+}
+
+/// Where a service runs, and which hosts it needs.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceForecast {
+    /// Its name.
+    pub name: String,
+    /// How it runs.
+    pub workload: Workload,
+    /// Its `ServiceSpec`; null for plain containers.
+    pub spec: Value,
+    /// The ID of its image; empty if that is yet to be built or pulled.
+    pub image: String,
+    /// The number of its slots.
+    pub desired: usize,
+    /// The host of each slot that has one.
+    pub hosts: Vec<String>,
+    /// The scheduler's reasons why the others have none.
+    pub problems: BTreeSet<String>,
+    /// What they lack. Empty if waiting is enough, as for a volume that is moving.
+    pub obstacles: BTreeSet<Obstacle>,
+    /// The hosts without which fewer of its slots would run.
+    pub losses: Vec<HostLoss>,
+    /// The only host with its image, while another is still fetching it; otherwise empty.
+    pub image_source: String,
+}
+
+/// How a service runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Workload {
+    /// Once on each host.
+    Global,
+    /// To completion, once per deploy.
+    Job,
+    /// To completion, on a schedule.
+    Scheduled,
+    /// As plain containers.
+    Containers,
+    /// With a number of replicas.
+    #[default]
+    #[serde(other)]
+    Replicated,
+}
+
+/// What the loss of one host does to a service, once the scheduler has reacted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostLoss {
+    /// The host.
+    pub host: String,
+    /// The slots that still run, or run again.
+    pub remaining: usize,
+    /// Everything that must change for the others to run.
+    pub obstacles: BTreeSet<Obstacle>,
+}
+
+/// Something that keeps a slot from getting a host.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Obstacle {
+    /// Its kind.
+    pub kind: ObstacleKind,
+    /// The object that the kind names, or else a text for people.
+    pub subject: String,
+}
+
+/// The kinds of [`Obstacle`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ObstacleKind {
+    /// A local volume, by its name in the spec.
+    Volume,
+    /// A placement constraint, as `KEY==VALUE` or `KEY!=VALUE`.
+    Constraint,
+    /// What ties a plain container, or its group, to its host.
+    Pin,
+    /// Ports on the host are taken.
+    Ports,
+    /// Memory or CPUs are reserved.
+    Capacity,
+    /// The limit of replicas per host.
+    MaxReplicas,
+    /// The other hosts are drained or paused.
+    Availability,
+    /// A plain container has no restart policy.
+    RestartPolicy,
+    /// An image that no other host can get, by its name.
+    Image,
+    /// The store has no majority.
+    Quorum,
+    /// Anything else.
+    #[serde(other)]
+    Other,
+}
+
+impl ObstacleKind {
+    /// An obstacle of this kind.
+    #[must_use]
+    pub fn of(self, subject: impl Into<String>) -> Obstacle {
+        Obstacle {
+            kind: self,
+            subject: subject.into(),
+        }
+    }
+}
+
+impl Forecast {
+    /// Finds a service by its name.
+    #[must_use]
+    pub fn service(&self, name: &str) -> Option<&ServiceForecast> {
+        self.services.iter().find(|service| service.name == name)
+    }
+}
