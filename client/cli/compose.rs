@@ -9,6 +9,7 @@ mod images;
 mod lists;
 mod logs;
 mod operations;
+mod pack;
 mod sessions;
 mod stack;
 pub(crate) mod state;

@@ -142,8 +142,13 @@ pub(crate) fn percent_encode(text: &str) -> String {
 
 async fn inspect_images(client: &EngineClient, project: Option<&Project>) -> Result<Images, Failure> {
     let services = project.into_iter().flat_map(|project| project.services.values());
+    inspect_all(client, services.map(|service| service.image.clone()).collect()).await
+}
+
+/// Inspects images concurrently.
+pub(super) async fn inspect_all(client: &EngineClient, names: BTreeSet<String>) -> Result<Images, Failure> {
     let mut calls = JoinSet::new();
-    for name in services.map(|service| service.image.clone()).collect::<BTreeSet<_>>() {
+    for name in names {
         let client = client.clone();
         calls.spawn(async move {
             let inspected = client.inspect_image(&name).await;

@@ -4,9 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
+use berth_wire::labels::COMPOSE_COPY_LABEL;
 use berth_wire::oci::{Descriptor, MAX_DOCUMENT, MAX_LAYERS, Manifest, OCI_LAYER_GZIP, OCI_LAYER_ZSTD, is_digest};
 
 use crate::compression::{Compression, decompress, with_read_ahead};
+use crate::copy_image::touch_all;
 use crate::digest::{self, SharedDigest};
 use crate::error::{ArchiveError, ImageError};
 use crate::gzip::GzipWriter;
@@ -33,6 +35,8 @@ pub struct IncomingLayer {
     pub diff_id: String,
     /// The layer's blob descriptor, if the image has a manifest.
     pub archive: Option<Descriptor>,
+    /// Whether it is the layer of a copied bind.
+    is_copy: bool,
 }
 
 impl IncomingImage {
@@ -77,6 +81,7 @@ impl ImageStore {
             .map(|diff_id| IncomingLayer {
                 diff_id: diff_id.clone(),
                 archive: None,
+                is_copy: diff_ids.len() == 1 && document.config().labels.contains_key(COMPOSE_COPY_LABEL),
             })
             .collect();
         if let Some(manifest) = &manifest {
@@ -150,7 +155,7 @@ impl ImageStore {
         let unpacked: UnpackedLayer;
         let kept;
         if layer.archive.is_some() || kind.is_some() {
-            unpacked = with_read_ahead(plain, |reader| self.unpack_uncompressed_layer(reader, temp_dir))?;
+            unpacked = with_read_ahead(plain, |reader| self.unpack_incoming(layer, reader, temp_dir))?;
             let (digest, size) = blob_digest.digest_and_length();
             let actual = Descriptor {
                 media_type: kind.unwrap_or_default().to_owned(),
@@ -171,7 +176,7 @@ impl ImageStore {
                 source: plain,
                 copy: &mut writer,
             };
-            unpacked = with_read_ahead(source, |reader| self.unpack_uncompressed_layer(reader, temp_dir))?;
+            unpacked = with_read_ahead(source, |reader| self.unpack_incoming(layer, reader, temp_dir))?;
             kept = Some((temp_archive, writer.finish().map_err(failed())?));
         }
         verify_digest("layer", &layer.diff_id, &unpacked.diff_id)?;
@@ -181,6 +186,20 @@ impl ImageStore {
             return Ok(());
         }
         fs::remove_file(file).map_err(failed())
+    }
+
+    fn unpack_incoming(
+        &self,
+        layer: &IncomingLayer,
+        reader: impl Read,
+        temp_dir: &Path,
+    ) -> Result<UnpackedLayer, ImageError> {
+        let unpacked = self.unpack_uncompressed_layer(reader, temp_dir)?;
+        if layer.is_copy {
+            let touched = File::open(temp_dir.join("diff")).and_then(|root| touch_all(&root.into()));
+            touched.map_err(ImageError::io("setting the times of copied files"))?;
+        }
+        Ok(unpacked)
     }
 
     /// Adds the image to the store once all its layers are present.

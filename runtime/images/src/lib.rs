@@ -6,6 +6,7 @@ mod archive;
 mod builtin;
 mod changes;
 mod compression;
+mod copy_image;
 mod copying;
 mod diff;
 mod digest;
@@ -36,6 +37,7 @@ pub use builtin::install_with_libraries;
 pub use changes::{
     ChangeError, apply_instruction as change_config, expand_heredoc, expand_variables, shell_command, shell_split,
 };
+pub use copy_image::CopyImage;
 pub use copying::{CopyFilter, CopySource, is_archive, matching_names, open_file};
 pub use diff::{CommitOptions, DiffEntry, DiffKind, open_dir_beneath};
 pub use digest::{Writer as DigestWriter, sha256 as digest_of};
@@ -47,6 +49,7 @@ pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};
 pub use id_map::IdMapping;
 pub use incoming::{IncomingImage, IncomingLayer};
 pub use outgoing::{OutgoingImage, OutgoingLayer};
+pub use pack::portable::{COPY_SUBPATH, CopyError, EntryCount, MountPoint, without_group_write};
 pub use pack::{PackMode, end_archive, pack_directory, pack_file, pack_text_file, pack_text_with_owner};
 pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern};
 pub use permissions::ChmodSpec;

@@ -1,5 +1,7 @@
 //! Tar writer: walks a directory tree through file descriptors and adds PAX records where needed.
 
+pub(crate) mod portable;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -59,13 +61,9 @@ pub fn pack_directory(
 ) -> io::Result<()> {
     let stat = fstat(&directory)?;
     let mut packer = Packer {
-        writer,
-        mode,
         skip,
-        only: &[],
         ids,
-        links: BTreeMap::new(),
-        buffer: vec![0; COPY_BUFFER_BYTES],
+        ..Packer::new(writer, mode)
     };
     // Write a tar entry for the top directory only if `prefix` names it; its name on the host does not belong
     // in the archive.
@@ -90,13 +88,9 @@ pub(crate) fn pack_filtered(
     writer: &mut dyn Write,
 ) -> io::Result<()> {
     let mut packer = Packer {
-        writer,
-        mode,
         skip,
         only,
-        ids: None,
-        links: BTreeMap::new(),
-        buffer: vec![0; COPY_BUFFER_BYTES],
+        ..Packer::new(writer, mode)
     };
     packer.write_directory(directory, b"", b"", 0)
 }
@@ -113,13 +107,8 @@ pub fn pack_file(
     writer: &mut dyn Write,
 ) -> io::Result<()> {
     let mut packer = Packer {
-        writer,
-        mode,
-        skip: &[],
-        only: &[],
         ids,
-        links: BTreeMap::new(),
-        buffer: vec![0; COPY_BUFFER_BYTES],
+        ..Packer::new(writer, mode)
     };
     packer.write_entry(parent, name, entry_name, b"", 0)
 }
@@ -164,7 +153,19 @@ struct Packer<'a> {
     buffer: Vec<u8>,
 }
 
-impl Packer<'_> {
+impl<'a> Packer<'a> {
+    fn new(writer: &'a mut dyn Write, mode: PackMode) -> Self {
+        Self {
+            writer,
+            mode,
+            skip: &[],
+            only: &[],
+            ids: None,
+            links: BTreeMap::new(),
+            buffer: vec![0; COPY_BUFFER_BYTES],
+        }
+    }
+
     fn write_directory(&mut self, directory: &OwnedFd, prefix: &[u8], relative: &[u8], depth: usize) -> io::Result<()> {
         if depth > DEPTH_LIMIT {
             return Err(io::Error::other("a directory is too deep"));
@@ -214,7 +215,7 @@ impl Packer<'_> {
             FileType::Directory => {
                 let mut path = entry_name.to_vec();
                 path.push(b'/');
-                let opened = match self.open(parent, name, OFlags::DIRECTORY) {
+                let opened = match open_entry(parent, name, OFlags::DIRECTORY, self.mode) {
                     Err(Errno::XDEV) => {
                         let stat = self.mount_point_stat(&stat);
                         return self.write_tar_header(&path, b"", &stat, FileType::Directory, &[]);
@@ -249,17 +250,8 @@ impl Packer<'_> {
         }
     }
 
-    /// Opens an entry without following symlinks or, in `OneFileSystem` mode, crossing mounts.
-    fn open(&self, parent: &OwnedFd, name: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
-        let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        resolve.set(ResolveFlags::NO_XDEV, self.mode == PackMode::OneFileSystem);
-        // `O_NONBLOCK` keeps a FIFO from blocking the open.
-        let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        openat2(parent, name, flags, Mode::empty(), resolve)
-    }
-
     fn write_file(&mut self, parent: &OwnedFd, name: &[u8], entry_name: &[u8], stat: &Stat) -> io::Result<()> {
-        let opened = match self.open(parent, name, OFlags::empty()) {
+        let opened = match open_entry(parent, name, OFlags::empty(), self.mode) {
             Err(Errno::XDEV) => return self.write_empty_file(entry_name, &self.mount_point_stat(stat)),
             Err(Errno::NOENT | Errno::LOOP) => return Ok(()),
             opened => opened?,
@@ -283,12 +275,12 @@ impl Packer<'_> {
             FileType::RegularFile,
             &read_xattrs(opened.as_fd()),
         )?;
-        self.write_content(opened, file_size(&stat))
+        self.write_content(&File::from(opened), file_size(&stat))
     }
 
     /// Writes exactly the size declared in the header, truncating or zero-padding if the file changes meanwhile.
-    fn write_content(&mut self, file: OwnedFd, size: u64) -> io::Result<()> {
-        let mut file = File::from(file).take(size);
+    fn write_content(&mut self, file: &File, size: u64) -> io::Result<()> {
+        let mut file = file.take(size);
         let mut remaining = size;
         loop {
             let count = file.read(&mut self.buffer)?;
@@ -439,6 +431,15 @@ impl Packer<'_> {
         self.writer.write_all(&records)?;
         self.write_padding(length)
     }
+}
+
+/// Opens an entry without following symlinks or, in `OneFileSystem` mode, crossing mounts.
+pub(crate) fn open_entry(parent: &OwnedFd, name: &[u8], flags: OFlags, mode: PackMode) -> rustix::io::Result<OwnedFd> {
+    let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    resolve.set(ResolveFlags::NO_XDEV, mode == PackMode::OneFileSystem);
+    // `O_NONBLOCK` keeps a FIFO from blocking the open.
+    let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    openat2(parent, name, flags, Mode::empty(), resolve)
 }
 
 /// Size of the name field in a ustar header.

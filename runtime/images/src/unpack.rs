@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::archive::{Archive, Entry, TarEntryKind};
+use crate::archive::{Archive, Entry, TarEntryKind, WHITEOUT_PREFIX};
 use crate::compression::decompress;
 use crate::digest;
 use crate::error::ArchiveError;
@@ -19,7 +19,6 @@ use entry_writer::{EntryMetadata, EntryWriter};
 /// Maximum directory depth. Real images stay below 30.
 const DEPTH_LIMIT: usize = 256;
 
-const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const WHITEOUT_METADATA_PREFIX: &[u8] = b".wh..wh.";
 const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 

@@ -1,0 +1,118 @@
+//! Turns the source of a copied bind into an image, and uploads that unless a host has it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+pub(super) use berth_images::{COPY_SUBPATH as SUBPATH, CopyError, MountPoint};
+use berth_images::{CopyImage, EntryCount};
+use berth_sdk::EngineClient;
+use tokio::net::unix::pipe::Receiver;
+
+use super::state::inspect_all;
+use crate::exit::{FAILED, Failure};
+use crate::progress::Progress;
+
+/// What a copy depends on, besides the files.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CopySource {
+    /// No link is followed out of it.
+    pub(super) project_dir: PathBuf,
+    /// The bind's absolute source.
+    pub(super) path: PathBuf,
+    /// The service's other mounts below the bind's target, relative to it.
+    pub(super) mount_points: BTreeMap<PathBuf, MountPoint>,
+    /// The service's `user`.
+    pub(super) user: Option<String>,
+}
+
+/// A copy that is ready for [`upload`].
+#[derive(Debug, Clone)]
+pub(super) struct PackedCopy {
+    /// The ID of its image.
+    pub(super) id: String,
+    /// How the service may notice that it is not a live bind.
+    pub(super) warnings: Vec<String>,
+    image: Arc<CopyImage>,
+}
+
+/// Reads the files, without any request.
+pub(super) fn pack(source: &CopySource) -> Result<PackedCopy, CopyError> {
+    let owner = source.user.as_deref().and_then(numeric_owner);
+    let image = CopyImage::read(
+        &source.project_dir,
+        &source.path,
+        &source.mount_points,
+        owner.unwrap_or_default(),
+    )?;
+    // The image's user would not settle it: many start as root and then change to another.
+    let private = describe(image.private()).filter(|_| owner.is_none()).map(|entries| {
+        format!(
+            "in the copy, only root may read or run {entries}: for another user, set `user` to its number, or run \
+             chmod o+rX"
+        )
+    });
+    let omitted =
+        describe(image.omitted()).map(|entries| format!("sockets, FIFOs and devices are not copied: {entries}"));
+    Ok(PackedCopy {
+        id: image.id(),
+        warnings: private.into_iter().chain(omitted).collect(),
+        image: Arc::new(image),
+    })
+}
+
+/// The IDs in `USER[:GROUP]`. `None` for a name that only the service's image can resolve.
+fn numeric_owner(text: &str) -> Option<(u32, u32)> {
+    let (user, group) = text.split_once(':').unwrap_or((text, ""));
+    let user = if user == "root" { 0 } else { user.parse().ok()? };
+    Some((user, group.parse().unwrap_or(0)))
+}
+
+fn describe(entries: &EntryCount) -> Option<String> {
+    let first = entries.first.display();
+    Some(match entries.count.checked_sub(1)? {
+        0 => first.to_string(),
+        others => format!("{first} and {others} more"),
+    })
+}
+
+/// Loads the copies that the engine or cluster lacks. It takes one round trip if there are none.
+pub(super) async fn upload(client: &EngineClient, copies: &[&PackedCopy]) -> Result<(), Failure> {
+    let mut images: BTreeMap<_, _> = copies.iter().map(|copy| (copy.id.clone(), &copy.image)).collect();
+    let present = inspect_all(client, images.keys().cloned().collect()).await?;
+    images.retain(|id, _| !present.contains_key(id));
+    let mut progress = Progress::new(false);
+    for image in images.into_values() {
+        let path = image.path().display().to_string();
+        let title = format!("Files {path}");
+        progress.show_pending(&title, "Uploading");
+        load(client, Arc::clone(image)).await.map_err(|failure| Failure {
+            code: failure.code,
+            error: failure
+                .error
+                .map(|error| error.context(format!("cannot upload {path}"))),
+        })?;
+        progress.set_state(&title, "Uploaded");
+    }
+    progress.finish();
+    Ok(())
+}
+
+async fn load(client: &EngineClient, image: Arc<CopyImage>) -> Result<(), Failure> {
+    let (reader, writer) = io::pipe()?;
+    let archive = Receiver::from_owned_fd(OwnedFd::from(reader))?;
+    let (sender, outcome) = std::sync::mpsc::sync_channel(1);
+    // The pipe closes after the send, so a local error is known before the engine complains of a short archive.
+    std::thread::spawn(move || drop(sender.send(image.write_archive(&writer))));
+    let loaded = match client.load(archive, true).await {
+        Ok(messages) => Progress::new(true).follow(messages).await.map(drop),
+        Err(error) => Err(error.into()),
+    };
+    match outcome.try_recv() {
+        Ok(Err(CopyError::Read(error))) if error.kind() == io::ErrorKind::BrokenPipe => loaded,
+        Ok(Err(error)) => Err(Failure::new(FAILED, error)),
+        Ok(Ok(())) | Err(_) => loaded,
+    }
+}

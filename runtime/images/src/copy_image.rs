@@ -1,0 +1,125 @@
+//! The image of a copied bind: one layer with a file or directory, and an ID that every checkout computes alike.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use berth_wire::labels::COMPOSE_COPY_LABEL;
+use rustix::fs::{AtFlags, Dir, OFlags, Timespec, Timestamps, UTIME_NOW, utimensat};
+use rustix::io::Errno;
+
+use crate::digest;
+use crate::gzip::GzipWriter;
+use crate::pack::portable::{CopyError, EntryCount, MountPoint, PortableTree};
+use crate::pack::{PackMode, end_archive, file_header, open_entry, pack_text_file};
+
+/// An image that is not stored anywhere yet. It keeps a listing, and reads the files again for its archive.
+#[derive(Debug)]
+pub struct CopyImage {
+    tree: PortableTree,
+    diff_id: String,
+    layer_bytes: u64,
+}
+
+impl CopyImage {
+    /// Reads `source`, to which `mount_points` are relative. `owner` gets the [private](Self::private) entries.
+    ///
+    /// # Errors
+    /// If `source` is outside `project`, exceeds a limit, cannot be read or changes meanwhile.
+    pub fn read(
+        project: &Path,
+        source: &Path,
+        mount_points: &BTreeMap<PathBuf, MountPoint>,
+        owner: (u32, u32),
+    ) -> Result<Self, CopyError> {
+        let tree = PortableTree::list(project, source, mount_points, owner)?;
+        let mut layer = digest::Writer::new(io::sink());
+        tree.write(&mut layer)?;
+        let (diff_id, layer_bytes, _) = layer.finish();
+        Ok(Self {
+            tree,
+            diff_id,
+            layer_bytes,
+        })
+    }
+
+    /// The ID that an engine gives the image.
+    #[must_use]
+    pub fn id(&self) -> String {
+        digest::sha256(self.config().as_bytes())
+    }
+
+    /// The source, relative to the project.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.tree.path
+    }
+
+    /// The entries that their owner may read or execute, but not everybody.
+    #[must_use]
+    pub fn private(&self) -> &EntryCount {
+        &self.tree.private
+    }
+
+    /// The sockets, FIFOs and devices, which the image lacks.
+    #[must_use]
+    pub fn omitted(&self) -> &EntryCount {
+        &self.tree.omitted
+    }
+
+    /// Literal text, since any other byte would replace the tasks of every service with a copy.
+    fn config(&self) -> String {
+        let platform = r#""architecture":"","os":"linux","created":"1970-01-01T00:00:00Z""#;
+        let rootfs = format!(r#"{{"type":"layers","diff_ids":["{}"]}}"#, self.diff_id);
+        format!(r#"{{{platform},"config":{{"Labels":{{"{COMPOSE_COPY_LABEL}":"true"}}}},"rootfs":{rootfs}}}"#)
+    }
+
+    /// Writes a compressed archive for `docker load`.
+    ///
+    /// # Errors
+    /// If the files have changed, or on an I/O error. The output then contains no image.
+    pub fn write_archive(&self, writer: impl Write) -> Result<(), CopyError> {
+        let mut archive = GzipWriter::new(writer)?;
+        archive.write_all(&file_header("layer.tar", self.layer_bytes))?;
+        let mut layer = digest::Writer::new(&mut archive);
+        self.tree.write(&mut layer)?;
+        if layer.finish().0 != self.diff_id {
+            return Err(CopyError::Changed(self.tree.path.clone()));
+        }
+        pack_text_file("config.json", &self.config(), &mut archive)?;
+        let manifest = r#"[{"Config":"config.json","Layers":["layer.tar"]}]"#;
+        pack_text_file("manifest.json", manifest, &mut archive)?;
+        end_archive(&mut archive)?;
+        Ok(archive.finish()?.flush()?)
+    }
+}
+
+/// Gives an unpacked copy the current time, as a checkout would. With the archive's constant time, a web server would
+/// report an edited file as not modified.
+pub(crate) fn touch_all(directory: &OwnedFd) -> io::Result<()> {
+    let now = Timespec {
+        tv_sec: 0,
+        tv_nsec: UTIME_NOW,
+    };
+    let times = Timestamps {
+        last_access: now,
+        last_modification: now,
+    };
+    for entry in Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = entry.file_name().to_bytes();
+        if name == b"." || name == b".." {
+            continue;
+        }
+        utimensat(directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+        match open_entry(directory, name, OFlags::DIRECTORY, PackMode::Layer) {
+            Err(Errno::NOTDIR | Errno::LOOP) => {}
+            opened => touch_all(&opened?)?,
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;
