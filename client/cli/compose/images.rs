@@ -17,7 +17,7 @@ use super::state::{Images, ProjectState};
 use crate::args::{
     BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, ContainerCreationArgs, GlobalFlags, PushArgs,
 };
-use crate::docker::build::{InlineInputs, build_digest, build_image};
+use crate::docker::build::{DigestForm, InlineInputs, build_digest, build_image};
 use crate::docker::containers::now_unix_seconds;
 use crate::docker::registry::{credentials_for, parse_reference};
 use crate::exit::{FAILED, Failure, Outcome};
@@ -44,7 +44,7 @@ pub(super) async fn build(
     let selected = project.with_dependencies(&args.services, true)?;
     let services = build_order(project, selected.iter().filter_map(|name| project.services.get(name)));
     let digests = if is_stack {
-        build_digests(project, &services)?
+        build_digests(project, &services, DigestForm::Portable)?
     } else {
         Digests::new()
     };
@@ -55,7 +55,7 @@ pub(super) async fn build(
 }
 
 /// `services` is in build order, since a digest includes those of the images that the build uses.
-fn build_digests(project: &Project, services: &[&Service]) -> Result<Digests, Failure> {
+fn build_digests(project: &Project, services: &[&Service], form: DigestForm) -> Result<Digests, Failure> {
     let mut digests = Digests::new();
     for service in services {
         let Some(build) = &service.build else { continue };
@@ -64,11 +64,36 @@ fn build_digests(project: &Project, services: &[&Service]) -> Result<Digests, Fa
             .values()
             .filter_map(|text| digests.get(text.strip_prefix(SERVICE_CONTEXT_PREFIX)?));
         let sources: Vec<&str> = sources.map(String::as_str).collect();
-        let digest = build_digest(&build_args(project, service, build), build.inline.clone(), &sources);
+        let digest = build_digest(
+            &build_args(project, service, build),
+            build.inline.clone(),
+            &sources,
+            form,
+        );
         let digest = digest.map_err(|error| Failure::usage(format!("service {}: {error:#}", service.name)))?;
         digests.extend(digest.map(|digest| (service.name.clone(), digest)));
     }
     Ok(digests)
+}
+
+/// The names of the services whose image exists, but was built from other inputs.
+fn outdated_builds(
+    project: &Project,
+    services: &[&Service],
+    images: &Images,
+    digests: &Digests,
+) -> Result<BTreeSet<String>, Failure> {
+    let differs = |service: &Service, digests: &Digests| {
+        let both = images.get(&service.image).zip(digests.get(&service.name));
+        both.is_some_and(|(image, wanted)| image.config.labels.get(names::BUILD_DIGEST_LABEL) != Some(wanted))
+    };
+    let mut outdated = services.to_vec();
+    outdated.retain(|service| differs(service, digests));
+    for form in DigestForm::OLDER {
+        let older = build_digests(project, &build_order(project, outdated.iter().copied()), form)?;
+        outdated.retain(|service| differs(service, &older));
+    }
+    Ok(outdated.iter().map(|service| service.name.clone()).collect())
 }
 
 /// Orders the services to build so that each comes after those whose images it uses.
@@ -267,17 +292,11 @@ impl<'a> ImageWork<'a> {
         let mut work = Self::for_containers(project, &selected, images, args)?;
         if !args.no_build {
             let mut builds = build_order(project, services());
-            work.digests = build_digests(project, &builds)?;
+            work.digests = build_digests(project, &builds, DigestForm::Portable)?;
+            let outdated = outdated_builds(project, &builds, images, &work.digests)?;
             builds.retain(|service| {
-                let Some(image) = images.get(&service.image) else {
-                    return true;
-                };
-                let (built, wanted) = (
-                    image.config.labels.get(names::BUILD_DIGEST_LABEL),
-                    work.digests.get(&service.name),
-                );
                 let is_asked_for = args.build || service.pull == PullPolicy::Build;
-                is_asked_for || (wanted.is_some() && wanted != built)
+                is_asked_for || !images.contains_key(&service.image) || outdated.contains(&service.name)
             });
             work.builds = builds;
         }

@@ -26,7 +26,7 @@ use crate::docker::proxies;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{print_line, write_stderr};
 use contexts::NamedBuildContexts;
-pub(crate) use digest::build_digest;
+pub(crate) use digest::{DigestForm, build_digest};
 
 /// Archive entry name for a Dockerfile from outside the build context.
 const EXTERNAL_DOCKERFILE_NAME: &str = ".dockerfile.berth";

@@ -8,11 +8,37 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use berth_images::{DigestWriter, digest_of};
+use berth_images::{DigestWriter, digest_of, without_group_write};
 
 use super::contexts::NamedBuildContexts;
 use super::{ContextSource, is_remote, local_build_context};
 use crate::args::BuildArgs;
+
+/// How a digest treats what differs between checkouts of the same files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DigestForm {
+    /// Ignores group write bits and a directory's inherited setgid, and takes only the commit from `.git`.
+    Portable,
+    /// Takes all files and modes as they are. Older versions label their images with it.
+    Exact,
+    /// What `Exact` would give in a checkout with umask 002.
+    GroupWritable,
+}
+
+impl DigestForm {
+    /// The other forms in which an image's label may describe the same files.
+    pub(crate) const OLDER: [Self; 2] = [Self::Exact, Self::GroupWritable];
+
+    fn mode(self, metadata: &fs::Metadata) -> u32 {
+        let mode = metadata.mode();
+        match self {
+            Self::Exact => mode,
+            Self::GroupWritable => mode | ((mode & 0o200) >> 3),
+            Self::Portable if metadata.is_dir() => without_group_write(mode) & !0o2000,
+            Self::Portable => without_group_write(mode),
+        }
+    }
+}
 
 /// Hashes the settings of a build, the files that it would send, and `other_inputs`. Secrets do not count, as in the
 /// build cache. `None` if the context is not a local directory.
@@ -20,6 +46,7 @@ pub(crate) fn build_digest(
     args: &BuildArgs,
     inline: Option<String>,
     other_inputs: &[&str],
+    form: DigestForm,
 ) -> anyhow::Result<Option<String>> {
     if args
         .context
@@ -42,7 +69,7 @@ pub(crate) fn build_digest(
     let named = NamedBuildContexts::read(&args.build_context)?;
     let mut trees = Vec::new();
     for (root, excluded) in std::iter::once((path, excluded)).chain(named.directories) {
-        trees.push(directory_digest(&root, b"", &BTreeSet::from_iter(excluded))?);
+        trees.push(directory_digest(&root, b"", &BTreeSet::from_iter(excluded), form)?);
     }
     let inputs = serde_json::json!([
         [args.tag, args.build_arg, args.label, args.add_host],
@@ -53,7 +80,12 @@ pub(crate) fn build_digest(
 }
 
 /// `prefix` is the directory's path in its context, with a final slash unless it is empty.
-fn directory_digest(directory: &Path, prefix: &[u8], excluded: &BTreeSet<Vec<u8>>) -> anyhow::Result<String> {
+fn directory_digest(
+    directory: &Path,
+    prefix: &[u8],
+    excluded: &BTreeSet<Vec<u8>>,
+    form: DigestForm,
+) -> anyhow::Result<String> {
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let mut entries = entries.with_context(|| directory.display().to_string())?;
     entries.sort_by_cached_key(fs::DirEntry::file_name);
@@ -63,11 +95,19 @@ fn directory_digest(directory: &Path, prefix: &[u8], excluded: &BTreeSet<Vec<u8>
         if excluded.contains(&relative) {
             continue;
         }
+        if form == DigestForm::Portable && entry.file_name() == ".git" {
+            // With a negated pattern, an ignored directory is excluded file by file.
+            relative.extend(b"/HEAD");
+            if let Some(commit) = checked_out_commit(&path).filter(|_| !excluded.contains(&relative)) {
+                listing.extend(format!(".git\0{commit}\n").into_bytes());
+            }
+            continue;
+        }
         let about = || path.display().to_string();
         let metadata = entry.metadata().with_context(about)?;
         let content = if metadata.is_dir() {
             relative.push(b'/');
-            directory_digest(&path, &relative, excluded)?
+            directory_digest(&path, &relative, excluded, form)?
         } else if metadata.is_symlink() {
             digest_of(fs::read_link(&path).with_context(about)?.as_os_str().as_bytes())
         } else if metadata.is_file() {
@@ -76,9 +116,25 @@ fn directory_digest(directory: &Path, prefix: &[u8], excluded: &BTreeSet<Vec<u8>
             String::new()
         };
         listing.extend(relative);
-        listing.extend(format!("\0{:o} {content}\n", metadata.mode()).into_bytes());
+        listing.extend(format!("\0{:o} {content}\n", form.mode(&metadata)).into_bytes());
     }
     Ok(digest_of(&listing))
+}
+
+/// A build may embed the commit. The rest of a repository has the times and paths of its clone.
+fn checked_out_commit(repository: &Path) -> Option<String> {
+    let read = |name: &str| Some(fs::read_to_string(repository.join(name)).ok()?.trim_end().to_owned());
+    let head = read("HEAD")?;
+    let Some(branch) = head.strip_prefix("ref: ") else {
+        return Some(head);
+    };
+    read(branch).or_else(|| {
+        let packed = read("packed-refs")?;
+        let commit = packed
+            .lines()
+            .find_map(|line| line.strip_suffix(branch)?.strip_suffix(' '));
+        commit.map(str::to_owned)
+    })
 }
 
 fn file_digest(path: &Path) -> io::Result<String> {
@@ -99,7 +155,53 @@ mod tests {
         fs::create_dir(&source).unwrap();
         fs::write(source.join("main"), "1").unwrap();
         change(&source).unwrap();
-        directory_digest(root.path(), b"", &BTreeSet::from([b"src/ignored".to_vec()])).unwrap()
+        directory_digest(
+            root.path(),
+            b"",
+            &BTreeSet::from([b"src/ignored".to_vec()]),
+            DigestForm::Portable,
+        )
+        .unwrap()
+    }
+
+    fn digest_of_checkout(script: &str, form: DigestForm) -> String {
+        let root = tempfile::tempdir().unwrap();
+        let script = format!("umask 022; mkdir src; echo 1 > src/main; ln -s main src/link; {script}");
+        let mut shell = std::process::Command::new("sh");
+        assert!(
+            shell
+                .args(["-ec", &script])
+                .current_dir(&root)
+                .status()
+                .unwrap()
+                .success()
+        );
+        directory_digest(root.path(), b"", &BTreeSet::new(), form).unwrap()
+    }
+
+    #[test]
+    fn group_write_bits_do_not_count_and_older_labels_still_match() {
+        let portable = digest_of_checkout("", DigestForm::Portable);
+        assert_eq!(
+            digest_of_checkout("chmod -R g+w .; chmod g+s src", DigestForm::Portable),
+            portable
+        );
+        assert_eq!(digest_of_checkout("", DigestForm::Exact), portable);
+        let older = digest_of_checkout("chmod -R g+w .", DigestForm::Exact);
+        assert_ne!(older, portable);
+        assert_eq!(digest_of_checkout("", DigestForm::GroupWritable), older);
+    }
+
+    #[test]
+    fn only_the_commit_of_a_repository_counts() {
+        let digest = |script: &str| {
+            let init = "mkdir -p .git/refs; cd .git; pwd > index; echo ref: refs/main > HEAD";
+            digest_of_checkout(&format!("{init}; {script}"), DigestForm::Portable)
+        };
+        let original = digest("echo abc > refs/main");
+        assert_eq!(digest("echo abc refs/main > packed-refs"), original);
+        assert_eq!(digest("echo abc > HEAD"), original);
+        assert_ne!(digest("echo def > refs/main"), original);
     }
 
     #[test]
