@@ -3,6 +3,8 @@
 
 #[doc(hidden)]
 pub mod access;
+#[doc(hidden)]
+pub mod binds;
 pub mod clock;
 pub mod cluster;
 pub mod docker;

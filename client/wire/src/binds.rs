@@ -1,0 +1,156 @@
+//! What hosts have at the sources of a Compose project's bind mounts, and what a cluster remembers of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// What is at a path.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PathKind {
+    /// Nothing.
+    #[default]
+    Missing,
+    /// A directory with nothing but directories and placeholders, such as `.gitkeep`.
+    EmptyDirectory,
+    /// Any other directory.
+    Directory,
+    /// A file of no bytes.
+    EmptyFile,
+    /// Any other regular file.
+    File,
+    /// A socket, FIFO or device.
+    #[serde(other)]
+    Special,
+}
+
+/// What one machine has at a path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PathState {
+    /// What is there, after following links.
+    pub kind: PathKind,
+    /// Equal for two processes only if they see the same file or directory. Empty if there is none.
+    pub identity: String,
+    /// Of names, permissions and content. Empty if it was not requested, or the content is too large or unreadable.
+    pub digest: String,
+    /// Whether it is on a network file system, where other hosts may have the same files.
+    pub is_remote: bool,
+    /// Whether it is a binary or private file, as databases and key stores are.
+    pub resembles_data: bool,
+}
+
+/// The request of `/berth/paths`. A path with an identity gets a digest, unless it has that identity.
+pub type PathQueries = BTreeMap<String, Option<String>>;
+/// The response of `/berth/paths`, by path.
+pub type PathStates = BTreeMap<String, PathState>;
+
+/// The request of `/berth/surveys`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SurveyRequest {
+    /// What to ask each host.
+    pub paths: PathQueries,
+    /// Those of services, and those of containers with their prefix `constraint:`.
+    pub constraints: BTreeSet<String>,
+}
+
+/// An item of the response of `/berth/surveys`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SurveyedHost {
+    /// Its ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// The IDs that it had before it last joined.
+    pub former_ids: Vec<String>,
+    /// Whether it is up, and neither paused nor drained.
+    pub is_available: bool,
+    /// The constraints of the request that exclude it.
+    pub unmet: BTreeSet<String>,
+    /// Empty if it does not respond, or its version is too old.
+    pub paths: PathStates,
+}
+
+/// How a service gets the source of a bind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BindUse {
+    /// As a host path whose files the project may have written.
+    #[default]
+    Written,
+    /// As a read-only host path.
+    Read,
+    /// As an image mount.
+    Copied,
+}
+
+/// One bind of one service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecordedBind {
+    /// The Compose service, which may be gone.
+    pub service: String,
+    /// The path in the container.
+    pub target: String,
+    /// The source relative to the project directory, which is the same in each checkout: `.`, `./data` or `../data`.
+    /// Empty if the bind is known only from a spec or container.
+    pub name: String,
+    /// The project directory from which `source` was first deployed.
+    pub directory: String,
+    /// The host path, or the ID of the copy.
+    pub source: String,
+    /// How the service gets it.
+    pub usage: BindUse,
+    /// The names of the hosts on which it was last used, by ID.
+    pub hosts: BTreeMap<String, String>,
+    /// Whether it began as an empty file, so that a service has written all that it holds.
+    pub began_empty: bool,
+}
+
+/// What a cluster remembers of a project's binds, also after `down`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BindRecord {
+    /// Whether `--copy-binds` is in effect.
+    pub copies_binds: bool,
+    /// Oldest first, with at most one for each service and target.
+    pub binds: Vec<RecordedBind>,
+}
+
+impl BindRecord {
+    /// The bind of a service at a target.
+    #[must_use]
+    pub fn find(&self, service: &str, target: &str) -> Option<&RecordedBind> {
+        let mut binds = self.binds.iter();
+        binds.find(|bind| bind.service == service && bind.target == target)
+    }
+
+    /// Adds or replaces a bind.
+    pub fn set(&mut self, new: RecordedBind) {
+        let mut binds = self.binds.iter_mut();
+        match binds.find(|old| old.service == new.service && old.target == new.target) {
+            Some(old) => *old = new,
+            None => self.binds.push(new),
+        }
+    }
+
+    /// Corrects the record by a mount of a spec or container, keeping what that cannot show.
+    pub fn observe(&mut self, mut seen: RecordedBind) {
+        let is_copy = seen.usage == BindUse::Copied;
+        let known = self.find(&seen.service, &seen.target);
+        if let Some(known) = known.filter(|one| one.source == seen.source || is_copy && one.usage == seen.usage) {
+            if seen.hosts.is_empty() {
+                seen.hosts.clone_from(&known.hosts);
+            }
+            seen.name.clone_from(&known.name);
+            seen.directory.clone_from(&known.directory);
+            (seen.usage, seen.began_empty) = (seen.usage.min(known.usage), known.began_empty);
+        }
+        if is_copy {
+            seen.hosts.clear();
+        }
+        self.set(seen);
+    }
+}
