@@ -5,6 +5,8 @@
 pub mod access;
 #[doc(hidden)]
 pub mod binds;
+#[doc(hidden)]
+pub mod causes;
 pub mod clock;
 pub mod cluster;
 pub mod docker;

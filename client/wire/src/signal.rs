@@ -70,6 +70,12 @@ pub fn number(text: &str) -> Option<u8> {
         .map(|(_, number)| *number)
 }
 
+/// The name of a signal without `SIG`; `None` for a real-time signal.
+pub(crate) fn name(number: i64) -> Option<&'static str> {
+    let found = SIGNALS.iter().find(|(_, known)| i64::from(*known) == number);
+    found.map(|(name, _)| *name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::number;
