@@ -10,6 +10,8 @@ mod endpoints;
 mod error;
 mod etcd;
 mod local;
+#[doc(hidden)]
+pub mod log_merge;
 mod pool;
 mod streams;
 mod tls;
