@@ -28,3 +28,36 @@ pub fn holds_files(path: &str) -> bool {
             .iter()
             .any(|system| path.starts_with(system) || Path::new(system).starts_with(path))
 }
+
+/// The directories that have the same layout in Docker's data directory and in an engine's.
+const COMPATIBLE_DIRECTORIES: [&str; 2] = ["volumes", "containers"];
+
+/// The part of a path below Docker's data directory; empty for that directory itself.
+#[must_use]
+pub fn docker_data_subpath(path: &Path) -> Option<&Path> {
+    path.strip_prefix("/var/lib/docker").ok()
+}
+
+/// Whether an engine mounts its own data for this bind, unless the host has files there. The whole directory must be
+/// read-only, or a nested dockerd would take it over.
+#[must_use]
+pub fn shows_engine_data(source: &Path, is_read_only: bool) -> bool {
+    docker_data_subpath(source).is_some_and(|rest| {
+        is_read_only && rest == Path::new("") || COMPATIBLE_DIRECTORIES.iter().any(|name| rest == Path::new(name))
+    })
+}
+
+/// The error for a missing bind source in Docker's data directory; `None` for any other path.
+#[must_use]
+pub fn docker_data_error(source: &Path, data_dir: &Path) -> Option<String> {
+    let rest = docker_data_subpath(source)?;
+    let advice = if COMPATIBLE_DIRECTORIES.iter().any(|name| rest.starts_with(name)) {
+        format!("use {}", data_dir.join(rest).display())
+    } else {
+        format!("use {} read-only, or a volume for data of your own", data_dir.display())
+    };
+    Some(format!(
+        "bind source {} is Docker's and would be empty: {advice}",
+        source.display()
+    ))
+}
