@@ -14,7 +14,7 @@ use berth_scheduler::network::ambiguous_names;
 use berth_scheduler::report::leftovers::{bind_warning, volume_warnings};
 use berth_scheduler::report::{docker, plan_deploy, unconfirmed_stops, without_services};
 use berth_scheduler::services::commands::{self, Deploy};
-use berth_scheduler::services::parse::{ParsedSpec, parse_spec};
+use berth_scheduler::services::parse::{ParsedSpec, parse_spec, preference_warnings};
 use berth_scheduler::services::writers::writer_warnings;
 use berth_scheduler::services::{ServiceError, guard, swarm_id};
 use berth_wire::transaction::Transaction;
@@ -255,6 +255,7 @@ async fn deploy_spec(
     Ok([
         images.warnings,
         ignored_log_options(&request.spec),
+        preference_warnings(&dry_run.parsed.spec),
         binds,
         ports,
         volume_warnings(&before, &view, id),

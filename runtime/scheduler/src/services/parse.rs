@@ -28,6 +28,7 @@ use self::field::{check_limit, invalid_value};
 use self::json::{remove, text};
 pub(crate) use self::mode::mode_name;
 pub(crate) use self::options::Options;
+pub use self::settings::preference_warnings;
 pub(crate) use self::settings::{DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, DRAIN_LABEL};
 use super::template::Context;
 use super::{Port, ServiceError, Settings, TaskSpec, error};

@@ -100,19 +100,27 @@ fn update_policy(config: &UpdateConfig) -> UpdatePolicy {
 fn parse_preferences(list: &[Preference]) -> Result<Vec<String>, ServiceError> {
     check_limit("placement preferences", list.len(), MAX_PREFERENCES)?;
     let descriptors = list.iter().map(|one| one.spread.descriptor.as_str());
-    descriptors
-        .filter(|one| !one.is_empty())
-        .map(parse_spread_label)
-        .collect()
+    Ok(descriptors.filter_map(parse_spread_label).collect())
 }
 
-fn parse_spread_label(descriptor: &str) -> Result<String, ServiceError> {
-    let label = ["node.labels.", "engine.labels."].into_iter().find_map(|prefix| {
+/// Swarm accepts any descriptor, and skips those that name no label.
+fn parse_spread_label(descriptor: &str) -> Option<String> {
+    ["node.labels.", "engine.labels."].into_iter().find_map(|prefix| {
         let (start, name) = descriptor.split_at_checked(prefix.len())?;
         (start.eq_ignore_ascii_case(prefix) && !name.is_empty()).then(|| name.to_owned())
-    });
-    let expected = "expected node.labels.NAME or engine.labels.NAME";
-    label.ok_or_else(|| invalid_value("TaskTemplate.Placement.Preferences", descriptor, expected))
+    })
+}
+
+/// Warns about each placement preference without effect. Replicas spread over the hosts in any case.
+#[must_use]
+pub fn preference_warnings(spec: &ServiceSpec) -> Vec<String> {
+    let is_default = |one: &str| matches!(one.to_ascii_lowercase().as_str(), "" | "node.id" | "node.hostname");
+    let preferences = spec.task_template.placement.preferences.iter();
+    preferences
+        .map(|one| one.spread.descriptor.as_str())
+        .filter(|one| !is_default(one) && parse_spread_label(one).is_none())
+        .map(|one| format!("the preference spread={one} has no effect, as in Swarm: use node.labels.NAME"))
+        .collect()
 }
 
 fn parse_deadline(labels: &Labels) -> Result<u64, ServiceError> {
