@@ -68,7 +68,7 @@ pub(crate) struct AgentState {
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) engines: Arc<Engines>,
-    engine_slot: EngineSlot,
+    pub(crate) engine_slot: EngineSlot,
     mover: volumes::MoverState,
     pub(crate) records: ContainerRecords,
     pub(crate) tasks: Tasks,

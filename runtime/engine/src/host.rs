@@ -9,6 +9,7 @@ pub(crate) mod chunk_reader;
 pub(crate) mod claims;
 pub(crate) mod directories;
 pub(crate) mod dns;
+pub(crate) mod docker_data;
 pub(crate) mod download;
 pub(crate) mod keys_sockets;
 pub(crate) mod locks;

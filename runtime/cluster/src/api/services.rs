@@ -1,5 +1,6 @@
 //! API handlers for Docker's services and tasks.
 
+mod docker_data;
 mod image;
 
 use std::collections::BTreeMap;
@@ -289,9 +290,12 @@ impl DeployRequest {
     async fn read(joined: &JoinedHost, body: &Bytes) -> Result<Self, ClusterError> {
         let (spec, revision_id) = (parse::<Value>(body)?, new_id()?);
         let builtin_networks = builtin_networks(joined).await?;
-        if parse_spec(&joined.store.snapshot(), &spec, &builtin_networks).is_err_and(|error| error.status == 404) {
+        let parsed = parse_spec(&joined.store.snapshot(), &spec, &builtin_networks);
+        match parsed {
+            Ok(parsed) => docker_data::check_binds(joined, &parsed).await?,
             // Another host may just have created the overlay.
-            joined.network.refresh().await;
+            Err(error) if error.status == 404 => joined.network.refresh().await,
+            Err(_) => {}
         }
         Ok(Self {
             spec,

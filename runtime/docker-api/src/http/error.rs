@@ -78,6 +78,7 @@ fn engine_error_status(failure: &EngineFailure) -> StatusCode {
         | EngineFailure::BadName(_)
         | EngineFailure::NoSuchReferencedContainer(_)
         | EngineFailure::NoBindSource(_)
+        | EngineFailure::DockerData(_)
         | EngineFailure::NotADirectory
         | EngineFailure::SameName
         | EngineFailure::InvalidRequest(_)

@@ -219,6 +219,8 @@ pub enum Failure {
     #[error("invalid mount config for type \"bind\": bind source path does not exist: {0}")]
     NoBindSource(String),
     #[error("{0}")]
+    DockerData(String),
+    #[error("{0}")]
     ReadOnly(&'static str),
     #[error("extraction point is not a directory")]
     NotADirectory,

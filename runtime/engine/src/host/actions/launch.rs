@@ -34,7 +34,7 @@ impl Actions {
         self.shared.runtime.spawn_blocking(move || {
             let shared = &actions.shared;
             let rootfs_lock = shared.runtime.block_on(shared.views.lock_exclusive(&container.id));
-            let (result, recorded) = match actions.launch_blocking(&container) {
+            let (result, recorded) = match actions.launch_blocking(&actions.redirect_binds(&container)) {
                 Ok((launched, recorded)) => (Ok(launched), Some(recorded)),
                 Err(failure) => (Err(failure), None),
             };

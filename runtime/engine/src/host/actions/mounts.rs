@@ -1,6 +1,7 @@
 //! Prepares a container's mounts before it starts: creates missing directories, populates volumes and checks
 //! mount propagation.
 
+use std::borrow::Cow;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use berth_plan::{MountSource, Propagation, UserMount};
 
 use super::Actions;
 use super::launch::failure_from_host_error;
+use crate::host::docker_data;
 use crate::host::volumes::RemovedVolume;
 use crate::model::container::Container;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
@@ -96,6 +98,30 @@ impl Actions {
             }
         }
         Ok(())
+    }
+
+    /// The container with the bind sources of this start. Its record keeps the sources that the user wrote.
+    pub(super) fn redirect_binds<'a>(&self, container: &'a Container) -> Cow<'a, Container> {
+        let mut redirected = Cow::Borrowed(container);
+        for (index, mount) in container.spec.mounts.iter().enumerate() {
+            let MountSource::Host { path: source, .. } = &mount.source else {
+                continue;
+            };
+            let data = docker_data::own_directory(source, mount.flags.read_only, &self.shared.facts.data_dir);
+            let is_data = data.is_some();
+            let Some(replacement) = data else { continue };
+            let mount = &mut redirected.to_mut().spec.mounts[index];
+            if let MountSource::Host { path, propagation, .. } = &mut mount.source {
+                *path = replacement;
+                // Private copies of the engine's mounts would keep them busy.
+                if is_data && *propagation == Propagation::Private {
+                    *propagation = Propagation::Slave;
+                }
+            }
+            // Other containers would lose access to their files.
+            mount.relabel = mount.relabel.filter(|_| !is_data);
+        }
+        redirected
     }
 
     /// Deletes the files of a removed volume in the background.

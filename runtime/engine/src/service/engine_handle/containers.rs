@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_exec::{AttachStreams, ExecError, Usage};
 use berth_wire::docker::{CreateRequest, HostConfig};
+use berth_wire::host_paths::{docker_data_error, shows_engine_data};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
@@ -78,7 +80,7 @@ impl Containers<'_> {
         name: Option<String>,
         request: CreateRequest,
     ) -> Result<CreatedContainer, Failure> {
-        check_bind_sources(&request).await?;
+        check_bind_sources(&request, self.0.data_dir()).await?;
         self.0.networks().refresh_for(&request).await;
         // A link may name a service on another host, so wait for the service list to load.
         if has_links(&request) {
@@ -359,19 +361,31 @@ fn has_links(request: &CreateRequest) -> bool {
     request.host_config.links.iter().flatten().chain(named).next().is_some()
 }
 
-/// Checks that `--mount` bind sources exist; `-v` sources are created on demand.
-async fn check_bind_sources(request: &CreateRequest) -> Result<(), Failure> {
-    let mounts = request.host_config.mounts.iter().flatten();
-    let sources = mounts.filter(|mount| {
+/// Checks that `--mount` bind sources exist; `-v` sources are created on demand, except in Docker's data directory.
+async fn check_bind_sources(request: &CreateRequest, data_dir: &Path) -> Result<(), Failure> {
+    let (host, mut sources) = (&request.host_config, Vec::new());
+    for mount in host.mounts.iter().flatten().filter(|mount| mount.kind == "bind") {
         let creates = mount
             .bind_options
             .as_ref()
             .is_some_and(|options| options.create_mountpoint);
-        mount.kind == "bind" && mount.source.starts_with('/') && !creates
-    });
-    for mount in sources {
-        if !tokio::fs::try_exists(&mount.source).await.unwrap_or(false) {
-            return Err(Failure::NoBindSource(mount.source.clone()));
+        sources.push((Path::new(&mount.source), mount.read_only, creates));
+    }
+    for (source, rest) in host.binds.iter().flatten().filter_map(|bind| bind.split_once(':')) {
+        sources.push((
+            Path::new(source),
+            rest.split([':', ',']).any(|option| option == "ro"),
+            true,
+        ));
+    }
+    sources.retain(|(source, is_read_only, _)| source.is_absolute() && !shows_engine_data(source, *is_read_only));
+    for (source, _, creates) in sources {
+        let advice = docker_data_error(source, data_dir);
+        if (advice.is_some() || !creates) && !tokio::fs::try_exists(source).await.unwrap_or(false) {
+            return Err(advice.map_or_else(
+                || Failure::NoBindSource(source.display().to_string()),
+                Failure::DockerData,
+            ));
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use berth_plan::{MountSource, ResolveContext};
 use berth_wire::docker::CreateRequest;
-use berth_wire::host_paths::holds_files;
+use berth_wire::host_paths::{holds_files, shows_engine_data};
 
 use super::Containers;
 use crate::host::random::new_id;
@@ -23,6 +23,7 @@ impl Containers<'_> {
             for mount in &spec.mounts {
                 if let MountSource::Host { path, make, .. } = &mount.source
                     && (!*make || holds_files(&path.to_string_lossy()))
+                    && !shows_engine_data(path, mount.flags.read_only)
                     && !path.exists()
                 {
                     return Err(Failure::NoBindSource(path.display().to_string()));
