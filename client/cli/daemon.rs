@@ -17,6 +17,7 @@ mod local_engine;
 pub(crate) mod log;
 mod mounted_sockets;
 pub(crate) mod process_store;
+mod project_sockets;
 pub(crate) mod proxy;
 pub(crate) mod serve;
 mod store_directories;

@@ -3,6 +3,7 @@
 mod commands;
 mod kinds;
 mod shop;
+mod sockets;
 pub(crate) mod upgrade;
 
 use berth_harness::{CommandOutput, Project};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config;
 use crate::daemon::local_engine::InProcessEngine;
 use crate::daemon::process_store::InProcessStore;
+use crate::daemon::project_sockets::ProjectSockets;
 use crate::docker::system::VERSION;
 use berth_discovery::announce::{hostname, services_directory};
 
@@ -36,6 +38,7 @@ const DEFAULT_CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::
 pub(crate) struct HostStore {
     process_store: Arc<InProcessStore>,
     cluster: Arc<Cluster>,
+    pub(crate) project_sockets: Arc<ProjectSockets>,
     /// A client with unrestricted access, which bypasses the client port on members and gateways alike.
     pub(crate) client: EtcdClient,
 }
@@ -90,6 +93,7 @@ impl HostStore {
         }
         Ok(Self {
             process_store,
+            project_sockets: Arc::new(ProjectSockets::new(Arc::clone(&cluster), api)),
             cluster,
             client,
         })
@@ -121,7 +125,10 @@ impl HostStore {
     /// The engine hook that delays starting containers which may have been rescheduled to another host while
     /// the engine was down.
     pub(crate) fn container_start_gate(&self) -> Arc<dyn ClusterStartControl> {
-        Arc::new(ClusterStartGate(Arc::clone(&self.cluster)))
+        Arc::new(ClusterStartGate(
+            Arc::clone(&self.cluster),
+            Arc::clone(&self.project_sockets),
+        ))
     }
 
     /// The engine's access to overlays and their addresses.
@@ -149,6 +156,7 @@ impl HostStore {
     }
 
     pub(crate) async fn stop(&self) {
+        self.project_sockets.close().await;
         self.cluster.stop();
         self.process_store.stop().await;
     }
@@ -184,7 +192,7 @@ async fn cluster_settings(
     })
 }
 
-fn reject_store_directory(args: &ServeArgs, store_dir: &std::path::Path) -> anyhow::Result<()> {
+fn reject_store_directory(args: &ServeArgs, store_dir: &Path) -> anyhow::Result<()> {
     if args.data_dir.join("member").exists() && !store_dir.exists() {
         let data_dir = args.data_dir.display();
         bail!(
@@ -227,7 +235,7 @@ impl HostInfoHandler for ClusterWebUiPages {
 }
 
 #[derive(Debug)]
-struct ClusterStartGate(Arc<Cluster>);
+struct ClusterStartGate(Arc<Cluster>, Arc<ProjectSockets>);
 
 impl ClusterStartControl for ClusterStartGate {
     fn defer_start(&self, id: &str) -> Option<StartDecision> {
@@ -260,6 +268,10 @@ impl ClusterStartControl for ClusterStartGate {
 
     fn volume_veto(&self, name: &str, is_explicit: bool) -> Option<String> {
         self.0.volume_veto(name, is_explicit)
+    }
+
+    fn project_socket(&self, id: &str, labels: &BTreeMap<String, String>, source: &Path) -> Option<PathBuf> {
+        tokio::runtime::Handle::current().block_on(self.1.open(id, labels, source))
     }
 
     fn is_task(&self, id: &str) -> bool {

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::MountPoint;
@@ -14,9 +15,11 @@ use rustix::mount::{
     MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_remount, move_mount, open_tree, unmount,
 };
 
+use crate::daemon::project_sockets::ProjectSockets;
+
 /// Refreshes running containers' bind mounts of the local and cluster-wide Docker API sockets, which are
 /// stale after an engine restart.
-pub(crate) async fn remount(socket: PathBuf) {
+pub(crate) async fn remount(socket: PathBuf, projects: Option<Arc<ProjectSockets>>) {
     let sockets =
         [socket.clone(), socket.with_file_name(berth_wire::cluster::SOCKET)].map(|path| path.canonicalize().ok());
     let is_socket = |mount: &&MountPoint| {
@@ -29,7 +32,11 @@ pub(crate) async fn remount(socket: PathBuf) {
             let Ok(inspected) = engine.inspect(&container.id).await else {
                 continue;
             };
-            let (id, mount) = (container.id.clone(), mount.clone());
+            let (id, mut mount) = (container.id.clone(), mount.clone());
+            if let Some(projects) = &projects {
+                let own = projects.open(&id, &container.labels, Path::new(&mount.source)).await;
+                mount.source = own.map_or(mount.source, |path| path.to_string_lossy().into_owned());
+            }
             // Use a throwaway thread, because it enters the container's mount namespace and stays there.
             std::thread::spawn(move || {
                 if let Err(error) = replace_socket_mount(inspected.state.pid, &mount) {

@@ -328,7 +328,8 @@ async fn start_engine(
         let addresses: Vec<String> = daemon.tcp_addrs().iter().map(ToString::to_string).collect();
         tracing::info!(tcp = %addresses.join(","), "engine listens, for clients with certificates");
     }
-    tokio::spawn(super::mounted_sockets::remount(socket.clone()));
+    let projects = host.map(|host| Arc::clone(&host.project_sockets));
+    tokio::spawn(super::mounted_sockets::remount(socket.clone(), projects));
     tracing::info!(socket = %socket.display(), data = %data_dir.display(), "engine ready");
     Ok(RunningEngine {
         daemon,

@@ -66,6 +66,7 @@ mod maintenance;
 mod member;
 mod network;
 mod ownership;
+mod project_socket;
 mod renewal;
 mod silence;
 

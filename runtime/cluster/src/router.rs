@@ -33,6 +33,7 @@ use crate::transport::engines::Engines;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::BufferedResponse;
 use crate::transport::tls::CONNECT_TIMEOUT;
+use project::Caller;
 use request_head::RequestHead;
 
 mod age_filters;
@@ -51,6 +52,8 @@ mod networks;
 mod older_hosts;
 mod overlays;
 mod pins;
+pub(crate) mod project;
+mod project_events;
 mod request;
 mod request_head;
 mod short_ids;
@@ -84,6 +87,8 @@ pub(crate) struct Router {
     requested_volumes: Mutex<HashSet<String>>,
     /// When each lost host last failed to respond to a volume lookup.
     unresponsive_hosts: Mutex<HashMap<String, tokio::time::Instant>>,
+    /// The hosts that the last list at a project socket had to leave out, although they hold their lease.
+    silent_hosts: Mutex<HashSet<String>>,
 }
 
 /// Where to route a request.
@@ -113,6 +118,7 @@ impl Router {
             execs: Mutex::default(),
             requested_volumes: Mutex::default(),
             unresponsive_hosts: Mutex::default(),
+            silent_hosts: Mutex::default(),
         }
     }
 
@@ -126,7 +132,7 @@ impl Router {
                     self.engines.pool.client_connected.notify_one();
                     let router = Arc::clone(&self);
                     clients.spawn(async move {
-                        if let Err(error) = router.serve_connection(client).await {
+                        if let Err(error) = router.serve_connection(client, None).await {
                             tracing::debug!(%error, "cluster socket client disconnected");
                         }
                     });
@@ -139,7 +145,12 @@ impl Router {
         }
     }
 
-    async fn serve_connection(self: &Arc<Self>, mut client: UnixStream) -> io::Result<()> {
+    /// Serves a client of the cluster socket, or of the project socket of `caller`.
+    pub(crate) async fn serve_connection(
+        self: &Arc<Self>,
+        mut client: UnixStream,
+        caller: Option<&Caller>,
+    ) -> io::Result<()> {
         let mut pipelined = BytesMut::new();
         while let Ok(head) = timeout(IDLE_TIMEOUT, RequestHead::read(&mut client, pipelined)).await {
             if head
@@ -160,11 +171,29 @@ impl Router {
                 break;
             }
             pipelined = head.prepare_keep_alive(&mut client).await?;
-            if !self.serve_request(head, &mut client).await? {
+            let is_reusable = match caller {
+                Some(caller) => self.serve_project_request(&head, &mut client, caller).await?,
+                None => self.serve_request(head, &mut client).await?,
+            };
+            if !is_reusable {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Serves one request at a project socket. Returns whether the connection can be reused.
+    async fn serve_project_request(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        client: &mut UnixStream,
+        caller: &Caller,
+    ) -> io::Result<bool> {
+        if project_events::asks_for_container_events(head) {
+            return self.stream_events(head, client, Some(caller)).await.map(|()| false);
+        }
+        let route = self.route_in_project(head, caller).await;
+        self.dispatch(head, client, route).await
     }
 
     /// Serves one request. Returns whether the connection can be reused.
@@ -190,7 +219,7 @@ impl Router {
                 .identity
                 .require_not_cloned()
                 .map(|()| Route::Respond(StatusCode::OK, json!(null))),
-            ("GET", ["events"]) => return self.stream_events(&head, client).await.map(|()| false),
+            ("GET", ["events"]) => return self.stream_events(&head, client, None).await.map(|()| false),
             ("POST", ["containers", "create"]) => {
                 let body = head.read_body(client).await?;
                 self.create(&head, &body).await

@@ -19,6 +19,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::project::Caller;
+use super::project_events::remote_request;
 use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::error::ClusterError;
@@ -31,7 +33,12 @@ const MAX_EVENT_BYTES: usize = 1 << 20;
 
 impl Router {
     /// Streams events until all hosts' streams end, which happens only if the client passed `until`.
-    pub(super) async fn stream_events(self: &Arc<Self>, head: &RequestHead, client: &mut UnixStream) -> io::Result<()> {
+    pub(super) async fn stream_events(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        client: &mut UnixStream,
+        caller: Option<&Caller>,
+    ) -> io::Result<()> {
         let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         // Dropping this `JoinSet` closes the event streams from all hosts.
         let mut streams = JoinSet::new();
@@ -61,7 +68,11 @@ impl Router {
                     .map(drop);
             }
         }
-        streams.spawn(Arc::clone(self).follow_all_host_events(head.clone(), sender));
+        if let Some(caller) = caller.filter(|_| remaining_stream_time(head) == Duration::MAX) {
+            streams.spawn(Arc::clone(self).report_list_changes(head.clone(), caller.clone(), sender.clone()));
+        }
+        let remote = caller.map_or_else(|| head.clone(), |caller| remote_request(head, caller));
+        streams.spawn(Arc::clone(self).follow_all_host_events(head.clone(), remote, sender));
         let begin =
             self.response_headers(http::StatusCode::OK) + "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
         client.write_all(begin.as_bytes()).await?;
@@ -81,8 +92,13 @@ impl Router {
         }
     }
 
-    /// Streams events from every host, including those that join later.
-    async fn follow_all_host_events(self: Arc<Self>, head: RequestHead, events: mpsc::Sender<String>) {
+    /// Streams events from every host, including those that join later. Other hosts get the request `remote`.
+    async fn follow_all_host_events(
+        self: Arc<Self>,
+        head: RequestHead,
+        remote: RequestHead,
+        events: mpsc::Sender<String>,
+    ) {
         let (mut views, mut streams) = (self.store.view.clone(), JoinSet::new());
         let (mut followed, mut positions) = (BTreeSet::new(), BTreeMap::new());
         let start = UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -96,10 +112,11 @@ impl Router {
                         .entry(host.name.clone())
                         .or_insert_with(|| Arc::new(ResumePoint::at(start))),
                 );
+                let head = if host.id == self.identity.id { &head } else { &remote };
                 let target = if is_first {
                     head.target.clone()
                 } else {
-                    since.resume_request_target(&head)
+                    since.resume_request_target(head)
                 };
                 let router = Arc::clone(&self);
                 streams.spawn(router.follow_host_events(host, head.clone(), (target, since), events.clone()));

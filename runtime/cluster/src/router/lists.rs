@@ -26,7 +26,7 @@ use crate::transport::http::{BufferedResponse, from_value};
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Parses the request's filters. Invalid ones are left for the engine to reject.
-fn parse_filters(head: &RequestHead) -> BTreeMap<String, Vec<String>> {
+pub(super) fn parse_filters(head: &RequestHead) -> BTreeMap<String, Vec<String>> {
     head.parameter("filters")
         .and_then(|text| parse(&text))
         .unwrap_or_default()
@@ -133,7 +133,7 @@ fn parse_list_entries<T: DeserializeOwned>(response: &BufferedResponse) -> Vec<T
 
 /// Whether the copy of container `id` on `host` is obsolete, because it was evicted or the container now runs
 /// on another host.
-fn is_evicted_or_moved(view: &View, host: &str, id: &str) -> bool {
+pub(super) fn is_evicted_or_moved(view: &View, host: &str, id: &str) -> bool {
     match view.containers.get(id) {
         Some(container) => container.active_host().is_some_and(|active| active != host),
         None => view.eviction(host, id).is_some(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -38,6 +39,12 @@ pub trait ClusterStartControl: Debug + Send + Sync {
 
     /// Why a missing volume must not be created. `is_explicit` is for `volume create`.
     fn volume_veto(&self, _name: &str, _is_explicit: bool) -> Option<String> {
+        None
+    }
+
+    /// The socket to mount in place of a bind's `source`, if that is the engine's and the container must see its
+    /// project on all hosts. Blocks.
+    fn project_socket(&self, _id: &str, _labels: &BTreeMap<String, String>, _source: &Path) -> Option<PathBuf> {
         None
     }
 

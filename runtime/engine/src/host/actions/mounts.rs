@@ -109,7 +109,15 @@ impl Actions {
             };
             let data = docker_data::own_directory(source, mount.flags.read_only, &self.shared.facts.data_dir);
             let is_data = data.is_some();
-            let Some(replacement) = data else { continue };
+            let socket = || {
+                self.shared
+                    .gate
+                    .as_ref()?
+                    .project_socket(&container.id, &container.config.labels, source)
+            };
+            let Some(replacement) = data.or_else(socket) else {
+                continue;
+            };
             let mount = &mut redirected.to_mut().spec.mounts[index];
             if let MountSource::Host { path, propagation, .. } = &mut mount.source {
                 *path = replacement;

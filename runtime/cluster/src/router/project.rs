@@ -1,0 +1,194 @@
+//! The project socket: this host's engine, and read access to one project's containers on the other hosts. A proxy
+//! that mounts `docker.sock` finds its backends there, wherever they run.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use berth_scheduler::State;
+use berth_wire::cluster::HostDocument;
+use berth_wire::docker::{ContainerInspect, ContainerSummary, EndpointSettings};
+use berth_wire::labels::COMPOSE_PROJECT_LABEL;
+use http::StatusCode;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::lists::{is_evicted_or_moved, parse_filters};
+use super::merge::{self, HostContainers};
+use super::request_head::RequestHead;
+use super::{CONNECT_TIMEOUT, LOCAL_TIMEOUT, RESPONSE_TIMEOUT, Route, Router};
+use crate::error::ClusterError;
+use crate::transport::http::BufferedResponse;
+
+/// How long a read waits for a host that holds its lease, so that a daemon's restart takes no backend from a proxy.
+/// After that the host counts as silent.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between the attempts of such a read.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The container behind a project socket.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    pub(crate) container: String,
+    pub(crate) project: String,
+}
+
+impl Caller {
+    pub(super) fn shares_project(&self, labels: &BTreeMap<String, String>) -> bool {
+        labels.get(COMPOSE_PROJECT_LABEL) == Some(&self.project)
+    }
+
+    /// The filters of a request, narrowed to the project.
+    pub(super) fn filters(&self, head: &RequestHead) -> BTreeMap<String, Vec<String>> {
+        let (mut filters, label) = (parse_filters(head), format!("{COMPOSE_PROJECT_LABEL}={}", self.project));
+        filters.entry("label".to_owned()).or_default().push(label);
+        filters
+    }
+
+    /// Whether a task of the project drains while another one can take its requests. Lists leave it out, as the
+    /// balancer does, or a proxy would use it until it has exited.
+    pub(super) fn must_avoid(&self, state: &State, row: &ContainerSummary) -> bool {
+        let is_backend = row.state == "running" && row.id != self.container && self.shares_project(&row.labels);
+        is_backend
+            && state.services.tasks.get(&row.id).is_some_and(|task| {
+                let mut others = state.services.tasks_of(&task.service);
+                task.is_retired() && others.any(|other| other.is_serving() && !other.is_on_lost_host(state))
+            })
+    }
+}
+
+/// Removes another host's own bridges, whose addresses would lead to the wrong container here.
+fn keep_reachable(state: &State, networks: &mut BTreeMap<String, EndpointSettings>) {
+    let range = state.network.setting.as_ref().and_then(|setting| setting.value.range);
+    networks.retain(|_, endpoint| {
+        let address = endpoint.ip_address.parse().ok();
+        state.network.overlays.contains_key(&endpoint.network_id)
+            || address.is_none_or(|address| range.is_some_and(|range| range.contains(address)))
+    });
+}
+
+impl Router {
+    pub(super) async fn route_in_project(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        caller: &Caller,
+    ) -> Result<Route, ClusterError> {
+        let local = Route::Forward(self.identity.id.clone(), head.target.clone());
+        let segments = head.segments();
+        let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+        let (reference, action) = match (head.method.as_str(), &segments[..]) {
+            ("GET", ["containers", "json"]) => return self.list_project(head, caller).await,
+            ("POST", ["containers", _]) => return Ok(local),
+            (_, ["containers", reference, action @ ..]) => (*reference, action),
+            _ => return Ok(local),
+        };
+        let Some((host, mut found)) = self.find_remote_member(reference, caller).await else {
+            return Ok(local);
+        };
+        match (head.method.as_str(), action) {
+            // There is no `Node`, from which nginx-proxy would conclude that it must use published ports.
+            ("GET", ["json"]) => {
+                keep_reachable(&self.store.snapshot(), &mut found.network_settings.networks);
+                let mut document = json!(found);
+                merge::rewrite_binding_ips(&mut document, &host.address);
+                Ok(Route::Respond(StatusCode::OK, document))
+            }
+            // The engine closes the connection after the response, unless it is asked for an upgrade.
+            ("GET", ["logs" | "stats" | "top"]) if !head.is_upgrade() => {
+                Ok(Route::Forward(host.id.clone(), head.with_segment(1, &found.id)))
+            }
+            _ => {
+                let advice = "this socket can only inspect it: mount /run/berth/cluster.sock instead";
+                let message = format!("container {reference} is on {}, and {advice}", host.name);
+                Err(ClusterError::Upstream(StatusCode::FORBIDDEN, message))
+            }
+        }
+    }
+
+    /// Inspects a container of the project on another host. Whatever this host's engine finds goes first.
+    async fn find_remote_member(
+        self: &Arc<Self>,
+        reference: &str,
+        caller: &Caller,
+    ) -> Option<(Arc<HostDocument>, ContainerInspect)> {
+        if self.engines.local().container(reference).await.ok()?.is_some() {
+            return None;
+        }
+        let (host, id) = self.find_container(reference).await.ok()?;
+        let response = self
+            .read_from_live_host(&host, &format!("/containers/{id}/json"))
+            .await?;
+        let found: ContainerInspect = response.error_for_status().ok()?.json().ok()?;
+        let host = Arc::clone(self.store.snapshot().hosts.get(&host)?);
+        caller.shares_project(&found.config.labels).then_some((host, found))
+    }
+
+    async fn list_project(self: &Arc<Self>, head: &RequestHead, caller: &Caller) -> Result<Route, ClusterError> {
+        self.store.wait_for_initial_sync().await;
+        let target = head.with_parameter("filters", &json!(caller.filters(head)).to_string());
+        let mut requests = JoinSet::new();
+        for host in self.hosts().into_iter().filter(|host| host.id != self.identity.id) {
+            let (router, target) = (Arc::clone(self), target.clone());
+            requests.spawn(async move {
+                let response = router.read_from_live_host(&host.id, &target).await?;
+                Some((host, response))
+            });
+        }
+        let responses = requests.join_all().await;
+        let own = self.engines.get(&self.identity.id, &head.target, LOCAL_TIMEOUT).await?;
+        let mut all: Vec<ContainerSummary> = own.error_for_status()?.json().unwrap_or_default();
+        let (view, mut lists) = (self.store.snapshot(), Vec::new());
+        for (host, response) in responses.iter().flatten() {
+            let mut rows: Vec<ContainerSummary> = response.json().unwrap_or_default();
+            rows.retain(|row| !is_evicted_or_moved(&view, &host.id, &row.id));
+            for row in &mut rows {
+                keep_reachable(&view, &mut row.network_settings.networks);
+            }
+            lists.push(HostContainers { host, rows });
+        }
+        all.retain(|row| {
+            !caller.shares_project(&row.labels) || !is_evicted_or_moved(&view, &self.identity.id, &row.id)
+        });
+        all.extend(merge::merge_containers(lists, &view, None));
+        all.retain(|row| !caller.must_avoid(&view, row));
+        all.sort_by_key(|row| Reverse(row.created));
+        let limit = head.parameter("limit").and_then(|limit| limit.parse::<usize>().ok());
+        all.truncate(limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX));
+        Route::json(&all)
+    }
+
+    pub(super) fn lock_silent_hosts(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.silent_hosts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Repeats a GET until the host responds, is lost, or counts as silent.
+    pub(super) async fn read_from_live_host(&self, host: &str, target: &str) -> Option<BufferedResponse> {
+        let is_silent = self.lock_silent_hosts().contains(host);
+        let attempts = async {
+            loop {
+                if let Ok(response) = self.engines.get(host, target, RESPONSE_TIMEOUT).await {
+                    return response;
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        let (limit, mut views) = (
+            if is_silent { CONNECT_TIMEOUT } else { RESTART_TIMEOUT },
+            self.store.view.clone(),
+        );
+        let lost = async { drop(views.wait_for(|view| view.is_host_lost(host)).await) };
+        let (response, is_lost) = tokio::select! {
+            biased;
+            () = lost => (None, true),
+            response = timeout(limit, attempts) => (response.ok(), false),
+        };
+        if response.is_some() || is_lost {
+            self.lock_silent_hosts().remove(host);
+        } else {
+            self.lock_silent_hosts().insert(host.to_owned());
+        }
+        response
+    }
+}
