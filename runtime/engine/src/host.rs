@@ -14,7 +14,6 @@ pub(crate) mod download;
 pub(crate) mod keys_sockets;
 pub(crate) mod locks;
 pub(crate) mod logs;
-pub(crate) mod mount_sources;
 pub(crate) mod proc;
 pub(crate) mod random;
 pub(crate) mod reconcile;

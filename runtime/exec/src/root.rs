@@ -1,6 +1,7 @@
 //! A container's root file system: an overlay mount that stays detached until the container attaches it.
 
 mod overlay;
+mod subtree;
 
 use std::fs;
 use std::io::{self, Read};
@@ -19,6 +20,7 @@ use crate::userns::UserRemap;
 
 #[cfg(test)]
 pub(crate) use overlay::mount_with_legacy_api;
+pub use subtree::detach_subtree;
 
 /// Maximum size of `/etc/passwd` and of `/etc/group`; larger files are rejected.
 const MAX_ACCOUNT_FILE_BYTES: u64 = 1024 * 1024;

@@ -105,6 +105,17 @@ pub struct ContainerLayers {
     pub work: PathBuf,
 }
 
+impl ContainerLayers {
+    /// Drops the init layer, which holds only the mount points that containers need, unless there is no other.
+    #[must_use]
+    pub fn without_init_layer(mut self) -> Self {
+        if self.lower.len() > 1 {
+            self.lower.remove(0);
+        }
+        self
+    }
+}
+
 /// The engine's image store. All methods may block on disk I/O.
 #[derive(Debug)]
 pub struct ImageStore {

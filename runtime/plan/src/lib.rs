@@ -40,9 +40,9 @@ pub use resolve::{
 };
 pub use seccomp::{api_listener_filter, unknown_syscalls};
 pub use spec::{
-    CgroupNamespace, CpuQuota, DeviceRequest, DnsOverrides, ExecPlanInputs, ExecSpec, ExtraHost, IpcMode, Limits,
-    LinkedHost, LogSettings, MountSource, NamespaceMode, Network, PublishedPort, ResolvedDevice, Spec, StartResources,
-    UserMount, VolumeMount,
+    CgroupNamespace, CpuQuota, DeviceRequest, DnsOverrides, ExecPlanInputs, ExecSpec, ExtraHost, ImageMount, IpcMode,
+    Limits, LinkedHost, LogSettings, MountSource, NamespaceMode, Network, PublishedPort, ResolvedDevice, Spec,
+    StartResources, UserMount, VolumeMount,
 };
 pub use step::{
     ClusterRoute, Command, Credentials, DeviceKind, DeviceNode, DeviceRule, DeviceRuleBackend, Endpoint, HostMount,

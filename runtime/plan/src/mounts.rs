@@ -152,7 +152,7 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &St
                 let relabel_mode = relabel_mode.unwrap_or(RelabelMode::Shared);
                 Some(relabel(volume_path(volume, placement), relabel_mode))
             }
-            (MountSource::Host { .. }, None) | (MountSource::Tmpfs { .. }, _) => None,
+            (MountSource::Host { .. }, None) | (MountSource::Image(_) | MountSource::Tmpfs { .. }, _) => None,
         });
     etc_files.chain(init).chain(user_mounts).collect()
 }
@@ -287,6 +287,16 @@ fn user_mount_step(mount: &UserMount, placement: &StartResources) -> StageStep {
         source,
         relabel: _,
     } = mount;
+    let private_bind = |source| {
+        StageStep::Bind(HostMount {
+            source,
+            target: target.clone(),
+            recursive: false,
+            flags: *flags,
+            propagation: Propagation::Private,
+            top_only: false,
+        })
+    };
     match source {
         MountSource::Host {
             path,
@@ -302,14 +312,9 @@ fn user_mount_step(mount: &UserMount, placement: &StartResources) -> StageStep {
             propagation: *propagation,
             top_only: !read_only_below,
         }),
-        MountSource::Volume(volume) => StageStep::Bind(HostMount {
-            source: volume_path(volume, placement),
-            target: target.clone(),
-            recursive: false,
-            flags: *flags,
-            propagation: Propagation::Private,
-            top_only: false,
-        }),
+        MountSource::Volume(volume) => private_bind(volume_path(volume, placement)),
+        // The keeper rejects an empty path.
+        MountSource::Image(_) => private_bind(placement.image_sources.get(target).cloned().unwrap_or_default()),
         MountSource::Tmpfs { options } => StageStep::Mount(NewMount {
             kind: "tmpfs".to_owned(),
             source: "tmpfs".to_owned(),

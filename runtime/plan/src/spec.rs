@@ -289,6 +289,8 @@ pub enum MountSource {
     },
     /// An engine-managed volume.
     Volume(VolumeMount),
+    /// A file or directory of an image.
+    Image(ImageMount),
     /// A tmpfs mount.
     Tmpfs {
         /// The tmpfs mount options.
@@ -298,6 +300,17 @@ pub enum MountSource {
 
 fn default_true() -> bool {
     true
+}
+
+/// An image mounted in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageMount {
+    /// The name or ID in the request.
+    pub name: String,
+    /// The image's ID. It is empty until the engine has resolved the name.
+    pub id: String,
+    /// The mounted path within the image; absolute and normalized.
+    pub path: PathBuf,
 }
 
 /// A volume mounted in a container.
@@ -412,6 +425,8 @@ pub struct StartResources {
     pub volumes_dir: PathBuf,
     /// The directory with the init binary (`run`) and its libraries.
     pub init_dir: PathBuf,
+    /// For the target of each image mount, the host path at which its source is attached during the start.
+    pub image_sources: BTreeMap<PathBuf, PathBuf>,
 }
 
 /// The `/etc/hosts` entry for a linked container.

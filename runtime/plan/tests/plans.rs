@@ -187,6 +187,7 @@ impl GoldenCase {
             joined_dir: (spec.network == Network::Joined).then(|| PathBuf::from("/data/other")),
             volumes_dir: PathBuf::from("/data/volumes"),
             init_dir: PathBuf::from("/data/init"),
+            image_sources: [].into(),
         };
         plan(&spec, &features, &placement).map(|plan| render_plan_lines(&plan))
     }

@@ -15,12 +15,16 @@ fn parse(text: &str) -> Result<Mount, String> {
         kind: "volume".to_owned(),
         ..Mount::default()
     };
+    let mut image_subpath = None;
     for field in split_csv_fields(text)? {
         let (key, value) = match field.split_once('=') {
             Some((key, value)) => (key.to_ascii_lowercase(), Some(value)),
             None => (field.to_ascii_lowercase(), None),
         };
-        set_mount_option(&mut mount, &key, value)?;
+        match (key.as_str(), value) {
+            ("image-subpath", Some(value)) => image_subpath = Some(value.to_owned()),
+            _ => set_mount_option(&mut mount, &key, value)?,
+        }
     }
     if mount.target.is_empty() {
         return Err("target is required".to_owned());
@@ -29,11 +33,15 @@ fn parse(text: &str) -> Result<Mount, String> {
     for (given, wanted) in [
         (mount.bind_options.is_some(), "bind"),
         (mount.volume_options.is_some(), "volume"),
+        (image_subpath.is_some(), "image"),
         (mount.tmpfs_options.is_some(), "tmpfs"),
     ] {
         if given && kind != wanted {
             return Err(format!("cannot mix '{wanted}-*' options with mount type '{kind}'"));
         }
+    }
+    if let Some(subpath) = image_subpath {
+        volume_options_mut(&mut mount).subpath = subpath;
     }
     Ok(mount)
 }

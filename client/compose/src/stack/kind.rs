@@ -154,7 +154,7 @@ fn plain_only_key(service: &Service) -> Option<String> {
         .mounts
         .iter()
         .flatten()
-        .filter_map(|mount| mount.volume_options.as_ref());
+        .filter_map(|mount| mount.volume_options.as_ref().filter(|_| !mount.is_image()));
     let has_other_mode = networks.is_empty() && !["host", "bridge", "default"].contains(&host.network_mode.as_str());
     let network_mode = format!("network_mode: {}", host.network_mode);
     let keys = [

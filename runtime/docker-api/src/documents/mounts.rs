@@ -4,7 +4,7 @@ use std::path::Path;
 
 use berth_engine::{Container, Volumes};
 use berth_plan::{MountSource, Propagation, UserMount};
-use berth_wire::docker::MountPoint;
+use berth_wire::docker::{MountPoint, is_anonymous_volume};
 
 /// A container's mount points, sorted by destination.
 pub(crate) fn mount_points(container: &Container, volumes: Volumes<'_>) -> Vec<MountPoint> {
@@ -80,6 +80,19 @@ fn mount_point(mount: &UserMount, origin: MountOrigin<'_>, volumes: Volumes<'_>)
                 MountOrigin::Bind("") | MountOrigin::Mount => "z".to_owned(),
                 MountOrigin::Bind(_) | MountOrigin::Other => common.mode.clone(),
             },
+            ..common
+        },
+        MountSource::Image(image) => MountPoint {
+            kind: "image".to_owned(),
+            // Clients take 64 hexadecimal digits for the name of an anonymous volume.
+            name: if is_anonymous_volume(&image.name) {
+                image.id.clone()
+            } else {
+                image.name.clone()
+            },
+            // Unlike in Docker, the mount has no path on the host.
+            source: image.id.clone(),
+            propagation: "rprivate".to_owned(),
             ..common
         },
         // Docker lists only tmpfs mounts from `--mount`, and only their destination.

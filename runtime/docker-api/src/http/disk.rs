@@ -17,8 +17,8 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
     let listed = api.engine.images().list().await?;
     let names = api.engine.images().ids_by_name().await?;
     let mut users: BTreeMap<&str, i64> = BTreeMap::new();
-    for container in &containers {
-        *users.entry(&container.image_id).or_default() += 1;
+    for id in containers.iter().flat_map(|container| container.image_ids()) {
+        *users.entry(id).or_default() += 1;
     }
     let mut layers: BTreeMap<&str, u64> = BTreeMap::new();
     for layer in listed.iter().flat_map(|image| &image.layers) {

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_exec::{FileType, PathMetadata, RootfsMount};
-use berth_images::{ExtractOptions, IdMapping, PackMode};
+use berth_images::{BuildTempDir, ExtractOptions, IdMapping, PackMode};
 use berth_plan::GENERATED_ETC_FILES;
 use berth_wire::docker::PathStat;
 
 use crate::host::actions::Actions;
-use crate::host::mount_sources::{containing_mount, open_mount_source};
+use crate::host::actions::mount_sources::containing_mount;
 use crate::host::rootfs_locks::RootfsReadGuard;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
@@ -53,6 +53,8 @@ pub(crate) struct PathInContainer {
     /// Engine-managed files (such as `/etc/hosts`) under this path, with their relative paths. `None` for a
     /// running container, which has them mounted.
     managed: Option<(RootfsMount, Vec<(String, &'static str)>)>,
+    /// The overlay directories of `root`, if that is a mounted image.
+    _workspace: Option<BuildTempDir>,
 }
 
 impl Actions {
@@ -71,15 +73,16 @@ impl Actions {
             _ => None,
         });
         let mount = containing_mount(container, &path).filter(|_| container.run.status != Status::Running);
-        let (root, path) = match itself.and_then(|name| Some((managed.take()?.0, Path::new("/").join(name)))) {
-            Some((root, path)) => (Arc::new(root), path),
+        let generated = itself.and_then(|name| Some((managed.take()?.0, Path::new("/").join(name))));
+        let (root, path, workspace) = match generated {
+            Some((root, path)) => (Arc::new(root), path, None),
             None => match mount
-                .map(|mount| open_mount_source(&self.shared.volumes, mount, &path))
+                .map(|mount| self.open_mount_source(container, mount, &path))
                 .transpose()?
                 .flatten()
             {
-                Some((root, rest)) => (Arc::new(root), rest),
-                None => (self.open_rootfs(held)?, path),
+                Some((root, rest, workspace)) => (Arc::new(root), rest, workspace),
+                None => (self.open_rootfs(held)?, path, None),
             },
         };
         Ok(PathInContainer {
@@ -92,6 +95,7 @@ impl Actions {
             container: container.id.clone(),
             ids: self.id_mapping_of(container),
             managed,
+            _workspace: workspace,
         })
     }
 
@@ -202,7 +206,7 @@ impl PathInContainer {
     /// Stats the path, in Docker's format.
     pub(crate) fn stat(&self) -> Result<PathStat, Failure> {
         let metadata = self.metadata()?;
-        let name = match self.path.file_name() {
+        let name = match parse_path(&self.requested).0.file_name() {
             Some(name) => name.to_string_lossy().into_owned(),
             None => "/".to_owned(),
         };

@@ -2,10 +2,11 @@
 
 mod discovery;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 
-use berth_plan::{Endpoint, LinkedHost, MountSource, Plan, ServicePort, Spec};
+use berth_plan::{Endpoint, ImageMount, LinkedHost, MountSource, Plan, ServicePort, Spec};
 use berth_wire::docker::{ContainerConfig, HostConfig, PathSet};
 use serde::{Deserialize, Serialize};
 
@@ -321,8 +322,23 @@ impl Container {
     pub(crate) fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
         self.spec.mounts.iter().filter_map(|mount| match &mount.source {
             MountSource::Volume(volume) => Some((volume.name.as_str(), volume.anonymous)),
-            MountSource::Host { .. } | MountSource::Tmpfs { .. } => None,
+            MountSource::Host { .. } | MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
         })
+    }
+
+    /// The mounted images, each with its target.
+    pub(crate) fn image_mounts(&self) -> impl Iterator<Item = (&Path, &ImageMount)> {
+        self.spec.mounts.iter().filter_map(|mount| match &mount.source {
+            MountSource::Image(image) => Some((mount.target.as_path(), image)),
+            MountSource::Host { .. } | MountSource::Volume(_) | MountSource::Tmpfs { .. } => None,
+        })
+    }
+
+    /// The IDs of the image that it runs and of those that it mounts.
+    #[must_use]
+    pub fn image_ids(&self) -> BTreeSet<&str> {
+        let mounted = self.image_mounts().map(|(_, image)| image.id.as_str());
+        mounted.chain([self.image_id.as_str()]).collect()
     }
 
     pub(crate) fn anonymous_volumes(&self) -> Vec<String> {

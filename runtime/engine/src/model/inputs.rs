@@ -107,6 +107,8 @@ pub(crate) struct CreateSpec {
     pub(crate) id: Option<String>,
     pub(crate) image_id: String,
     pub(crate) image: ImageConfig,
+    /// The name and ID of each mounted image.
+    pub(crate) mounted_images: Vec<(String, String)>,
 }
 
 /// IDs assigned by the cluster, so that a container is identical on every host.

@@ -46,6 +46,7 @@ pub(crate) fn recover(
     let mut removed = actions.shared.directories.pending_delete_ids();
     let is_keeper_new = actions.shared.launcher.has_new_keeper();
     for mut container in records.load()? {
+        actions.detach_leftover_images(&container.id);
         let before = container.run.clone();
         // Adopt a process only if its container has a launch plan, which is saved before every start.
         // `handle_unmatched_processes` deals with unexpected processes.

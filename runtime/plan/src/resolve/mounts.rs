@@ -1,4 +1,4 @@
-//! Validates user mounts: binds, tmpfs mounts and volumes, including those declared by the image.
+//! Validates user mounts: binds, images, tmpfs mounts and volumes, including those declared by the image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
@@ -8,7 +8,7 @@ use berth_wire::docker::{CreateRequest, ImageConfig, Mount, TmpfsOptions};
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::lsm::{self, RelabelMode};
-use crate::spec::{MountSource, UserMount, VolumeMount};
+use crate::spec::{ImageMount, MountSource, UserMount, VolumeMount};
 use crate::step::{MountFlags, MountOption, Propagation};
 
 /// Maximum mounts per container, since the container setup process runs at most about 1,000 steps in total.
@@ -326,9 +326,18 @@ fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, Pl
     }
     let mut flags = mount_flags(mount.read_only);
     let source = match mount.kind.as_str() {
-        "bind" if mount.source.is_empty() => return Err(invalid("field Source must not be empty")),
+        "bind" | "image" if mount.source.is_empty() => return Err(invalid("field Source must not be empty")),
         "bind" => resolve_bind_source(mount, features)?,
         "volume" => resolve_volume_source(mount)?,
+        "image" => {
+            (flags.read_only, flags.nodev) = (true, true);
+            let path = image_path(mount.subpath());
+            MountSource::Image(ImageMount {
+                name: mount.source.clone(),
+                id: String::new(),
+                path: path.ok_or_else(|| invalid("subpath must be a relative path within the image"))?,
+            })
+        }
         "tmpfs" => {
             if !mount.source.is_empty() {
                 return Err(invalid("field Source must not be specified"));
@@ -350,11 +359,27 @@ fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, Pl
     })
 }
 
+/// The absolute form of an image mount's subpath; `None` unless that is relative and stays within the image.
+#[must_use]
+pub fn image_path(subpath: &str) -> Option<PathBuf> {
+    let mut path = PathBuf::from("/");
+    for component in Path::new(subpath).components() {
+        match component {
+            Component::Normal(name) => path.push(name),
+            Component::ParentDir => path.pop().then_some(())?,
+            Component::CurDir => {}
+            Component::RootDir | Component::Prefix(_) => return None,
+        }
+    }
+    (!subpath.contains('\0')).then_some(path)
+}
+
 /// The first options that belong to another type of mount: that type, and the name of their field.
 pub fn misplaced_options(mount: &Mount) -> Option<(&'static str, &'static str)> {
+    let volume_options = mount.volume_options.as_ref().filter(|_| !mount.is_image());
     let given = [
         mount.bind_options.as_ref().and(Some(("bind", "BindOptions"))),
-        mount.volume_options.as_ref().and(Some(("volume", "VolumeOptions"))),
+        volume_options.and(Some(("volume", "VolumeOptions"))),
         mount.tmpfs_options.as_ref().and(Some(("tmpfs", "TmpfsOptions"))),
     ];
     given.into_iter().flatten().find(|(kind, _)| mount.kind != *kind)

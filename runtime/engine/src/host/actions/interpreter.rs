@@ -8,7 +8,7 @@ use berth_plan::{MountSource, Plan, StageStep};
 
 use super::Actions;
 use super::launch::launch_failure;
-use crate::host::mount_sources::{containing_mount, open_mount_source};
+use super::mount_sources::containing_mount;
 use crate::model::container::Container;
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
@@ -35,7 +35,7 @@ impl Actions {
                         .read_prefix(&Path::new("/").join(file.file_name()?), HEADER_BYTES)
                         .ok()?;
                 }
-                let (root, rest) = open_mount_source(&self.shared.volumes, mount, path).ok()??;
+                let (root, rest, _workspace) = self.open_mount_source(container, mount, path).ok()??;
                 return root.read_prefix(&rest, HEADER_BYTES).ok()?;
             }
             let root: &Option<RootfsMount> = root.get_or_init(|| self.mount_root(container).ok());

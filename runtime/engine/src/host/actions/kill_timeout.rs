@@ -82,6 +82,6 @@ fn describe_mount(file: &Path, mounts: &[UserMount]) -> String {
     {
         Some(MountSource::Volume(volume)) => format!(" in volume {}", volume.name),
         Some(MountSource::Host { path, .. }) => format!(" in {} of the host", path.display()),
-        Some(MountSource::Tmpfs { .. }) | None => String::new(),
+        Some(MountSource::Image(_) | MountSource::Tmpfs { .. }) | None => String::new(),
     }
 }

@@ -12,6 +12,7 @@ use berth_plan::{Network, Plan, PlanError, PublishedPort, StartResources};
 use berth_wire::failure::chain;
 
 use super::Actions;
+use super::image_mounts::AttachedImages;
 use super::ports::PortAllocation;
 use crate::host::logs::LogTarget;
 use crate::model::build::BUILD_CONTAINER_LABEL;
@@ -78,7 +79,8 @@ impl Actions {
         let mut choice = self.begin_port_allocation();
         let ports = choose_ports(container, shared.facts.ipv6, &mut choice)?;
         self.prepare_mounts(container, &root)?;
-        let placement = self.build_placement(container, directory, accounts, &ports)?;
+        let images = self.attach_images(container)?;
+        let placement = self.build_placement(container, directory, accounts, &ports, &images)?;
         let facts = shared.current_host_info();
         let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(failure_from_plan_error)?;
         let recorded = self.persist_launch_plan(&container.id, &plan, ports.clone())?;
@@ -87,6 +89,7 @@ impl Actions {
             shared.roots.keep_open(&container.id, held);
         }
         let started = shared.launcher.start_with_deadline(&plan, root, network, deadline);
+        drop(images);
         let started = started.map_err(|error| {
             shared.roots.close(&container.id);
             self.explain_start_failure(error, container, &plan)
@@ -150,6 +153,16 @@ impl Actions {
         if container.run.started_at == 0 {
             berth_exec::clear_volatile_marker(&layers.work)?;
         }
+        self.mount_for(container, layers, volatile)
+    }
+
+    /// Mounts any layers with the container's SELinux label and ID mapping.
+    pub(super) fn mount_for(
+        &self,
+        container: &Container,
+        layers: ContainerLayers,
+        volatile: bool,
+    ) -> Result<RootfsMount, ExecError> {
         let layers = berth_exec::RootLayers {
             lower: layers.lower,
             upper: layers.upper,
@@ -263,6 +276,7 @@ impl Actions {
         container_dir: PathBuf,
         accounts: AccountFiles,
         ports: &[PortMapping],
+        images: &AttachedImages,
     ) -> Result<StartResources, LaunchFailure> {
         let shared = &self.shared;
         let devices = if container.spec.privileged {
@@ -301,6 +315,7 @@ impl Actions {
             joined_dir: container.spec.network_of.as_ref().map(|id| self.container_dir(id)),
             volumes_dir: shared.volumes.root().to_owned(),
             init_dir: shared.init.directory().to_owned(),
+            image_sources: images.sources.clone(),
         })
     }
 }

@@ -29,11 +29,8 @@ impl Actions {
     }
 }
 
-fn mount_build_layers(mut layers: ContainerLayers) -> Result<RootfsMount, Failure> {
-    // Skip the top (init) layer, which holds only the mount points that containers need.
-    if layers.lower.len() > 1 {
-        layers.lower.remove(0);
-    }
+fn mount_build_layers(layers: ContainerLayers) -> Result<RootfsMount, Failure> {
+    let layers = layers.without_init_layer();
     let root = RootfsMount::mount(&RootLayers {
         lower: layers.lower,
         upper: layers.upper,

@@ -94,7 +94,7 @@ impl Actions {
                             .map_err(|error| mount_failure(mount, &error))?;
                     }
                 }
-                MountSource::Tmpfs { .. } => {}
+                MountSource::Image(_) | MountSource::Tmpfs { .. } => {}
             }
         }
         Ok(())

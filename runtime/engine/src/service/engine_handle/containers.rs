@@ -90,6 +90,13 @@ impl Containers<'_> {
         let _guard = self.0.removal_lock.read().await;
         let image = identity.image.as_ref().unwrap_or(&request.config.image);
         let image = self.0.actions.resolve_image(image).await?;
+        let mut mounted_images = Vec::new();
+        for mount in request.host_config.mounts.as_deref().unwrap_or_default() {
+            if mount.is_image() && !mount.source.is_empty() {
+                let mounted = self.0.actions.resolve_image(&mount.source).await?;
+                mounted_images.push((mount.source.clone(), mounted.id));
+            }
+        }
         let working_dir = &request.config.working_dir;
         let has_custom_working_dir = !["", "/", &image.config.working_dir].contains(&working_dir.as_str())
             && !request.config.labels.contains_key(BUILD_CONTAINER_LABEL);
@@ -99,6 +106,7 @@ impl Containers<'_> {
             id: identity.id,
             image_id: image.id,
             image: image.config,
+            mounted_images,
         };
         let created = self.0.handle.create(spec).await?;
         if has_custom_working_dir {

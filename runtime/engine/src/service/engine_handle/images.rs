@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_images::{
@@ -17,7 +16,6 @@ use tokio::sync::RwLockWriteGuard;
 use super::EngineHandle;
 use super::ownership::{check_removal, unowned};
 use crate::model::clock;
-use crate::model::container::Container;
 use crate::model::error::Failure;
 use crate::model::image_names::ImageNames;
 use crate::model::names::SHORT_ID_LEN;
@@ -268,21 +266,30 @@ impl Images<'_> {
         Ok(())
     }
 
-    /// Maps each image in use to one of its containers. An ended task uses its image only while that has an owner.
-    async fn users(self, owners: &Owners) -> Result<BTreeMap<String, ContainerUsingImage>, Failure> {
-        let mut containers = self.0.handle.list().await?;
-        if let Some(gate) = &self.0.actions.shared.gate {
-            containers.retain(|one| {
-                one.run.status.counts_as_running() || !gate.is_kept_for_logs(&one.id) || owners(&one.image_id).is_some()
-            });
+    /// Maps each image in use to one of its containers, preferring a running one. An ended task uses an image only
+    /// while that has an owner.
+    pub(super) async fn users(self, owners: &Owners) -> Result<BTreeMap<String, ContainerUsingImage>, Failure> {
+        let mut users = BTreeMap::<String, _>::new();
+        for container in self.0.handle.list().await? {
+            let (gate, running) = (
+                self.0.actions.shared.gate.as_ref(),
+                container.run.status.counts_as_running(),
+            );
+            let is_ended_task = !running && gate.is_some_and(|gate| gate.is_kept_for_logs(&container.id));
+            for id in container.image_ids() {
+                if (running || !users.contains_key(id)) && (!is_ended_task || owners(id).is_some()) {
+                    let container = container.id.chars().take(SHORT_ID_LEN).collect();
+                    users.insert(id.to_owned(), ContainerUsingImage { container, running });
+                }
+            }
         }
-        Ok(containers_by_image(&containers))
+        Ok(users)
     }
 
     /// Removes the candidate images without a user or owner. The caller must select them while holding the
     /// removal lock, or an image could be tagged in between. Returns the removed items and the bytes
     /// reclaimed.
-    async fn remove_unused(
+    pub(super) async fn remove_unused(
         self,
         guard: RwLockWriteGuard<'_, ()>,
         mut candidates: Vec<Image>,
@@ -424,22 +431,4 @@ fn remove_images_children_first(
         }
         candidates = remaining;
     }
-}
-
-/// Maps each image in use to one of its containers, preferring a running one.
-fn containers_by_image(containers: &[Arc<Container>]) -> BTreeMap<String, ContainerUsingImage> {
-    let mut users = BTreeMap::new();
-    for container in containers {
-        let running = container.run.status.counts_as_running();
-        let user = ContainerUsingImage {
-            container: container.id.chars().take(SHORT_ID_LEN).collect(),
-            running,
-        };
-        if running {
-            users.insert(container.image_id.clone(), user);
-        } else {
-            users.entry(container.image_id.clone()).or_insert(user);
-        }
-    }
-    users
 }

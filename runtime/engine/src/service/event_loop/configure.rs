@@ -6,7 +6,7 @@ use berth_wire::docker::{CreateRequest, ImageConfig};
 use berth_wire::keys_labels::KeysLabels;
 
 use super::EventLoop;
-use super::sharing::name_anonymous_volumes;
+use super::sharing::{identify_mounted_images, name_anonymous_volumes};
 use crate::model::error::{Failure, InvalidRequest};
 use crate::model::lifecycle::Phase;
 
@@ -47,6 +47,7 @@ impl EventLoop {
         resolved.host_config.links = self.link_targets().inspect_links(&old.name, &links);
         reuse_anonymous_volumes(&old.spec, &mut resolved.spec);
         name_anonymous_volumes(&mut resolved.spec)?;
+        identify_mounted_images(&mut resolved.spec, &[])?;
         self.save_then_update(&id, |container| {
             container.host_config = resolved.host_config;
             container.spec = resolved.spec;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::overlays::Attempt;
-use super::sharing::name_anonymous_volumes;
+use super::sharing::{identify_mounted_images, name_anonymous_volumes};
 use super::{ContainerEntry, EventLoop};
 use crate::model::checks::LabelChecks;
 use crate::model::container::{Container, ContainerRun};
@@ -67,6 +67,7 @@ impl EventLoop {
         let (attachments, links) = self.resolve_networks_and_links(&spec.request)?;
         resolved.host_config.links = self.link_targets().inspect_links(&name, &links);
         name_anonymous_volumes(&mut resolved.spec)?;
+        identify_mounted_images(&mut resolved.spec, &spec.mounted_images)?;
         let container = Container {
             id,
             name,

@@ -185,6 +185,20 @@ pub(super) fn name_anonymous_volumes(spec: &mut Spec) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Gives each new image mount its ID, from pairs of name and ID.
+pub(super) fn identify_mounted_images(spec: &mut Spec, ids: &[(String, String)]) -> Result<(), Failure> {
+    for mount in &mut spec.mounts {
+        if let MountSource::Image(image) = &mut mount.source
+            && image.id.is_empty()
+        {
+            let found = ids.iter().find(|(name, _)| *name == image.name);
+            let (_, id) = found.ok_or(Failure::Unsupported("an image mount in a start request"))?;
+            image.id.clone_from(id);
+        }
+    }
+    Ok(())
+}
+
 /// A mount as inherited through `--volumes-from`; tmpfs mounts are not inherited.
 fn inherited_mount(mount: &UserMount, read_only: bool) -> Option<UserMount> {
     let mut mount = mount.clone();
@@ -192,7 +206,7 @@ fn inherited_mount(mount: &UserMount, read_only: bool) -> Option<UserMount> {
     match &mut mount.source {
         MountSource::Tmpfs { .. } => return None,
         MountSource::Volume(volume) => volume.copy = false,
-        MountSource::Host { .. } => {}
+        MountSource::Host { .. } | MountSource::Image(_) => {}
     }
     mount.relabel = None;
     Some(mount)
