@@ -205,6 +205,7 @@ impl World {
             parsed: parse_spec(view, spec, &BTreeMap::new())?,
             image: image.map(|image| (image, self.hosts[host].id.clone())),
             other_images: Vec::new(),
+            mounted_images: Vec::new(),
             revision_id: self.random_id(),
             now: self.wall_clock(),
         };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use berth_scheduler::{Container, Image};
+use berth_scheduler::{Container, Image, Request};
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -36,10 +36,36 @@ async fn exists_locally(agent: &AgentState, image: &str) -> Result<bool, Cluster
     Ok(agent.engines.local().image(image).await?.is_some())
 }
 
-/// Fetches the image of a placed container, if it is missing.
-pub(super) async fn fetch(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
+/// Fetches the missing images of a placed container.
+pub(super) async fn fetch_for_container(
+    agent: &AgentState,
+    request: &Request,
+    container: &Container,
+) -> Result<(), ClusterError> {
+    for image in Vec::from_iter(request.images()) {
+        fetch(agent, image, container).await?;
+    }
+    Ok(())
+}
+
+/// Fetches the missing ones of a task's images, each from the host that comes with it or from `other_holder`.
+pub(super) async fn fetch_for_task(
+    agent: &AgentState,
+    images: Vec<(&Image, &str)>,
+    other_holder: Option<&str>,
+) -> Result<(), ClusterError> {
+    for (image, holder) in images {
+        let holders: Vec<&str> = other_holder.into_iter().chain([holder]).collect();
+        fetch_from(agent, image, &holders, None).await?;
+    }
+    Ok(())
+}
+
+async fn fetch(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
     let request = container.request.as_deref();
     let pinned = request.and_then(|request| request.create["Berth"]["ImageHost"].as_str());
+    let mounted = request.and_then(|request| request.mounted_images.iter().find(|(one, _)| one.id == image.id));
+    let pinned = mounted.map(|(_, host)| host.as_str()).or(pinned);
     let holders: Vec<&str> = pinned.into_iter().chain(container.instance_host()).collect();
     let origin_host = request.map(|request| request.asked.as_str());
     fetch_from(agent, image, &holders, origin_host).await

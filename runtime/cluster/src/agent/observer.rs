@@ -35,7 +35,7 @@ struct LocalContainer {
 /// The volumes that a container mounts. Comparing them detects `--volumes-from` sharing even if the source
 /// container was renamed.
 fn mounted_volumes(inspected: &ContainerInspect) -> impl Iterator<Item = LocalResource> {
-    let volumes = inspected.mounts.iter().filter(|mount| !mount.name.is_empty());
+    let volumes = inspected.mounts.iter().filter(|mount| mount.kind == "volume");
     volumes.map(|mount| LocalResource::Volume(mount.name.clone()))
 }
 

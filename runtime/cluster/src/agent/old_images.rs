@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use berth_scheduler::services::commands::images_of;
+use berth_scheduler::services::Revision;
 use berth_scheduler::services::ownership::{Owned, image_owner};
 use berth_scheduler::{Feature, State};
 use berth_wire::clock::parse_rfc3339;
@@ -73,7 +73,7 @@ fn origin_of(state: &State, id: &str) -> Option<String> {
     let revisions = state.services.revisions_with_image(id);
     revisions
         .filter_map(|revision| state.services.revision(revision))
-        .flat_map(images_of)
+        .flat_map(Revision::all_images)
         .find(|(image, _)| image.id == id)
         .map(|(_, host)| host.to_owned())
 }
@@ -190,5 +190,5 @@ fn is_for_container(state: &State, id: &str) -> bool {
         .containers
         .values()
         .filter_map(|container| container.request.as_ref());
-    requests.any(|request| request.image.id == id)
+    requests.any(|request| request.images().any(|image| image.id == id))
 }

@@ -26,7 +26,7 @@ fn require_create_request(container: &Container) -> Result<&Arc<Request>, Cluste
 }
 
 pub(super) async fn fetch_image(agent: &AgentState, container: &Container) -> Result<(), ClusterError> {
-    images::fetch(agent, &require_create_request(container)?.image, container).await
+    images::fetch_for_container(agent, require_create_request(container)?, container).await
 }
 
 /// Creates the container along with its image, networks and volumes. Returns the engine's warnings.
@@ -56,7 +56,7 @@ pub(super) async fn create_container(
         let replacements = outdated_references(agent, request).await?;
         references::replace_references(&mut body, &replacements, &observed.anonymous_volumes);
     }
-    images::fetch(agent, &request.image, container).await?;
+    images::fetch_for_container(agent, request, container).await?;
     images::tag_fetched_image(agent, &request.image, container).await?;
     let incoming = mount_incoming_volumes(agent, id, container, &mut body).await?;
     let options = CreateOptions {

@@ -327,6 +327,7 @@ impl DeployRequest {
             parsed: parse_spec(state, &self.spec, &self.builtin_networks)?,
             image: images.main.clone(),
             other_images: images.others.clone(),
+            mounted_images: images.mounted.clone(),
             revision_id: self.revision_id.clone(),
             now: now_nanos(),
         })
@@ -349,6 +350,7 @@ impl DeployRequest {
         if let Some(service) = edited {
             images.check_rebuild(&view, service, parsed);
         }
+        images.mounted = image::resolve_mounted(joined, parsed, service, self.is_read_back(), pull).await?;
         Ok(images)
     }
 }

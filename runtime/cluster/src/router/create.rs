@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::report::leftovers::failover_warning;
-use berth_scheduler::{LocalResource, Request, budget, submit_create_request, withdraw_request};
+use berth_scheduler::{Feature, LocalResource, Request, budget, submit_create_request, withdraw_request};
 use berth_wire::docker::CreateRequest;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -68,6 +68,7 @@ impl Router {
             }
             return local_error();
         };
+        self.resolve_image_mounts(&mut request, &parsed).await?;
         self.check_name(&request.name, None).await?;
         let HostPinningResult {
             mut warnings,
@@ -99,6 +100,28 @@ impl Router {
             StatusCode::CREATED,
             json!({ "Id": id, "Warnings": warnings }),
         ))
+    }
+
+    /// Replaces the source of each image mount with the image's ID, which means the same on every host.
+    async fn resolve_image_mounts(
+        self: &Arc<Self>,
+        request: &mut Request,
+        parsed: &CreateRequest,
+    ) -> Result<(), ClusterError> {
+        let mounts = parsed.host_config.mounts.as_deref().unwrap_or_default();
+        for (index, mount) in mounts.iter().enumerate() {
+            if mount.is_image() && !mount.source.is_empty() {
+                let (image, host) = self.resolve_mounted_image(&mount.source).await?;
+                if let Some(source) = request
+                    .create
+                    .pointer_mut(&format!("/HostConfig/Mounts/{index}/Source"))
+                {
+                    *source = json!(image.id);
+                }
+                request.mounted_images.push((image, host));
+            }
+        }
+        Ok(())
     }
 
     /// Schedules and creates the container; returns its ID, host and warnings. If this host cannot reach the
@@ -136,7 +159,10 @@ impl Router {
             );
             return Err(ClusterError::bad_request(message));
         }
-        let transaction = budget::admit(&self.store.snapshot(), submit_create_request(id, request))?;
+        let mut transaction = budget::admit(&self.store.snapshot(), submit_create_request(id, request))?;
+        if !request.mounted_images.is_empty() {
+            Feature::Projects.require(&self.store.snapshot(), "an image mount", &mut transaction)?;
+        }
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let mut reason = "no response in time".to_owned();
         // Retry failed writes, since the Raft leader may just have failed. The fixed container ID makes

@@ -222,12 +222,16 @@ impl Router {
             .services
             .revisions
             .values()
-            .any(|revision| images_of(revision).any(|(one, _)| one.id == image))
+            .any(|revision| revision.all_images().any(|(one, _)| one.id == image))
         {
             return true;
         }
         for (id, entry) in view.containers.iter() {
-            if entry.request.as_ref().is_none_or(|request| request.image.id != image) {
+            if entry
+                .request
+                .as_ref()
+                .is_none_or(|request| request.images().all(|one| one.id != image))
+            {
                 continue;
             }
             let is_settled = entry.state() == ContainerState::Settled;
@@ -397,6 +401,21 @@ impl Router {
         }
         let found = self.restore_lost_tag(name, tagged_last(images)).await?;
         Ok((found.map(|(host, image)| (resolved_image(name, image), host)), silent))
+    }
+
+    /// Resolves the source of an image mount, with a host that has the image. As in Docker, nothing is pulled.
+    pub(crate) async fn resolve_mounted_image(self: &Arc<Self>, source: &str) -> Result<(Image, String), ClusterError> {
+        let (found, _) = self.resolve_on_all_hosts(source).await?;
+        let (found, host) = found.ok_or_else(|| ClusterError::NotFound(format!("No such image: {source}")))?;
+        let is_id = found.name == found.id;
+        let image = Image {
+            id: found.id,
+            name: source.to_owned(),
+            // An ID names no registry.
+            digest: if is_id { String::new() } else { found.digest },
+            ..Image::default()
+        };
+        Ok((image, host))
     }
 
     async fn restore_lost_tag(

@@ -135,6 +135,7 @@ fn mount_sources(host: &HostConfig) -> impl Iterator<Item = (&str, bool)> {
         .mounts
         .iter()
         .flatten()
+        .filter(|mount| !mount.is_image())
         .map(|mount| (mount.source.as_str(), mount.read_only));
     binds.chain(mounts).filter(|(source, _)| !source.is_empty())
 }

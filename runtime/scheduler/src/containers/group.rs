@@ -94,8 +94,8 @@ impl<'a> ColocationGroup<'a> {
     }
 
     pub(crate) fn has_images_on(&self, state: &State, host: &str) -> bool {
-        let mut images = self.members.iter().map(|member| &member.request.image.id);
-        images.all(|image| state.has_image(host, image))
+        let mut images = self.members.iter().flat_map(|member| member.request.images());
+        images.all(|image| state.has_image(host, &image.id))
     }
 
     /// The host of this group of colocated containers. A large group moves in several transactions, so its

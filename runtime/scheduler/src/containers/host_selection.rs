@@ -184,7 +184,9 @@ impl<'a> PlacementQuery<'a> {
             HostCheck::NoneOf(..) => !check.excludes(&account.host.id),
             HostCheck::Ports(ports) => ports.iter().all(|port| self.demand.is_port_free(account, port)),
             HostCheck::DiskSpace => !account.is_disk_full,
-            HostCheck::Images => self.requests().all(|request| account.has_image(&request.image.id)),
+            HostCheck::Images => self
+                .requests()
+                .all(|request| request.images().all(|image| account.has_image(&image.id))),
         }
     }
 
@@ -277,8 +279,11 @@ impl<'a> HostCheck<'a> {
             .iter()
             .filter(|(_, faults)| faults.index > since)
             .filter_map(|(host, faults)| {
-                let mut images = group.members.iter().map(|member| &member.request.image.id);
-                Some((host.as_str(), images.find_map(|image| faults.value.images.get(image))?))
+                let mut images = group.members.iter().flat_map(|member| member.request.images());
+                Some((
+                    host.as_str(),
+                    images.find_map(|image| faults.value.images.get(&image.id))?,
+                ))
             });
         let (hosts, errors): (Vec<&str>, Vec<&String>) = failures.unzip();
         Self::NoneOf(

@@ -255,8 +255,9 @@ impl Agent<'_> {
             | ContainerState::Settled => {}
         }
         let is_standby = container.plan.as_ref().is_some_and(|plan| plan.standby == self.host);
-        let image = &container.request.as_ref()?.image;
-        (is_standby && !local.images.contains(&image.id)).then(|| ReconcileStep::Prefetch(image.clone()))
+        let mut images = container.request.as_ref().filter(|_| is_standby)?.images();
+        let missing = images.find(|image| !local.images.contains(&image.id))?;
+        Some(ReconcileStep::Prefetch(missing.clone()))
     }
 
     fn is_instance_in_store(&self, container: &Container, instance: &Instance) -> bool {
@@ -405,7 +406,9 @@ impl Agent<'_> {
         ) {
             // Fetch the image before accepting the assignment. Accepting evicts the container from its old
             // host, which may still recover in the meantime.
-            (ContainerState::Assigned, _) if has_moved && !local.images.contains(&request.image.id) => {
+            (ContainerState::Assigned, _)
+                if has_moved && request.images().any(|image| !local.images.contains(&image.id)) =>
+            {
                 Some(ReconcileStep::Fetch)
             }
             (ContainerState::Assigned, _) => self.accept_assignment(state, id, container).map(ReconcileStep::Write),

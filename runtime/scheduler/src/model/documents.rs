@@ -56,6 +56,9 @@ pub struct Request {
     pub asked: String,
     /// The image, as resolved at request time.
     pub image: Image,
+    /// The mounted images, each with a host that had it. In `create`, their IDs are the sources.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mounted_images: Vec<(Image, String)>,
     /// The container's resource and colocation requirements.
     #[serde(rename = "needs")]
     pub requirements: Requirements,
@@ -473,6 +476,11 @@ impl Requirements {
 }
 
 impl Request {
+    /// The image that the container runs, and those that it mounts.
+    pub fn images(&self) -> impl Iterator<Item = &Image> {
+        std::iter::once(&self.image).chain(self.mounted_images.iter().map(|(image, _)| image))
+    }
+
     /// The value of one of the container's labels.
     #[must_use]
     pub fn label(&self, name: &str) -> Option<&str> {

@@ -81,6 +81,7 @@ fn changed_settings(old: &Deployment, new: &Deployment) -> BTreeSet<&'static str
 /// Names the changes that replace the tasks.
 fn changed_task_fields(old: &Revision, new: &Revision) -> Vec<String> {
     let has_other_images = image_ids(old) != image_ids(new);
+    let mounts_other_images = !old.mounts_same_images(new);
     let (old, new) = (&old.spec, &new.spec);
     let (before, after) = (old.template.json(), new.template.json());
     let mut fields = changed_keys(&before, &after);
@@ -91,6 +92,7 @@ fn changed_task_fields(old: &Revision, new: &Revision) -> Vec<String> {
     let has_same_files = !fields.contains("Secrets") && !fields.contains("Configs");
     fields.extend(names_of_changed(&[
         (IMAGE, has_other_images || has_other_name),
+        ("Mounts", mounts_other_images),
         (
             "Networks",
             old.overlays != new.overlays || old.network_mode != new.network_mode,

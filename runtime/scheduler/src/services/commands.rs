@@ -10,8 +10,8 @@ use berth_wire::transaction::Transaction;
 pub(crate) use self::ports::service_on_port;
 pub use self::rebuilds::{Rebuild, unrequested_rebuild};
 pub(crate) use self::revisions::image_ids;
-pub use self::revisions::images_of;
 use self::revisions::{build_revision, find_equal_revision};
+pub use self::revisions::{image_sources, images_of};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
 use super::names::alias_pattern;
 use super::parse::{ParsedSpec, mode_name, read};
@@ -35,6 +35,8 @@ pub struct Deploy {
     pub image: Option<(Image, String)>,
     /// The same for each further architecture; ignored while `image` is `None`.
     pub other_images: Vec<(Image, String)>,
+    /// The same for the sources of image mounts. One that is missing keeps its current image, or else is an ID.
+    pub mounted_images: Vec<(Image, String)>,
     /// The ID of the new revision, if one is needed.
     pub revision_id: String,
     /// The time, in Unix nanoseconds.
@@ -416,6 +418,7 @@ pub(crate) mod tests {
                 "a".to_owned(),
             )),
             other_images: Vec::new(),
+            mounted_images: Vec::new(),
             revision_id: image.to_owned(),
             now: 1,
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::commands::images_of;
 use super::constraints::SlotId;
 use super::template::{ANY_SLOT, slot_in_name, volume_pattern};
 use super::{Deployment, Desired, Revision, Service, ServiceState, TaskRef};
@@ -94,7 +93,7 @@ impl Owned {
                 for deployment in kept.chain([&service.current]) {
                     owned.add_volumes(state, service, deployment, revision, host);
                 }
-                let images = images_of(revision).map(|(image, _)| &image.id);
+                let images = revision.all_images().map(|(image, _)| &image.id);
                 for id in images.chain(revision.spec.overlays.keys()) {
                     owned.resources.insert(id.clone(), service.name.clone());
                 }

@@ -72,6 +72,7 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
     let container = &sent.task_template.container_spec;
     check_name(&sent.name)?;
     container::check_image(&container.image)?;
+    container::check_image_mounts(container)?;
     mode::fill_in_mode(&mut sent.mode)?;
     json["Mode"] = json!(sent.mode);
     let endpoint = networks::parse_endpoint(&sent.endpoint_spec)?;

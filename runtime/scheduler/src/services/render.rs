@@ -34,7 +34,7 @@ pub fn create_body(state: &State, service: &Service, revision: &Revision, task: 
     let grace = container.stop_grace_period.unwrap_or(DEFAULT_GRACE_NANOS);
     config.stop_timeout = grace.unsigned_abs().div_ceil(1_000_000_000).try_into().ok();
     config.labels = labels(state, &config.labels, service, task);
-    host.mounts = Some(mounts(spec, container.mounts, files_dir));
+    host.mounts = Some(mounts(revision, container.mounts, files_dir));
     host.extra_hosts = Some(extra_hosts(&container.hosts));
     host.security_opt = Some(security_options(&container.privileges));
     add_networks_and_ports(spec, &mut request);
@@ -79,8 +79,14 @@ fn add_networks_and_ports(spec: &TaskSpec, request: &mut CreateRequest) {
     }
 }
 
-fn mounts(spec: &TaskSpec, given: Vec<Mount>, files_dir: &str) -> Vec<Mount> {
-    let files = spec.files.iter().enumerate().map(|(number, file)| Mount {
+fn mounts(revision: &Revision, mut given: Vec<Mount>, files_dir: &str) -> Vec<Mount> {
+    for mount in given.iter_mut().filter(|mount| mount.is_image()) {
+        // On the task's host, the name may mean another image or none.
+        if let Some(id) = revision.mounted_id(&mount.source) {
+            id.clone_into(&mut mount.source);
+        }
+    }
+    let files = revision.spec.files.iter().enumerate().map(|(number, file)| Mount {
         kind: "bind".to_owned(),
         source: format!("{files_dir}/{number}"),
         target: file.path.clone(),

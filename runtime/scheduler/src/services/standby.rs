@@ -1,4 +1,4 @@
-//! Keeps each service's image on two hosts, since no registry may have it when one of them is lost.
+//! Keeps each service's images on two hosts, since no registry may have them when one host is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ const COPIES: usize = 2;
 
 /// Keeps the [`missing_images`] of one host current, by service.
 #[derive(Debug, Default)]
-pub struct StandbyImages(BTreeMap<String, Image>);
+pub struct StandbyImages(BTreeMap<String, Vec<Image>>);
 
 impl StandbyImages {
     /// Takes the changes since the last call, or first since an empty state. Returns whether other images are missing.
@@ -22,19 +22,21 @@ impl StandbyImages {
         let mut has_changed = false;
         for id in affected_services(changes).unwrap_or_else(all) {
             let service = new.get(id).filter(|service| !service.is_removed());
-            let image = service.and_then(|service| missing_image(changes.new, service, host));
-            let before = match image {
-                Some(image) => self.0.insert(id.to_owned(), image.clone()),
-                None => self.0.remove(id),
-            };
-            has_changed |= before.as_ref() != image;
+            let images = service
+                .into_iter()
+                .flat_map(|service| missing_for(changes.new, service, host));
+            let images: Vec<Image> = images.cloned().collect();
+            has_changed |= self.0.remove(id).unwrap_or_default() != images;
+            if !images.is_empty() {
+                self.0.insert(id.to_owned(), images);
+            }
         }
         has_changed
     }
 
     /// The images to fetch.
     pub fn missing(&self) -> impl Iterator<Item = &Image> {
-        self.0.values()
+        self.0.values().flatten()
     }
 }
 
@@ -61,16 +63,26 @@ pub fn missing_images<'a>(state: &'a State, host: &'a str) -> impl Iterator<Item
     state
         .services
         .live()
-        .filter_map(move |service| missing_image(state, service, host))
+        .flat_map(move |service| missing_for(state, service, host))
 }
 
-fn missing_image<'a>(state: &'a State, service: &Service, host: &str) -> Option<&'a Image> {
-    let revision = state.services.revision(&service.current.revision)?;
-    let image_on = |id: &str| {
-        let architecture = state.hosts.get(id)?.facts.get("architecture");
-        Some(revision.image_for(architecture.map(String::as_str))?.0)
+/// The images that the service's tasks would need on a host.
+fn images_on<'a>(state: &'a State, service: &Service, host: &str) -> Vec<&'a Image> {
+    let revision = state.services.revision(&service.current.revision);
+    let Some((revision, host)) = revision.zip(state.hosts.get(host)) else {
+        return Vec::new();
     };
-    let image = image_on(host).filter(|image| !state.has_image(host, &image.id))?;
+    let images = revision.images_for(host.facts.get("architecture").map(String::as_str));
+    images.into_iter().map(|(image, _)| image).collect()
+}
+
+fn missing_for<'a>(state: &'a State, service: &Service, host: &str) -> Vec<&'a Image> {
+    let mut images = images_on(state, service, host);
+    images.retain(|image| !state.has_image(host, &image.id) && should_keep(state, service, image, host));
+    images
+}
+
+fn should_keep(state: &State, service: &Service, image: &Image, host: &str) -> bool {
     let ready = || state.hosts.keys().filter(|id| state.is_host_ready(id));
     let has_failed = |id: &str| {
         state
@@ -80,10 +92,10 @@ fn missing_image<'a>(state: &'a State, service: &Service, host: &str) -> Option<
     };
     let mut candidates: Vec<&String> = ready()
         .filter(|id| state.availability(id) == Availability::Active)
-        .filter(|id| image_on(id) == Some(image) && !has_failed(id))
+        .filter(|id| images_on(state, service, id).contains(&image) && !has_failed(id))
         .collect();
     // If only one host meets the constraints, another keeps the image for its replacement.
     candidates.sort_by_key(|id| (!meets_constraints(state, service, id), !state.has_image(id, &image.id)));
     let is_chosen = candidates.into_iter().take(COPIES).any(|id| id == host);
-    (is_chosen && ready().any(|id| state.has_image(id, &image.id))).then_some(image)
+    is_chosen && ready().any(|id| state.has_image(id, &image.id))
 }

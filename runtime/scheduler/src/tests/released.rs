@@ -95,6 +95,7 @@ fn deploying_a_stored_spec_changes_nothing() {
             parsed: parse_spec(&state, &spec, &BTreeMap::new()).unwrap(),
             image: None,
             other_images: Vec::new(),
+            mounted_images: Vec::new(),
             revision_id: "new".to_owned(),
             now: service.updated + 1,
         };

@@ -100,6 +100,7 @@ impl Web {
             parsed: self.spec.clone(),
             image: Some((image, "a".to_owned())),
             other_images: Vec::new(),
+            mounted_images: Vec::new(),
             revision_id: format!("r{}", self.cluster.state.index),
             now: self.wall_clock(),
         }

@@ -71,7 +71,7 @@ impl ImageSearch<'_> {
         tasks
             .filter(|one| !one.task.is_retired() && !one.has_ended())
             .filter_map(|one| state.services.revision(&one.task.revision))
-            .filter_map(|revision| revision.image_for(architecture.map(String::as_str)))
+            .flat_map(|revision| revision.images_for(architecture.map(String::as_str)))
             .any(|(image, _)| image.id == self.image)
     }
 }

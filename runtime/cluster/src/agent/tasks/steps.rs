@@ -81,7 +81,7 @@ async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
         .hosts
         .get(&task.host)
         .and_then(|host| host.facts.get("architecture"));
-    let Some((image, holder)) = revision.image_for(architecture.map(String::as_str)) else {
+    let Some((image, _)) = revision.image_for(architecture.map(String::as_str)) else {
         let message = format!(
             "service {} has no image for the architecture of {}",
             service.name,
@@ -89,9 +89,9 @@ async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
         );
         return Err(ClusterError::Conflict(message));
     };
-    let holders = [holder];
+    let needed = revision.images_for(architecture.map(String::as_str));
     tokio::select! {
-        fetched = images::fetch_from(agent, image, &holders, None) => fetched?,
+        fetched = images::fetch_for_task(agent, needed, None) => fetched?,
         _ = retired => return Ok(()),
     }
     images::tag_unless_taken(agent, image).await?;

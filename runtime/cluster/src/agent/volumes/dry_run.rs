@@ -26,10 +26,11 @@ pub(super) async fn check_tasks(agent: &AgentState, moving: &VolumeMove) -> io::
 async fn check_task(agent: &AgentState, state: &State, task: &FutureTask<'_>, source: &str) -> io::Result<()> {
     let host = state.hosts.get(&agent.identity.id);
     let architecture = host.and_then(|host| host.facts.get("architecture"));
-    let Some((image, holder)) = task.revision.image_for(architecture.map(String::as_str)) else {
+    let Some((image, _)) = task.revision.image_for(architecture.map(String::as_str)) else {
         return Err(io::Error::other("no image for the host's architecture"));
     };
-    images::fetch_from(agent, image, &[source, holder], None)
+    let needed = task.revision.images_for(architecture.map(String::as_str));
+    images::fetch_for_task(agent, needed, Some(source))
         .await
         .map_err(io::Error::other)?;
     wait_for_overlays(agent, state, task.revision)

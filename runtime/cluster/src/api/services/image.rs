@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_scheduler::report::stacks::silent_host_warnings;
 use berth_scheduler::services::Service;
-use berth_scheduler::services::commands::{Rebuild, images_of, unrequested_rebuild};
+use berth_scheduler::services::commands::{Rebuild, image_sources, images_of, unrequested_rebuild};
 use berth_scheduler::services::parse::ParsedSpec;
 use berth_scheduler::{Feature, Image, State};
 use http::{HeaderMap, Request};
@@ -35,6 +35,8 @@ pub(super) struct Images {
     pub(super) main: Option<(Image, String)>,
     /// Those for further architectures.
     pub(super) others: Vec<(Image, String)>,
+    /// The mounted ones, unless the service keeps them.
+    pub(super) mounted: Vec<(Image, String)>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -81,6 +83,30 @@ pub(super) async fn resolve(
     if !name.contains("sha256:") {
         let warn = |host| format!("host {host} has not responded: if it has a newer {name}, deploy again");
         images.warnings.extend(silent.into_iter().map(warn));
+    }
+    Ok(images)
+}
+
+/// Resolves the sources of image mounts. An edit of the stored spec keeps the images that the service has, and a plan
+/// may name an image that the client has yet to upload.
+pub(super) async fn resolve_mounted(
+    joined: &JoinedHost,
+    parsed: &ParsedSpec,
+    service: Option<&Service>,
+    is_edit: bool,
+    pull: Pull<'_>,
+) -> Result<Vec<(Image, String)>, ClusterError> {
+    let (view, mut images) = (joined.store.snapshot(), Vec::new());
+    let current = service.and_then(|service| view.services.revision(&service.current.revision));
+    for source in image_sources(&parsed.task.template.container_spec.mounts) {
+        let known = current.and_then(|current| current.mounted_id(source));
+        if known.is_some_and(|id| is_edit || id == source) {
+            continue;
+        }
+        match joined.router.resolve_mounted_image(source).await {
+            Err(ClusterError::NotFound(_)) if known.is_some() || matches!(pull, Pull::Never) => {}
+            found => images.push(found?),
+        }
     }
     Ok(images)
 }
@@ -133,6 +159,7 @@ async fn with_other_architectures(joined: &JoinedHost, main: (Image, String), pu
     Images {
         main: Some(main),
         others,
+        mounted: Vec::new(),
         warnings,
     }
 }

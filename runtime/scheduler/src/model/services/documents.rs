@@ -113,9 +113,41 @@ pub struct Revision {
     /// The images of that name for other architectures, each with a host that had it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_images: Vec<(Image, String)>,
+    /// The mounted images, each with a host that had it. Their names are the sources in the spec.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mounted_images: Vec<(Image, String)>,
 }
 
 impl Revision {
+    /// The images for all architectures and the mounted ones, each with a host that had it.
+    pub fn all_images(&self) -> impl Iterator<Item = (&Image, &str)> {
+        let others = self.other_images.iter().chain(&self.mounted_images);
+        std::iter::once((&self.image, self.image_host.as_str()))
+            .chain(others.map(|(image, host)| (image, host.as_str())))
+    }
+
+    /// Those of them that a task needs on a host with this `GOARCH`; none if it cannot run there.
+    #[must_use]
+    pub fn images_for(&self, architecture: Option<&str>) -> Vec<(&Image, &str)> {
+        let mounted = self.mounted_images.iter().map(|(image, host)| (image, host.as_str()));
+        let main = self.image_for(architecture);
+        main.map_or_else(Vec::new, |main| std::iter::once(main).chain(mounted).collect())
+    }
+
+    /// The ID of the image that a mount's source means.
+    #[must_use]
+    pub fn mounted_id(&self, source: &str) -> Option<&str> {
+        let (image, _) = self.mounted_images.iter().find(|(image, _)| image.name == source)?;
+        Some(&image.id)
+    }
+
+    /// Whether the sources of the two revisions' image mounts mean the same images.
+    #[must_use]
+    pub fn mounts_same_images(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|one| one.mounted_images.iter().map(|(image, _)| &image.id));
+        own.eq(others)
+    }
+
     /// The image for a host's `GOARCH`, with a host that had it. An unknown architecture matches any.
     #[must_use]
     pub fn image_for(&self, architecture: Option<&str>) -> Option<(&Image, &str)> {

@@ -69,8 +69,7 @@ impl ServiceIndex {
 
     pub(super) fn update_revision(&mut self, id: &str, documents: [Option<&Revision>; 2]) {
         self.revisions_by_image.update(id, documents, |revision| {
-            let others = revision.other_images.iter().map(|(image, _)| &image.id);
-            others.chain([&revision.image.id])
+            revision.all_images().map(|(image, _)| &image.id)
         });
         self.revisions.set(id.to_owned(), documents[1].map(|_| ()));
         self.update_use(id);

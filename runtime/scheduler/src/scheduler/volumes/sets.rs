@@ -68,12 +68,12 @@ impl<'a> VolumeSet<'a> {
         let architecture = state.hosts.get(host).and_then(|host| host.facts.get("architecture"));
         let of_tasks = self.live_tasks().into_iter().filter_map(|one| {
             let revision = state.services.revision(&one.task.revision)?;
-            Some(revision.image_for(architecture.map(String::as_str))?.0.clone())
+            Some(revision.images_for(architecture.map(String::as_str)))
         });
         let images = self
             .members()
-            .map(|member| member.request.image.clone())
-            .chain(of_tasks);
+            .flat_map(|member| member.request.images().cloned())
+            .chain(of_tasks.flatten().map(|(image, _)| image.clone()));
         let by_id: BTreeMap<String, Image> = images.map(|image| (image.id.clone(), image)).collect();
         by_id.into_values().collect()
     }
@@ -347,7 +347,10 @@ impl<'a> Partition<'a> {
 }
 
 fn volume_mounts(container: &ContainerSummary) -> impl Iterator<Item = &MountPoint> {
-    container.mounts.iter().filter(|mount| !mount.name.is_empty())
+    container
+        .mounts
+        .iter()
+        .filter(|mount| !mount.name.is_empty() && mount.kind != "image")
 }
 
 /// Why the task's slot cannot use its volumes on another host.

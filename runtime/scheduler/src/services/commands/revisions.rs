@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::iter::once;
 
+use berth_wire::docker::Mount;
+
 use super::Deploy;
 use crate::model::{Image, State};
 use crate::services::{Revision, Service, ServiceError, error};
@@ -21,12 +23,43 @@ pub(crate) fn image_ids(revision: &Revision) -> BTreeSet<&str> {
     images_of(revision).map(|(image, _)| image.id.as_str()).collect()
 }
 
+/// The names and IDs of the images in these mounts.
+#[must_use]
+pub fn image_sources(mounts: &[Mount]) -> BTreeSet<&str> {
+    let images = mounts
+        .iter()
+        .filter(|mount| mount.is_image() && !mount.source.is_empty());
+    images.map(|mount| mount.source.as_str()).collect()
+}
+
+fn mounted_images(deploy: &Deploy, current: Option<&Revision>) -> Vec<(Image, String)> {
+    let resolve = |source: &str| {
+        let kept = current.into_iter().flat_map(|current| &current.mounted_images);
+        let known = deploy
+            .mounted_images
+            .iter()
+            .chain(kept)
+            .find(|(image, _)| image.name == source);
+        known.cloned().unwrap_or_else(|| {
+            let image = Image {
+                id: source.to_owned(),
+                name: source.to_owned(),
+                ..Image::default()
+            };
+            (image, String::new())
+        })
+    };
+    let sources = image_sources(&deploy.parsed.task.template.container_spec.mounts);
+    sources.into_iter().map(resolve).collect()
+}
+
 pub(super) fn build_revision(deploy: &Deploy, current: Option<&Revision>) -> Result<Revision, ServiceError> {
-    let spec = deploy.parsed.task.clone();
+    let (spec, mounted_images) = (deploy.parsed.task.clone(), mounted_images(deploy, current));
     let Some((image, image_host)) = deploy.image.clone() else {
         let current = current.ok_or_else(|| error(404, format!("No such image: {}", deploy.parsed.image)))?;
         return Ok(Revision {
             spec,
+            mounted_images,
             ..current.clone()
         });
     };
@@ -35,6 +68,7 @@ pub(super) fn build_revision(deploy: &Deploy, current: Option<&Revision>) -> Res
         image,
         image_host,
         other_images: deploy.other_images.clone(),
+        mounted_images,
     };
     if let Some(current) = current {
         keep_missing_architectures(&mut revision, current);
@@ -66,7 +100,9 @@ pub(super) fn find_equal_revision<'a>(state: &State, service: &'a Service, wante
         .map(|deployment| &deployment.revision)
         .find(|id| {
             let known = state.services.revision(id);
-            known.is_some_and(|known| known.spec == wanted.spec && image_ids(known) == image_ids(wanted))
+            known.is_some_and(|known| {
+                known.spec == wanted.spec && image_ids(known) == image_ids(wanted) && known.mounts_same_images(wanted)
+            })
         })
 }
 

@@ -179,12 +179,12 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
     fn exclude_known_failures(&self, candidates: &mut Candidates<'_, 'a>) {
         let (ledger, spec) = (self.ledger, &self.revision.spec);
         candidates.require("has the image, or 1 GiB of disk free to fetch it", |usage| {
-            let image = self
-                .revision
-                .image_for(usage.host.facts.get("architecture").map(String::as_str));
+            let architecture = usage.host.facts.get("architecture").map(String::as_str);
             let status = ledger.state.status.get(&usage.host.id);
-            status.is_none_or(|status| !status.monitoring.is_image_disk_full)
-                || image.is_some_and(|(image, holder)| holder == usage.host.id || usage.has_image(&image.id))
+            status.is_none_or(|status| !status.monitoring.is_image_disk_full) || {
+                let mut images = self.revision.images_for(architecture).into_iter();
+                images.all(|(image, holder)| holder == usage.host.id || usage.has_image(&image.id))
+            }
         });
         if spec.network_mode == "bridge" && !spec.ingress_targets.is_empty() {
             candidates.require(

@@ -23,6 +23,22 @@ pub(super) fn check_image(image: &str) -> Result<(), ServiceError> {
     check_each("Image", [image], is_image_reference, expected)
 }
 
+/// Checks the image mounts before templates are expanded, since a deploy resolves each source once for all tasks.
+pub(super) fn check_image_mounts(spec: &ContainerSpec) -> Result<(), ServiceError> {
+    let is_subpath = |path: &str| checks::image_path(path).is_some();
+    for mount in spec.mounts.iter().filter(|mount| mount.is_image()) {
+        check_each(
+            "Mounts.Source",
+            [&mount.source],
+            is_image_reference,
+            "an image's name or ID",
+        )?;
+        let expected = "a relative path within the image";
+        check_each("Mounts.ImageOptions.Subpath", [mount.subpath()], is_subpath, expected)?;
+    }
+    Ok(())
+}
+
 /// Checks a `ContainerSpec` whose templates are expanded.
 pub(super) fn check_container(spec: &ContainerSpec) -> Result<(), ServiceError> {
     let is_hostname = |name: &str| checks::validate_uts_name("Hostname", name).is_ok();
