@@ -278,6 +278,10 @@ impl ClusterStartControl for ClusterStartGate {
         self.0.is_task(id)
     }
 
+    fn is_for_placed_container(&self, image: &str) -> bool {
+        self.0.is_for_placed_container(image)
+    }
+
     fn is_kept_for_logs(&self, id: &str) -> bool {
         self.0.is_kept_for_logs(id)
     }

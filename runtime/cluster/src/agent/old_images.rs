@@ -11,7 +11,7 @@ use berth_scheduler::services::ownership::{Owned, image_owner};
 use berth_scheduler::{Feature, State};
 use berth_wire::clock::parse_rfc3339;
 use berth_wire::docker::ImageSummary;
-use berth_wire::labels::COMPOSE_BUILD_LABEL;
+use berth_wire::labels::{COMPOSE_BUILD_LABEL, COMPOSE_COPY_LABEL};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -161,6 +161,10 @@ async fn make_pass(agent: &AgentState) -> Result<(), ClusterError> {
 /// The record of an image that no service owns, if the image can go, with the tag that goes with it. That of a removed
 /// service stays, since nothing has superseded it.
 fn superseded_record(agent: &AgentState, state: &State, image: &ImageSummary) -> Option<ImageRecord> {
+    // The engine removes a copied bind, since it knows whether a client is about to deploy it again.
+    if image.labels.contains_key(COMPOSE_COPY_LABEL) {
+        return None;
+    }
     let record = ImageRecord::read(agent, &image.id)?;
     // Without its origin, the copy may be all that is left of what a user has tagged there.
     let tagged = record.tagged.filter(|_| state.is_host_ready(&record.origin));
@@ -185,7 +189,7 @@ fn has_service(state: &State, name: &str) -> bool {
 }
 
 /// Whether a placed container has the image, and so may need it here after a failover.
-fn is_for_container(state: &State, id: &str) -> bool {
+pub(crate) fn is_for_container(state: &State, id: &str) -> bool {
     let mut requests = state
         .containers
         .values()

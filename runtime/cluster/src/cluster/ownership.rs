@@ -5,6 +5,7 @@ use berth_scheduler::volumes::orders::check_creation;
 
 use super::{Cluster, JoinedHost};
 use crate::agent::last_known::LastKnown;
+use crate::agent::old_images::is_for_container;
 use crate::agent::retained::Retained;
 use crate::state::view::View;
 
@@ -69,6 +70,13 @@ impl Cluster {
             "volume {name} of service {service} has vanished from this host: stop berth and put it back, or wait for \
              quorum and run berth why {service}"
         ))
+    }
+
+    /// Whether a placed container may need the image with this ID here, as after a failover.
+    #[must_use]
+    pub fn is_for_placed_container(&self, image: &str) -> bool {
+        let view = self.joined().map(|joined| joined.store.snapshot());
+        view.is_some_and(|view| !view.is_synced || is_for_container(&view, image))
     }
 
     /// Whether the container is a task of a service.

@@ -136,7 +136,7 @@ pub(super) fn image_summary(image: &Image, names: Vec<String>, digests: Vec<Stri
 }
 
 pub(crate) async fn inspect(api: &Arc<Api>, reference: &str) -> ApiResult {
-    let image = api.engine.images().find(reference).await?;
+    let image = api.engine.images().find_for_client(reference).await?;
     let parents = api.engine.images().parents().await?;
     let named_at = api.engine.images().last_tag_time(reference).await?;
     let document = ImageInspect {

@@ -53,6 +53,11 @@ pub trait ClusterStartControl: Debug + Send + Sync {
         false
     }
 
+    /// Whether a placed container may need the image with this ID here, as after a failover.
+    fn is_for_placed_container(&self, _image: &str) -> bool {
+        false
+    }
+
     /// Whether the container is an ended task, which never starts again.
     fn is_kept_for_logs(&self, _id: &str) -> bool {
         false

@@ -10,6 +10,7 @@ use berth_plan::{HostFeatures, IdMap};
 use berth_registry::Registries;
 use berth_wire::network::{Cidr, EngineNetwork};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 use crate::host::actions::cluster_network::ClusterHost;
 use crate::host::actions::{self, Actions, InitProgram, PortAllocator, SharedHostState};
@@ -67,6 +68,8 @@ pub struct Engine {
     orphans: Vec<String>,
     subnet: Subnet,
     _claims: Arc<EngineDirectoryLocks>,
+    /// Periodic work, which ends when this is dropped.
+    _background: JoinSet<()>,
 }
 
 /// The engine's components, as built by the blocking phase of startup.
@@ -125,6 +128,8 @@ impl Engine {
             Registries::new(config.registries),
         );
         tokio::spawn(remove_outdated_builtins(handle.clone()));
+        let mut background = JoinSet::new();
+        background.spawn(handle.clone().expire_copies());
         Ok(Self {
             handle,
             registrations: prepared.registrations,
@@ -133,6 +138,7 @@ impl Engine {
             orphans: prepared.orphans,
             subnet: prepared.subnet,
             _claims: prepared.claims,
+            _background: background,
         })
     }
 

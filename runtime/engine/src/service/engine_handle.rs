@@ -2,6 +2,7 @@
 
 mod commit;
 mod containers;
+mod copies;
 mod distribution;
 mod dry_run;
 mod execs;
@@ -31,6 +32,7 @@ use crate::service::handle::Handle;
 
 pub use commit::ContainerCommitOptions;
 pub use containers::{Containers, ProcessTable};
+use copies::UnneededCopies;
 pub use execs::{ClaimedExec, Execs};
 pub use files::{Files, RootfsExport};
 pub use images::{ImageImportOptions, Images};
@@ -60,6 +62,7 @@ pub struct EngineHandle {
     registries: Registries,
     /// Layer downloads in progress.
     layers: Arc<LayerJobs>,
+    unneeded_copies: Arc<UnneededCopies>,
 }
 
 impl EngineHandle {
@@ -79,6 +82,7 @@ impl EngineHandle {
             id,
             registries,
             layers: Arc::default(),
+            unneeded_copies: Arc::default(),
         }
     }
 

@@ -182,6 +182,7 @@ impl Images<'_> {
         });
         let loaded = loaded.await?;
         for LoadedImage { image, .. } in &loaded {
+            self.0.unneeded_copies.renew(&image.id);
             self.emit("load", &image.id, &image.id);
         }
         Ok(loaded)
