@@ -28,6 +28,7 @@ mod full_disk;
 mod health;
 mod host_mounts;
 mod hung_storage;
+mod image_mounts;
 mod images;
 mod isolation;
 mod isolation_escapes;

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::TestBench;
 
-fn mounts_below(path: &std::path::Path) -> usize {
+pub(crate) fn mounts_below(path: &std::path::Path) -> usize {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let below = path.display().to_string();
     table

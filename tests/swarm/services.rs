@@ -6,6 +6,7 @@ mod discovery;
 mod failures;
 mod faults;
 pub(crate) mod fixture;
+mod image_mounts;
 mod images;
 mod jobs;
 mod lag;

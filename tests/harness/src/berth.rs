@@ -22,6 +22,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct Berth {
     program: PathBuf,
+    pub(crate) variables: Vec<(&'static str, &'static str)>,
 }
 
 impl Berth {
@@ -30,7 +31,15 @@ impl Berth {
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self {
             program: program.into(),
+            variables: Vec::new(),
         }
+    }
+
+    /// Sets an environment variable for each [`Self::command`].
+    #[must_use]
+    pub fn with_env(mut self, name: &'static str, value: &'static str) -> Self {
+        self.variables.push((name, value));
+        self
     }
 
     /// The path of the binary.
@@ -43,7 +52,7 @@ impl Berth {
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(arguments);
+        command.args(arguments).envs(self.variables.iter().copied());
         let is_setting = |name: &str| name.starts_with("BERTH_") && !name.starts_with("BERTH_TEST_");
         for (name, _) in std::env::vars().filter(|(name, _)| is_setting(name)) {
             command.env_remove(name);

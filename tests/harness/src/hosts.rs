@@ -196,6 +196,7 @@ impl Hosts {
         command
             .args(["--uts", "sh", "-c", &script, "sh"])
             .arg(self.berth.program())
+            .envs(self.berth.variables.iter().copied())
             .args([
                 "dev",
                 "--bridge",

@@ -100,6 +100,16 @@ fn first_service_needs_support_on_every_host_and_then_prevents_a_downgrade() {
         cluster_key_request(cluster.hosts(), "GET", "service-guard-v2", "").status,
         200
     );
+
+    let mount = "--mount type=image,src=app,dst=/files";
+    let docker = crate::cluster_docker_cli(cluster.hosts(), 0);
+    with_older_host(&mut cluster, "projects", |cluster| {
+        let message = "an image mount needs a newer berth on every host: upgrade or remove host1";
+        cluster.create("web", &format!("{mount} {IDLE}")).assert_fails(message);
+        crate::run_sleep_container(&docker, "placed", mount).assert_fails(message);
+    });
+    crate::run_sleep_container(&docker, "placed", mount).ok();
+    expect_eq(|| formats(&cluster), [6_u64, 6]);
 }
 
 #[test]

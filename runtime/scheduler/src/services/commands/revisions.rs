@@ -108,7 +108,7 @@ pub(super) fn find_equal_revision<'a>(state: &State, service: &'a Service, wante
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::services::commands::tests::deploy_spec;
@@ -144,6 +144,34 @@ mod tests {
             let revision = build(found, Some(&current)).unwrap();
             assert_eq!(Vec::from_iter(image_ids(&revision)).join(" "), expected, "{found}");
         }
+    }
+
+    #[test]
+    fn mounted_name_keeps_its_image_until_a_deploy_resolves_it_again() {
+        let mounts = json!([
+            Mount::image("site", "content", "/a"),
+            Mount::image("sha256:1", "", "/b")
+        ]);
+        let mut deploy = deploy_spec("app", &spec_with("TaskTemplate.ContainerSpec.Mounts", mounts));
+        let mut build = |found: Option<&str>, current: Option<&Revision>| {
+            let image = found.map(|id| Image {
+                id: id.to_owned(),
+                name: "site".to_owned(),
+                ..Image::default()
+            });
+            deploy.mounted_images = Vec::from_iter(image.zip(Some(String::new())));
+            build_revision(&deploy, current).unwrap()
+        };
+        let first = build(Some("v1"), None);
+        let needed = first.images_for(Some("arm64"));
+        assert!(
+            needed
+                .iter()
+                .map(|(image, _)| image.id.as_str())
+                .eq(["app", "sha256:1", "v1"])
+        );
+        assert!(build(None, Some(&first)).mounts_same_images(&first));
+        assert!(!build(Some("v2"), Some(&first)).mounts_same_images(&first));
     }
 
     #[test]

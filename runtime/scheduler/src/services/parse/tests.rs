@@ -121,6 +121,23 @@ fn assert_refused(prefix: &str, cases: &Value) {
 }
 
 #[test]
+fn refuses_invalid_image_mounts() {
+    let mount = |kind: &str, source: &str, subpath: &str| json!([{ "Type": kind, "Source": source, "Target": "/a", "ImageOptions": { "Subpath": subpath } }]);
+    let cases = json!([
+        ["Mounts", mount("image", "", "a"), 400, "Mounts.Source"],
+        [
+            "Mounts",
+            mount("image", "site{{.Task.Slot}}", "a"),
+            400,
+            "Mounts.Source"
+        ],
+        ["Mounts", mount("image", "site", "a/../.."), 400, "Subpath"],
+        ["Mounts", mount("volume", "site", "a"), 400, "ImageOptions"],
+    ]);
+    assert_refused("TaskTemplate.ContainerSpec.", &cases);
+}
+
+#[test]
 fn refuses_service_fields_by_name() {
     let cases = json!([
         ["Name", "web_", 400, "DNS name"],
