@@ -3,7 +3,6 @@
 //! All hosts share the machine's processors, so bytes and processor time carry over to real hosts, and durations only
 //! in part.
 
-mod delay;
 mod testbed;
 mod usage;
 
@@ -12,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use berth_harness::Berth;
 
-use self::delay::DelayedLink;
 use self::testbed::Testbed;
 use self::usage::{Cost, pause};
+use crate::delay::DelayedLink;
 use crate::stats::{anonymous_mebibytes, configured_rounds, parse_env_var, print_table, resident_mebibytes};
 
 /// Of each service that fills the cluster.

@@ -14,6 +14,7 @@ mod containers_commands;
 mod containers_flushes;
 mod containers_many;
 mod containers_throughput;
+mod delay;
 mod discovery;
 mod dns_load;
 mod fanout;
@@ -41,9 +42,9 @@ use anyhow::Context;
 use containers::BenchSelection;
 use stats::configured_rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|projects|kills|\
- soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|port]|growth [PART]|--plot FOLDER] (default: \
- store, including watches, and containers)";
+const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|projects [copies]|\
+ kills|soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|port]|growth [PART]|--plot FOLDER] \
+ (default: store, including watches, and containers)";
 
 fn main() -> ExitCode {
     let peers_dir = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
@@ -60,7 +61,8 @@ fn main() -> ExitCode {
         ["cluster-run"] => cluster_run::run(),
         ["network"] => network::run(),
         ["services"] => services::run(),
-        ["projects"] => projects::run(),
+        ["projects"] => projects::run_copies().and_then(|()| projects::run()),
+        ["projects", "copies"] => projects::run_copies(),
         ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
         ["discovery", "keys"] => container_keys::run(),

@@ -1,4 +1,7 @@
-//! Benchmarks a Compose project on three hosts: deploys, and a drain of the host with its database.
+//! Benchmarks Compose projects on three hosts: deploys, rollbacks, and a drain of the host with a database.
+
+mod copies;
+mod laptop;
 
 use std::time::{Duration, Instant};
 
@@ -18,8 +21,16 @@ const TABLE_MEBIBYTES: u64 = 1_024;
 /// Many times what a slow disk needs for the move. Then the benchmark fails.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(900);
 
+pub(crate) fn run_copies() -> anyhow::Result<()> {
+    println!("# projects: 3 web replicas with a build, a secret and 10,000 copied files of 2 KiB, on three hosts");
+    let mut hosts = start_three_hosts(&Berth::new(crate::berth_program()?));
+    wait_until_healthy(&hosts);
+    let laptop = hosts.lan.add_host();
+    copies::measure(&Swarm::berth(hosts), laptop)
+}
+
 pub(crate) fn run() -> anyhow::Result<()> {
-    println!("# projects: 3 web replicas, a worker, a migration and PostgreSQL, on three hosts on one machine");
+    println!("\n# projects: 3 web replicas, a worker, a migration and PostgreSQL, on three hosts on one machine");
     ensure!(
         statfs(&std::env::temp_dir())?.filesystem_type() != TMPFS_MAGIC,
         "the volumes must be on a disk: set TMPDIR"
@@ -42,24 +53,34 @@ fn seconds(time: f64) -> String {
     format!("{time:.2} s")
 }
 
-fn time_up(shop: &Project) -> f64 {
+fn time(work: impl FnOnce()) -> f64 {
     let started = Instant::now();
-    shop.compose("up -d").ok();
+    work();
     started.elapsed().as_secs_f64()
 }
 
+fn time_compose(project: &Project, line: &str) -> f64 {
+    time(|| {
+        project.compose(line).ok();
+    })
+}
+
 fn measure_deploys(swarm: &Swarm, shop: &Project) -> anyhow::Result<Vec<Vec<String>>> {
-    let first = time_up(shop);
+    let first = time_compose(shop, "up -d");
     let containers = || shop.compose("ps -aq").ok().to_owned();
     let before = containers();
-    let unchanged = median((0..configured_rounds(20)).map(|_| time_up(shop)).collect());
+    let unchanged = median(
+        (0..configured_rounds(20))
+            .map(|_| time_compose(shop, "up -d"))
+            .collect(),
+    );
     ensure!(containers() == before, "an unchanged `up` has replaced a task");
 
     wait_for_port(swarm);
     let load = Load::start(swarm, 0..3, REQUEST_TIMEOUT);
     let updates = (0..configured_rounds(5)).map(|round| {
         shop.write("web/index.html", &format!("{PAGE} {round}"));
-        time_up(shop)
+        time_compose(shop, "up -d")
     });
     let update = median(updates.collect());
     let counts = load.finish();

@@ -82,21 +82,37 @@ impl Lan {
             &format!("addr add {} dev br0", lan.address_arguments(BRIDGE_NUMBER)),
             "link set lo up",
         ];
-        let links = (0..hosts).map(|host| {
-            format!(
-                "link add v{host} master br0 up type veth peer name eth0 netns {}",
-                lan.host_netns(host)
-            )
-        });
+        let links = (0..hosts).map(|host| lan.link_command(host));
         run_ip_batch(&["-n", &bridge], setup.map(str::to_owned).into_iter().chain(links));
         for host in 0..hosts {
-            let address = format!("addr add {} dev eth0", lan.address_arguments(host));
-            run_ip_batch(
-                &["-n", &lan.host_netns(host)],
-                [address, "link set eth0 up".into(), "link set lo up".into()],
-            );
+            lan.configure_host(host);
         }
         lan
+    }
+
+    /// Connects one more host, and returns its number.
+    pub fn add_host(&mut self) -> u8 {
+        let host = self.hosts;
+        self.hosts += 1;
+        run_ip_batch(&[], [format!("netns add {}", self.host_netns(host))]);
+        run_ip_batch(&["-n", &self.bridge_namespace()], [self.link_command(host)]);
+        self.configure_host(host);
+        host
+    }
+
+    fn link_command(&self, host: u8) -> String {
+        format!(
+            "link add v{host} master br0 up type veth peer name eth0 netns {}",
+            self.host_netns(host)
+        )
+    }
+
+    fn configure_host(&self, host: u8) {
+        let address = format!("addr add {} dev eth0", self.address_arguments(host));
+        run_ip_batch(
+            &["-n", &self.host_netns(host)],
+            [address, "link set eth0 up".into(), "link set lo up".into()],
+        );
     }
 
     fn bridge_namespace(&self) -> String {

@@ -12,12 +12,12 @@ use berth_harness::{Hosts, run, until};
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Dropping it disconnects the host.
-pub(super) struct DelayedLink(Vec<Child>);
+pub(crate) struct DelayedLink(Vec<Child>);
 
 impl DelayedLink {
     /// Adds `delay` in each direction.
-    pub(super) fn insert(hosts: &Hosts, host: u8, delay: Duration) -> anyhow::Result<Self> {
-        let hub = hosts.path(host, "hub");
+    pub(crate) fn insert(hosts: &Hosts, host: u8, delay: Duration) -> anyhow::Result<Self> {
+        let hub = hosts.path(0, &format!("hub{host}"));
         let ip = |line: String| run(Command::new("ip").args(line.split(' ')), TIMEOUT).ok().to_owned();
         hosts.lan.run_in_bridge_netns(|| {
             let mut link = Self(Vec::new());
