@@ -1,5 +1,6 @@
 //! Compose projects that `berth compose` deploys to the cluster as stacks.
 
+mod checkouts;
 mod commands;
 mod kinds;
 mod shop;
