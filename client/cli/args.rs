@@ -142,8 +142,9 @@ pub(crate) struct GlobalFlags {
     /// DNS server for the SRV lookup; defaults to those in /etc/resolv.conf
     #[arg(long, global = true, env, value_name = "IP:PORT", help_heading = "Connections")]
     pub(crate) dns_server: Option<SocketAddr>,
-    /// Engine address: unix:///path, or tcp://host:port, usually with --tlsverify. With -H cluster or
-    /// BERTH_HOST=cluster, commands act on all hosts, through /run/berth/cluster.sock or a loaded grant
+    /// Engine address: unix:///path, ssh://user@host, or tcp://host:port, usually with --tlsverify. With -H cluster
+    /// or BERTH_HOST=cluster, commands act on all hosts, through /run/berth/cluster.sock or a loaded grant. ssh leads
+    /// to the host's cluster, if it has one, and to its store; a port and a socket's path may follow
     #[arg(
         short = 'H',
         long,
@@ -154,12 +155,18 @@ pub(crate) struct GlobalFlags {
         help_heading = "Connections"
     )]
     pub(crate) host: String,
+    /// Docker context to use instead of --host; Docker's current context is ignored
+    #[arg(long = "context", global = true, value_name = "NAME", help_heading = "Connections")]
+    pub(crate) docker_context: Option<String>,
     /// Whether --host was given on the command line.
     #[arg(skip)]
     pub(crate) host_typed: bool,
     /// Whether --endpoints was given on the command line.
     #[arg(skip)]
     pub(crate) endpoints_typed: bool,
+    /// Whether neither a flag nor a variable names the store.
+    #[arg(skip)]
+    pub(crate) endpoints_default: bool,
     #[command(flatten)]
     pub(crate) tls: EngineApiTlsFlags,
     /// Output format: text, text with key metadata, or JSON
@@ -290,7 +297,7 @@ pub(crate) enum Command {
 pub(crate) fn command_candidates(argv: &[OsString]) -> impl Iterator<Item = &str> {
     argv.iter()
         .zip(argv.iter().skip(1))
-        .filter(|(before, _)| !matches!(before.to_str(), Some("-H" | "--host")))
+        .filter(|(before, _)| !matches!(before.to_str(), Some("-H" | "--host" | "--context")))
         .filter_map(|(_, argument)| argument.to_str())
 }
 

@@ -67,7 +67,7 @@ fn add_completer(argument: Arg) -> Arg {
 fn fetch_candidates(names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>) -> Vec<CompletionCandidate> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Parse a dummy command to pick up the settings from the environment and the config file.
-    let cli = Cli::try_parse_from(["berth", "version"]);
+    let cli = crate::config_file::parse(&["berth".into(), "version".into()]);
     let (Ok(runtime), Ok(cli)) = (runtime, cli) else {
         return Vec::new();
     };

@@ -108,6 +108,7 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
 fn warn_about_docker_host(global: &GlobalFlags) {
     let is_cluster = |host: &str| host == "cluster" || host.ends_with(berth_wire::cluster::SOCKET);
     if !global.host_typed
+        && !crate::remote::is_redirected(global)
         && !is_cluster(&global.host)
         && std::env::var("DOCKER_HOST").is_ok_and(|host| is_cluster(&host))
     {

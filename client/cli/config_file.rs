@@ -5,7 +5,7 @@
 
 use std::ffi::OsString;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use berth_wire::typed::unmarked;
 use clap::parser::ValueSource;
@@ -88,6 +88,7 @@ fn cli_from_matches(matches: ArgMatches) -> Result<Cli, clap::Error> {
     let typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
     cli.global.host_typed = typed("host");
     cli.global.endpoints_typed = typed("endpoints");
+    cli.global.endpoints_default = matches.value_source("endpoints") == Some(ValueSource::DefaultValue);
     Ok(cli)
 }
 
@@ -124,6 +125,13 @@ fn settings_from_etcd_env(
         }
     }
     Ok(defaults)
+}
+
+/// The directory with the configuration and contexts of Docker's client.
+pub(crate) fn docker_directory() -> Option<PathBuf> {
+    let named = std::env::var_os("DOCKER_CONFIG").filter(|path| !path.is_empty());
+    let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
+    named.map(PathBuf::from).or_else(home)
 }
 
 /// Reads a config file, enforcing the size limit.

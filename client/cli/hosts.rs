@@ -17,9 +17,10 @@ use tokio::time::timeout;
 
 use crate::args::{ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, JoinArgs, LOCAL_SOCKET, Output};
 use crate::compose::state::percent_encode;
-use crate::docker::containers::{engine_client, for_each_name, granted_host};
+use crate::docker::containers::{engine_client, for_each_name};
 use crate::docker::{cluster_network, output};
 use crate::exit::{Failure, Outcome};
+use crate::remote::granted_host;
 use crate::terminal::{eprint_line, print, print_line};
 
 /// Maximum size of a join token read from standard input.

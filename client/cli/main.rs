@@ -22,6 +22,7 @@ mod keys;
 mod lease;
 mod password;
 mod progress;
+mod remote;
 mod services;
 mod shell;
 mod terminal;
@@ -30,7 +31,7 @@ use std::ffi::OsString;
 use std::process::exit;
 
 use clap::CommandFactory;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use crate::applet::{Applet, select_applet};
 use crate::args::{Cli, Command, GlobalFlags, RmArgs};
@@ -61,6 +62,7 @@ fn main() {
         Some(demo::apps::SERVER_SUBCOMMAND) => demo::apps::run_server(),
         Some(demo::apps::CLIENT_SUBCOMMAND) => demo::apps::run_client(),
         Some(demo::JANITOR_SUBCOMMAND) => demo::janitor(),
+        Some(remote::ssh::SUBCOMMAND) => remote::ssh::exec(),
         Some(child::GUARD_SUBCOMMAND) => child::guard(),
         Some(help::manual::MANUAL_SUBCOMMAND) => help::manual::run(),
         _ => {}
@@ -170,6 +172,9 @@ fn execute(cli: Cli) -> Outcome {
     let mut global = cli.global;
     global.output = global.format.text_or_json();
     let runtime = runtime?;
+    if cli.store.peers.is_some() && !is_server {
+        (global.endpoints_typed, global.endpoints_default) = (true, false);
+    }
     // Resolve `--discovery-srv` to store endpoints for client commands only; servers do their own SRV lookup.
     if let Some(domain) = global
         .discovery_srv
@@ -177,9 +182,12 @@ fn execute(cli: Cli) -> Outcome {
         .filter(|domain| !is_server && !domain.is_empty())
     {
         global.endpoints = discover::resolve_srv_endpoints(&runtime, domain, global.dns_server)?;
+        (global.endpoints_typed, global.endpoints_default) = (true, false);
     }
     let session = || keys::kv::StoreSession::open(&global, &cli.store);
-    let outcome = dispatch(&runtime, &global, &session, cli.command);
+    let subject = remote::Subject::of(&cli.command);
+    let command = Box::pin(dispatch(&global, &session, cli.command));
+    let outcome = runtime.block_on(remote::run(&global, subject, command));
     if !is_server {
         // Do not wait for a thread that is blocked on keyboard input.
         runtime.shutdown_background();
@@ -187,8 +195,7 @@ fn execute(cli: Cli) -> Outcome {
     outcome
 }
 
-fn dispatch(
-    runtime: &Runtime,
+async fn dispatch(
     global: &GlobalFlags,
     session: &dyn Fn() -> Result<keys::kv::StoreSession, Failure>,
     command: Command,
@@ -197,72 +204,66 @@ fn dispatch(
         Ok(()) => Ok(0),
         Err(error) => Err(Failure::new(FAILED, error)),
     };
-    runtime.block_on(async {
-        match command {
-            Command::Demo(args) => demo::run(*args).await,
-            Command::Serve(args) => served(daemon::serve::run_store_and_engine(global, *args).await),
-            Command::Store(args) => served(daemon::serve::run_store(*args).await),
-            Command::Engine(args) => served(daemon::serve::run_engine(global, *args).await),
-            Command::Proxy(args) => served(daemon::serve::run_proxy(global, &args).await),
-            Command::Ambassador(args) => {
-                served(daemon::serve::run_ambassador(session()?.client().clone(), &args).await)
-            }
-            Command::Cluster(command) => hosts::run(global, command).await,
-            Command::Run(args) => docker::containers::run::run(global, *args).await,
-            Command::Compose(args) => compose::run(global, *args).await,
-            Command::Ps(args) => docker::containers::ps(global, args).await,
-            Command::Logs(args) => docker::containers::operations::logs(global, args).await,
-            Command::Start(args) => docker::containers::attach::start(global, args).await,
-            Command::Stop(args) => docker::containers::stop(global, args).await,
-            Command::Restart(args) => docker::containers::restart(global, args).await,
-            Command::Kill(args) => docker::containers::kill(global, args).await,
-            Command::Rm(args) => remove_keys_or_containers(global, session, args).await,
-            Command::Inspect(args) => docker::containers::inspect(global, args).await,
-            Command::Images(args) => docker::images::images(global, args).await,
-            Command::Import(args) if args.v3 => keys::transfer::v3_file::import(&session()?, args).await,
-            Command::Import(args) if args.keys => keys::transfer::import(&session()?, args).await,
-            Command::Import(args) if args.etcd => keys::transfer::etcd3::import(&session()?, args).await,
-            Command::Import(args) => docker::images::import(global, args.image).await,
-            Command::Rmi(args) => docker::images::remove(global, args).await,
-            Command::More(command) => docker::groups::dispatch(global, command).await,
-            Command::Set(args) => keys::keyspaces::set(&session()?, args).await,
-            Command::Get(args) => keys::keyspaces::get(&session()?, args).await,
-            Command::Ls(args) => keys::keyspaces::ls(&session()?, args).await,
-            Command::Mk(args) => keys::kv::mk(&session()?, args).await,
-            Command::Mkdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Create).await,
-            Command::Setdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Set).await,
-            Command::Updatedir(args) => {
-                keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Update).await
-            }
-            Command::Update(args) => keys::kv::update(&session()?, args).await,
-            Command::Rmdir(args) => keys::kv::rmdir(&session()?, &args.key).await,
-            Command::Tree(args) => keys::kv::tree::run(&session()?, args).await,
-            Command::Lookup(args) => keys::kv::lookup::lookup(&session()?, args).await,
-            Command::Register(args) => services::register::run(&session()?, *args).await,
-            Command::Template(args) => services::template::run(&session()?, *args).await,
-            Command::Why(args) => services::why::why(global, &session()?, args).await,
-            Command::Watch(args) => keys::keyspaces::watch(&session()?, args).await,
-            Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
-            Command::Notify(args) => services::notify::run(&session()?, args).await,
-            Command::Member(args) => keys::kv::members::run_member_command(&session()?, args.command).await,
-            Command::User(args) => keys::kv::users::run_user_command(&session()?, args.command).await,
-            Command::Role(args) => keys::kv::users::run_role_command(&session()?, args.command).await,
-            Command::Auth(args) => keys::kv::users::run_auth_command(&session()?, args.command).await,
-            Command::ClusterHealth(args) => keys::kv::members::run_cluster_health(&session()?, args).await,
-            Command::Lock(args) => keys::lock::run(&session()?, args).await,
-            Command::Elect(args) => keys::elect::run(&session()?, args).await,
-            Command::Export(args) => keys::keyspaces::export(&session()?, args).await,
-            Command::Backup(args) => daemon::backup::backup(&session()?, global.output, args).await,
-            Command::Restore(args) => daemon::backup::restore(global.output, args),
-            Command::Cert(args) => cert::run(args),
-            Command::Version(args) => docker::system::version(global, session()?.client(), args).await,
-            Command::Info(args) => docker::system::info(global, args).await,
-            Command::Completion { shell } => {
-                terminal::print(&String::from_utf8_lossy(&complete::completion_script(shell)))?;
-                Ok(0)
-            }
+    match command {
+        Command::Demo(args) => demo::run(*args).await,
+        Command::Serve(args) => served(daemon::serve::run_store_and_engine(global, *args).await),
+        Command::Store(args) => served(daemon::serve::run_store(*args).await),
+        Command::Engine(args) => served(daemon::serve::run_engine(global, *args).await),
+        Command::Proxy(args) => served(daemon::serve::run_proxy(global, &args).await),
+        Command::Ambassador(args) => served(daemon::serve::run_ambassador(session()?.client().clone(), &args).await),
+        Command::Cluster(command) => hosts::run(global, command).await,
+        Command::Run(args) => docker::containers::run::run(global, *args).await,
+        Command::Compose(args) => compose::run(global, *args).await,
+        Command::Ps(args) => docker::containers::ps(global, args).await,
+        Command::Logs(args) => docker::containers::operations::logs(global, args).await,
+        Command::Start(args) => docker::containers::attach::start(global, args).await,
+        Command::Stop(args) => docker::containers::stop(global, args).await,
+        Command::Restart(args) => docker::containers::restart(global, args).await,
+        Command::Kill(args) => docker::containers::kill(global, args).await,
+        Command::Rm(args) => remove_keys_or_containers(global, session, args).await,
+        Command::Inspect(args) => docker::containers::inspect(global, args).await,
+        Command::Images(args) => docker::images::images(global, args).await,
+        Command::Import(args) if args.v3 => keys::transfer::v3_file::import(&session()?, args).await,
+        Command::Import(args) if args.keys => keys::transfer::import(&session()?, args).await,
+        Command::Import(args) if args.etcd => keys::transfer::etcd3::import(&session()?, args).await,
+        Command::Import(args) => docker::images::import(global, args.image).await,
+        Command::Rmi(args) => docker::images::remove(global, args).await,
+        Command::More(command) => docker::groups::dispatch(global, command).await,
+        Command::Set(args) => keys::keyspaces::set(&session()?, args).await,
+        Command::Get(args) => keys::keyspaces::get(&session()?, args).await,
+        Command::Ls(args) => keys::keyspaces::ls(&session()?, args).await,
+        Command::Mk(args) => keys::kv::mk(&session()?, args).await,
+        Command::Mkdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Create).await,
+        Command::Setdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Set).await,
+        Command::Updatedir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Update).await,
+        Command::Update(args) => keys::kv::update(&session()?, args).await,
+        Command::Rmdir(args) => keys::kv::rmdir(&session()?, &args.key).await,
+        Command::Tree(args) => keys::kv::tree::run(&session()?, args).await,
+        Command::Lookup(args) => keys::kv::lookup::lookup(&session()?, args).await,
+        Command::Register(args) => services::register::run(&session()?, *args).await,
+        Command::Template(args) => services::template::run(&session()?, *args).await,
+        Command::Why(args) => services::why::why(global, &session()?, args).await,
+        Command::Watch(args) => keys::keyspaces::watch(&session()?, args).await,
+        Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
+        Command::Notify(args) => services::notify::run(&session()?, args).await,
+        Command::Member(args) => keys::kv::members::run_member_command(&session()?, args.command).await,
+        Command::User(args) => keys::kv::users::run_user_command(&session()?, args.command).await,
+        Command::Role(args) => keys::kv::users::run_role_command(&session()?, args.command).await,
+        Command::Auth(args) => keys::kv::users::run_auth_command(&session()?, args.command).await,
+        Command::ClusterHealth(args) => keys::kv::members::run_cluster_health(&session()?, args).await,
+        Command::Lock(args) => keys::lock::run(&session()?, args).await,
+        Command::Elect(args) => keys::elect::run(&session()?, args).await,
+        Command::Export(args) => keys::keyspaces::export(&session()?, args).await,
+        Command::Backup(args) => daemon::backup::backup(&session()?, global.output, args).await,
+        Command::Restore(args) => daemon::backup::restore(global.output, args),
+        Command::Cert(args) => cert::run(args),
+        Command::Version(args) => docker::system::version(global, session()?.client(), args).await,
+        Command::Info(args) => docker::system::info(global, args).await,
+        Command::Completion { shell } => {
+            terminal::print(&String::from_utf8_lossy(&complete::completion_script(shell)))?;
+            Ok(0)
         }
-    })
+    }
 }
 
 /// Removes containers, or keys if the names start with a slash.

@@ -347,7 +347,7 @@ pub(crate) struct SystemArgs {
 pub(crate) enum SystemCommand {
     /// Show disk usage
     Df,
-    /// Connect standard input and output to the socket of --host, for Docker clients that use ssh
+    /// Connect standard input and output to the socket of --host, for clients that use ssh
     DialStdio,
     Events(EventsArgs),
     /// Print the state of the engine

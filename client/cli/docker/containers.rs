@@ -15,41 +15,8 @@ use crate::args::{GlobalFlags, InspectArgs, KillArgs, Output, PsArgs, RestartArg
 use crate::docker::output::{self, ColumnWidth};
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
+pub(crate) use crate::remote::engine_client;
 use crate::terminal::{print, print_diagnostic, print_line};
-
-/// The standard Docker Engine API ports.
-const PLAIN_PORT: u16 = 2375;
-const TLS_PORT: u16 = 2376;
-
-/// Default socket of the cluster-wide Docker API; `--socket` can change its location.
-const DEFAULT_CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
-
-/// The access port that a grant's `env` has named, which serves the cluster.
-pub(crate) fn granted_host() -> Option<String> {
-    let mut host = std::env::var("BERTH_HOST").ok()?;
-    if host == "cluster" {
-        host = std::env::var("DOCKER_HOST").ok()?;
-    }
-    let suffix = format!(":{}", berth_cluster::grants::DOCKER_PORT);
-    host.ends_with(&suffix).then_some(host)
-}
-
-/// The client of the engine named on the command line.
-pub(crate) fn engine_client(global: &GlobalFlags) -> Result<EngineClient, Failure> {
-    let tls = global.tls.for_client()?;
-    let port = if tls.is_some() { TLS_PORT } else { PLAIN_PORT };
-    let granted = granted_host().filter(|_| tls.is_some());
-    let host = if global.host == "cluster" {
-        granted.as_deref().unwrap_or(DEFAULT_CLUSTER_SOCKET)
-    } else {
-        &global.host
-    };
-    let mut endpoint = Endpoint::parse(host, Some(port))?;
-    if let Endpoint::Tcp { tls: secure, .. } = &mut endpoint {
-        *secure |= tls.is_some();
-    }
-    Ok(EngineClient::new(endpoint).with_tls(tls))
-}
 
 /// Names the hosts that a list from the cluster socket lacks. Most of Docker's lists have no field for that.
 pub(super) async fn warn_about_skipped_hosts(global: &GlobalFlags) -> Result<(), Failure> {

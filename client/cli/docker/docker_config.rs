@@ -11,7 +11,7 @@ use berth_engine::{Credentials, login_key};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::config_file::read_text_file;
+use crate::config_file::{docker_directory, read_text_file};
 use crate::terminal::print_diagnostic;
 
 /// Docker's `config.json`, preserving fields written by other tools.
@@ -31,11 +31,7 @@ struct StoredCredentials {
 
 impl DockerConfig {
     fn path() -> Option<PathBuf> {
-        let directory = std::env::var_os("DOCKER_CONFIG")
-            .filter(|path| !path.is_empty())
-            .map(PathBuf::from);
-        let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
-        Some(directory.or_else(home)?.join("config.json"))
+        Some(docker_directory()?.join("config.json"))
     }
 
     /// Reads the section `proxies`, which is null if there is none.

@@ -169,7 +169,7 @@ async fn run_network_command(global: &GlobalFlags, args: NetworkArgs) -> Outcome
 async fn run_system_command(global: &GlobalFlags, args: SystemArgs) -> Outcome {
     match args.command {
         SystemCommand::Df => disk_usage(global).await,
-        SystemCommand::DialStdio => system::dial_stdio(global).await,
+        SystemCommand::DialStdio => crate::remote::dial_stdio::run(global).await,
         SystemCommand::Events(args) => operations::events(global, args).await,
         SystemCommand::Info(args) => system::info(global, args).await,
         SystemCommand::Prune(args) => prune_all(global, &args).await,

@@ -27,8 +27,8 @@ static PROXIES: LazyLock<Value> = LazyLock::new(|| {
 /// The variables for this engine, in upper and lower case. Its own entry replaces `default`.
 pub(crate) fn variables(client: &EngineClient) -> Vec<(String, String)> {
     let host = match client.endpoint() {
-        Endpoint::Tcp { host, port, .. } => format!("tcp://{host}:{port}"),
-        socket @ Endpoint::Unix(_) => socket.to_string(),
+        Endpoint::Tcp { host, port, .. } if !client.endpoint().is_behind_ssh() => format!("tcp://{host}:{port}"),
+        other @ (Endpoint::Tcp { .. } | Endpoint::Unix(_)) => other.to_string(),
     };
     let entry = PROXIES.get(host).unwrap_or(&PROXIES["default"]);
     let fields = entry.as_object().into_iter().flatten();

@@ -1,16 +1,13 @@
-//! `berth version`, `berth info` and `berth system dial-stdio`.
+//! `berth version` and `berth info`.
 
-use anyhow::Context;
-use berth_sdk::{Endpoint, EtcdClient};
+use berth_sdk::EtcdClient;
 use serde_json::json;
-use tokio::io::{AsyncWriteExt as _, copy, stdin, stdout};
-use tokio::net::UnixStream;
 
 use crate::args::{GlobalFlags, InfoArgs, Output};
 use crate::docker::containers::engine_client;
 use crate::docker::hints;
 use crate::docker::output;
-use crate::exit::{FAILED, Failure, Outcome};
+use crate::exit::{FAILED, Outcome};
 use crate::format::OutputTemplate;
 use crate::terminal::{print, print_diagnostic, print_line};
 
@@ -58,29 +55,5 @@ pub(crate) async fn info(global: &GlobalFlags, args: InfoArgs) -> Outcome {
         Output::Json => print_line(&serde_json::to_string(&info)?)?,
         Output::Text => print(&output::format_info(&info))?,
     }
-    Ok(0)
-}
-
-/// Relays standard input and output until the engine closes the connection. For an `ssh://` host, the Docker CLI
-/// runs this command there.
-pub(crate) async fn dial_stdio(global: &GlobalFlags) -> Outcome {
-    let client = engine_client(global)?;
-    let Endpoint::Unix(path) = client.endpoint() else {
-        return Err(Failure::usage(format!(
-            "--host {:?}: dial-stdio needs a unix socket",
-            global.host
-        )));
-    };
-    let socket = UnixStream::connect(path).await;
-    let socket = socket.with_context(|| format!("cannot connect to {}", path.display()));
-    let (mut reader, mut writer) = socket.map_err(|error| Failure::new(FAILED, error))?.into_split();
-    tokio::spawn(async move {
-        // The engine may stop reading while it still has output.
-        drop(copy(&mut stdin(), &mut writer).await);
-        drop(writer.shutdown().await);
-    });
-    let mut output = stdout();
-    let copied = copy(&mut reader, &mut output).await;
-    copied.and(output.flush().await)?;
     Ok(0)
 }

@@ -70,7 +70,21 @@ impl Machines {
                 machine.driver.name()
             );
         }
+        if machine.driver.home().is_some() {
+            self.require_own_host()?;
+        }
         Ok(machine)
+    }
+
+    /// Local and virtual machines are processes and files of the machine that runs this command.
+    fn require_own_host(&self) -> anyhow::Result<()> {
+        if crate::remote::is_remote(&self.engine) {
+            bail!(
+                "local and qemu machines are managed on their host, not through {}: run this there",
+                self.engine.endpoint()
+            );
+        }
+        Ok(())
     }
 
     async fn execute(&self, global: &GlobalFlags, command: MachineCommand) -> anyhow::Result<u8> {

@@ -124,7 +124,13 @@ async fn collect_evidence(
         .into_iter()
         .filter(|instance| explain::matches_name(instance, &args.service) || is_found(instance))
         .collect();
-    let routes = check_instance_reachability(&instances);
+    let mut routes = check_instance_reachability(&instances);
+    if crate::remote::engine_client(global).is_ok_and(|client| crate::remote::is_remote(&client)) {
+        // That a laptop's own bridge has the same subnet hides no instance from the cluster.
+        routes
+            .values_mut()
+            .for_each(|route| *route = Reachability::NoRoute.min(*route));
+    }
     let mut services: BTreeSet<&str> = instances.iter().map(|instance| instance.service.as_str()).collect();
     services.insert(&args.service);
     services.retain(|service| key_segment_error(service).is_none());

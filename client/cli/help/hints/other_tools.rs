@@ -55,7 +55,7 @@ const COMMAND_SUGGESTIONS: [(&str, Suggestion); 72] = [
     ("service", Docker("ls")),
     ("secret", Docker("create NAME FILE")),
     ("config", Docker("create NAME FILE")),
-    ("context", Instead("--host URL COMMAND")),
+    ("context", Instead("--context NAME COMMAND")),
     ("daemon", Instead("engine")),
     ("dockerd", Instead("engine")),
     ("swarm", Instead("cluster init")),

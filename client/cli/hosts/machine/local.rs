@@ -66,6 +66,7 @@ pub(super) async fn prepare_machine(machines: &Machines, name: &str, parent: &Pa
             .home()
             .is_some_and(|(owner, _)| owner == machines.own_host_id)
     };
+    machines.require_own_host()?;
     let here: Vec<&Machine> = machines.all.iter().filter(is_here).collect();
     let hosts = machines.engine.hosts().await?;
     if let Some(remote) = hosts

@@ -167,10 +167,11 @@ impl LookupQuery<'_> {
         }
     }
 
-    /// A machine that uses a grant is usually outside the containers' networks.
+    /// A machine that uses ssh or a grant is usually outside the containers' networks.
     async fn warn_without_route(&self, endpoints: &[LookupEndpoint]) {
-        let is_access_port = |store: &Endpoint| matches!(store, Endpoint::Tcp { port: KEYS_PORT, .. });
-        if endpoints.is_empty() || !self.session.client().endpoints().any(is_access_port) {
+        let is_remote =
+            |store: &Endpoint| store.is_behind_ssh() || matches!(store, Endpoint::Tcp { port: KEYS_PORT, .. });
+        if endpoints.is_empty() || !self.session.client().endpoints().any(is_remote) {
             return;
         }
         let lines = address_lines(endpoints);

@@ -225,6 +225,10 @@ async fn check_cluster_health(session: &StoreSession) -> Outcome {
     let cluster = session.client().cluster_id(None).await.ok().flatten();
     let mut healthy = 0;
     for member in &members {
+        if session.client().endpoints().any(Endpoint::is_behind_ssh) {
+            healthy += usize::from(check_member_through_host(session, member, members.len()).await?);
+            continue;
+        }
         // Detect members with identical client URLs, which need a different health check: a cluster's hosts
         // all advertise 127.0.0.1, which reaches only the local member.
         let shares_urls = members
@@ -273,9 +277,39 @@ async fn check_health_from_container(session: &StoreSession) -> Outcome {
 /// Checks the health of a store member on another host, using the local member as a proxy. Older Berth
 /// versions do not support this.
 async fn remote_health_problem(session: &StoreSession, member: &Member) -> Option<&'static str> {
-    let path = key_path("/berth/hosts", &format!("{}/health", member.name));
-    let response = session.client().raw(Method::GET, &path, None).await.ok()?;
-    match serde_json::from_slice::<Health>(&response.body).ok()?.health.as_str() {
+    health_problem(&fetch_health(session, &health_path(member)).await?)
+}
+
+/// Behind ssh, a member's URLs may lead to this machine instead. Returns whether the member is healthy.
+async fn check_member_through_host(session: &StoreSession, member: &Member, count: usize) -> Result<bool, Failure> {
+    let path = if count == 1 {
+        "/health".to_owned()
+    } else {
+        health_path(member)
+    };
+    let (id, name) = (&member.id, &member.name);
+    let Some(health) = fetch_health(session, &path).await else {
+        return Err(Failure::usage(format!(
+            "member {id} cannot be checked over ssh: run this on a host"
+        )));
+    };
+    let problem = health_problem(&health);
+    let result = problem.unwrap_or("healthy: got healthy result from");
+    print_line(&format!("member {id} is {result} host {name}"))?;
+    Ok(problem.is_none())
+}
+
+fn health_path(member: &Member) -> String {
+    key_path("/berth/hosts", &format!("{}/health", member.name))
+}
+
+async fn fetch_health(session: &StoreSession, path: &str) -> Option<Health> {
+    let response = session.client().raw(Method::GET, path, None).await.ok()?;
+    serde_json::from_slice(&response.body).ok()
+}
+
+fn health_problem(health: &Health) -> Option<&'static str> {
+    match health.health.as_str() {
         "false" => Some("unhealthy: got unhealthy result from"),
         "unknown" => Some("unreachable: got no result from"),
         _ => None,

@@ -72,7 +72,7 @@ impl StoreSession {
             Format::Extended => KeyFormat::Extended,
             Format::Json => KeyFormat::Json,
         };
-        let connection = ConnectionConfig {
+        let mut connection = ConnectionConfig {
             endpoints: store.peers.clone().unwrap_or_else(|| global.endpoints.clone()),
             request_timeout: store.timeout,
             total_timeout: store.total_timeout,
@@ -85,13 +85,17 @@ impl StoreSession {
                 insecure: store.insecure_skip_tls_verify,
             },
         };
-        Self::new(connection, key_format, CliStyle::Berth)
+        let client = crate::remote::store_client(global)?;
+        if client.is_some() {
+            connection.tls = TlsFiles::default();
+        }
+        Self::new(client, connection, key_format, CliStyle::Berth)
     }
 
     /// Creates a store client that behaves like etcdctl. Call [`Self::sync_endpoints`] next to fetch the
     /// members' endpoints.
     pub(crate) fn for_etcdctl(connection: ConnectionConfig, key_format: KeyFormat) -> Result<Self, Failure> {
-        Self::new(connection, key_format, CliStyle::Etcdctl)
+        Self::new(None, connection, key_format, CliStyle::Etcdctl)
     }
 
     /// Clones this session with HTTP keep-alive enabled, for commands that send one request per key and would
@@ -103,9 +107,17 @@ impl StoreSession {
         }
     }
 
-    fn new(connection: ConnectionConfig, key_format: KeyFormat, style: CliStyle) -> Result<Self, Failure> {
-        let endpoints = parse_endpoints(&connection.endpoints, Some(DEFAULT_PORT))?;
-        let mut client = EtcdClient::new(endpoints)?;
+    /// A given `client` replaces the endpoints of `connection`.
+    fn new(
+        client: Option<EtcdClient>,
+        connection: ConnectionConfig,
+        key_format: KeyFormat,
+        style: CliStyle,
+    ) -> Result<Self, Failure> {
+        let mut client = match client {
+            Some(client) => client,
+            None => EtcdClient::new(parse_endpoints(&connection.endpoints, Some(DEFAULT_PORT))?)?,
+        };
         if let Some(request_timeout) = connection
             .request_timeout
             .filter(|request_timeout| !request_timeout.is_zero())

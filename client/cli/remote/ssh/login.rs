@@ -1,0 +1,129 @@
+//! Logs in with the system's ssh and the user's configuration, and finds out what the host's `dial-stdio` can do.
+
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, bail, ensure};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+
+use super::process::{ControlDirectory, Ssh, socket_pair};
+use super::url::SshUrl;
+use crate::exit::COMMAND_NOT_FOUND;
+use crate::remote::multiplex::{ACCEPTANCE, OFFER};
+
+/// Settings for interactive logins that would break the stream or occupy ports. scp overrides them too.
+const OVERRIDES: [&str; 6] = [
+    "-T",
+    "-x",
+    "-a",
+    "-oRemoteCommand=none",
+    "-oPermitLocalCommand=no",
+    "-oClearAllForwardings=yes",
+];
+
+/// Lines of `ssh -G` for settings that the user has left open, and the options that then apply. With ssh's three
+/// attempts, a dead link ends the command after 20 s.
+const DEFAULTS: [(&str, &str); 3] = [
+    ("serveraliveinterval 0", "-oServerAliveInterval=5"),
+    // Debian's default with `BatchMode`.
+    ("serveraliveinterval 300", "-oServerAliveInterval=5"),
+    ("connecttimeout none", "-oConnectTimeout=30"),
+];
+
+/// What a login shell may print before `dial-stdio` responds. After more, the login fails.
+const MAX_GREETING_BYTES: u64 = 64 << 10;
+
+/// The exit code of ssh for its own errors.
+pub(super) const SSH_ERROR: i32 = 255;
+
+/// How to run ssh for one host.
+pub(super) struct Settings {
+    pub(super) url: SshUrl,
+    options: Vec<String>,
+    /// Whether the user's configuration shares connections.
+    pub(super) has_own_master: bool,
+}
+
+/// A session in which `dial-stdio` has responded.
+pub(super) struct Login {
+    pub(super) ssh: Ssh,
+    pub(super) socket: BufReader<UnixStream>,
+    /// Lets further sessions use this connection.
+    pub(super) control: Option<ControlDirectory>,
+    pub(super) has_streams: bool,
+}
+
+impl Settings {
+    pub(super) fn read(url: SshUrl) -> anyhow::Result<Self> {
+        // If the configuration has an error, the login shows it.
+        let output = Command::new("ssh")
+            .arg("-G")
+            .args(&url.destination)
+            .stdin(Stdio::null())
+            .output();
+        let output = output.context("cannot run ssh, which an ssh:// address needs")?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let has = |setting: &str| text.lines().any(|line| line == setting);
+        let defaults = DEFAULTS
+            .into_iter()
+            .filter_map(|(unset, option)| has(unset).then_some(option));
+        Ok(Self {
+            url,
+            options: OVERRIDES.into_iter().chain(defaults).map(str::to_owned).collect(),
+            has_own_master: text.lines().any(|line| line.starts_with("controlpath ")),
+        })
+    }
+
+    /// All arguments of ssh, starting with `options`.
+    pub(super) fn arguments(&self, mut options: Vec<String>) -> Vec<String> {
+        options.extend(self.options.iter().chain(&self.url.destination).cloned());
+        options.push(self.url.remote_command());
+        options
+    }
+
+    /// Has no timeout, since ssh may be waiting for a password or a touch.
+    pub(super) async fn log_in(&self, control: Option<ControlDirectory>) -> anyhow::Result<Login> {
+        let (mut socket, theirs) = socket_pair()?;
+        socket.write_all(OFFER).await?;
+        let options = control.as_ref().map(|control| control.options(true));
+        let ssh = Ssh::start(&self.arguments(options.unwrap_or_default()), theirs)?;
+        let (mut socket, mut output) = (BufReader::new(socket), Vec::new());
+        let mut limited = (&mut socket).take(MAX_GREETING_BYTES);
+        while let Ok(1..) = limited.read_until(b'\n', &mut output).await {
+            let has_streams = output.ends_with(ACCEPTANCE);
+            if has_streams || output.starts_with(b"HTTP/1.") {
+                return Ok(Login {
+                    ssh,
+                    socket,
+                    control,
+                    has_streams,
+                });
+            }
+            ensure!(
+                limited.limit() > 0 && !output.ends_with(b"HTTP/1.1 200 OK\r\n"),
+                "the login shell must print nothing, but it printed {:?}",
+                first_line(&output)
+            );
+        }
+        match ssh.wait().await?.code() {
+            Some(SSH_ERROR) | None => bail!("ssh failed"),
+            Some(code) if code == i32::from(COMMAND_NOT_FOUND) => bail!("berth is not in the PATH of that user"),
+            Some(_) if output.is_empty() => bail!("is Berth running there, and may that user use its socket?"),
+            Some(code) => bail!(
+                "the login printed {:?} and ended with exit code {code}",
+                first_line(&output)
+            ),
+        }
+    }
+}
+
+fn first_line(output: &[u8]) -> String {
+    format!(
+        "{:.200}",
+        String::from_utf8_lossy(output)
+            .trim()
+            .lines()
+            .next()
+            .unwrap_or_default()
+    )
+}
