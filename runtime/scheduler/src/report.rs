@@ -3,6 +3,7 @@
 mod containers;
 mod deploy;
 pub mod docker;
+pub mod forecast;
 pub mod leftovers;
 pub mod metrics;
 mod rebalance;

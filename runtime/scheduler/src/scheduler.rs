@@ -17,6 +17,7 @@ mod moves;
 mod requests;
 mod round;
 mod services;
+pub(crate) mod simulation;
 mod timers;
 mod volumes;
 
@@ -26,6 +27,7 @@ use berth_wire::transaction::Transaction;
 use crate::model::{Changes, SchedulerIdentity, State, TransactionBuilder, keys};
 use agenda::Agenda;
 use round::SchedulingRound;
+pub(crate) use services::SlotOutcome;
 use timers::{Timer, Timers};
 
 /// Milliseconds that a host waits, for each live host ahead of it in the election order, before trying to

@@ -225,7 +225,7 @@ pub(crate) fn colocation_groups<'a>(
     groups.map(|members| ColocationGroup { members }).collect()
 }
 
-fn groups_on<'a>(state: &'a State, host: &str) -> Vec<ColocationGroup<'a>> {
+pub(crate) fn groups_on<'a>(state: &'a State, host: &str) -> Vec<ColocationGroup<'a>> {
     colocation_groups(state.containers.iter().filter(|(_, one)| one.host() == Some(host)))
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use berth_wire::cluster::{Availability, Reserved};
+use berth_wire::forecast::{Obstacle, ObstacleKind};
 
 use super::HostUsage;
 use super::topology::Topology;
@@ -51,6 +52,47 @@ impl<'a> Demand<'a> {
     }
 }
 
+/// What the next filter is about.
+#[derive(Debug, Default)]
+enum Topic {
+    #[default]
+    Unnamed,
+    /// An empty subject stands for the filter's description.
+    Named(Obstacle),
+    /// Hosts come to pass it by themselves.
+    Temporary,
+}
+
+/// Finds all the filters that must change for a host to pass. One that would exclude the last hosts is skipped, so
+/// that it does not hide the later ones.
+#[derive(Debug, Default)]
+struct Diagnosis {
+    topic: Topic,
+    /// The volumes and constraints that have left only some hosts.
+    narrowing: Vec<Obstacle>,
+    blocking: BTreeSet<Obstacle>,
+}
+
+impl Diagnosis {
+    /// Records a filter that `passed` of `total` hosts pass. Returns whether to apply it.
+    fn record(&mut self, description: &dyn Display, passed: usize, total: usize) -> bool {
+        let mut obstacle = match std::mem::take(&mut self.topic) {
+            Topic::Unnamed => ObstacleKind::Other.of(format!("no host passes \"{description}\"")),
+            Topic::Named(obstacle) => obstacle,
+            Topic::Temporary => return false,
+        };
+        if obstacle.subject.is_empty() {
+            obstacle.subject = description.to_string();
+        }
+        if passed == 0 && total > 0 {
+            self.blocking.extend(self.narrowing.drain(..).chain([obstacle]));
+        } else if passed < total && matches!(obstacle.kind, ObstacleKind::Volume | ObstacleKind::Constraint) {
+            self.narrowing.push(obstacle);
+        }
+        passed > 0
+    }
+}
+
 /// The hosts that have passed all filters so far.
 #[derive(Debug)]
 pub(crate) struct Candidates<'q, 'a> {
@@ -59,6 +101,7 @@ pub(crate) struct Candidates<'q, 'a> {
     pub(crate) reasons: Vec<String>,
     /// Whether [`Self::require_reported`] has excluded a host.
     pub(crate) may_change: bool,
+    diagnosis: Option<Diagnosis>,
 }
 
 impl<'q, 'a> Candidates<'q, 'a> {
@@ -67,10 +110,50 @@ impl<'q, 'a> Candidates<'q, 'a> {
             hosts: hosts.into_iter().collect(),
             reasons: Vec::new(),
             may_change: false,
+            diagnosis: None,
         }
     }
 
+    /// Candidates for [`Self::into_obstacles`], from which no host may be chosen.
+    pub(crate) fn for_diagnosis(hosts: impl IntoIterator<Item = &'q HostUsage<'a>>) -> Self {
+        Self {
+            diagnosis: Some(Diagnosis::default()),
+            ..Self::new(hosts)
+        }
+    }
+
+    /// Whether a diagnosis has skipped a filter that no host passes.
+    pub(crate) fn has_obstacles(&self) -> bool {
+        self.diagnosis.as_ref().is_some_and(|one| !one.blocking.is_empty())
+    }
+
+    pub(crate) fn into_obstacles(self) -> BTreeSet<Obstacle> {
+        self.diagnosis.unwrap_or_default().blocking
+    }
+
+    /// Names the next filter for a diagnosis.
+    pub(crate) fn about(&mut self, kind: ObstacleKind, subject: impl Display) -> &mut Self {
+        if let Some(diagnosis) = &mut self.diagnosis {
+            diagnosis.topic = Topic::Named(kind.of(subject.to_string()));
+        }
+        self
+    }
+
+    /// Marks the next filter as one for which waiting is enough.
+    pub(crate) fn for_now(&mut self) -> &mut Self {
+        if let Some(diagnosis) = &mut self.diagnosis {
+            diagnosis.topic = Topic::Temporary;
+        }
+        self
+    }
+
     pub(crate) fn require(&mut self, description: impl Display, passes: impl Fn(&HostUsage<'a>) -> bool) {
+        if let Some(diagnosis) = &mut self.diagnosis {
+            let passed = self.hosts.iter().filter(|usage| passes(usage)).count();
+            if !diagnosis.record(&description, passed, self.hosts.len()) {
+                return;
+            }
+        }
         let excluded: Vec<_> = self.hosts.extract_if(.., |usage| !passes(usage)).collect();
         if !excluded.is_empty() {
             self.reasons
@@ -94,10 +177,11 @@ impl<'q, 'a> Candidates<'q, 'a> {
     }
 
     pub(crate) fn require_ready(&mut self) {
-        self.require("answers", |usage| usage.is_ready);
+        self.for_now().require("answers", |usage| usage.is_ready);
     }
 
     pub(crate) fn require_active(&mut self) {
+        self.about(ObstacleKind::Availability, "");
         self.require("neither drained nor paused", |usage| {
             usage.availability() == Availability::Active
         });
@@ -112,7 +196,7 @@ impl<'q, 'a> Candidates<'q, 'a> {
     }
 
     pub(crate) fn require_tunnel(&mut self, topology: &Topology<'_>) {
-        self.require_reported("in the cluster network", |usage| {
+        self.for_now().require_reported("in the cluster network", |usage| {
             topology.has_working_tunnel(&usage.host.id)
         });
     }
@@ -124,6 +208,7 @@ impl<'q, 'a> Candidates<'q, 'a> {
                 0 => format!("{} GiB free", memory >> 30),
                 _ => format!("{} MiB free", memory.div_ceil(1 << 20)),
             };
+            self.about(ObstacleKind::Capacity, "");
             self.require_reported(description, |usage| {
                 let freed = demand.freed_on(usage).map(|(own, _)| own.memory);
                 freed.fold(usage.memory, u64::saturating_sub).saturating_add(memory) <= usage.host.memory
@@ -132,12 +217,14 @@ impl<'q, 'a> Candidates<'q, 'a> {
         if nano_cpus > 0 {
             let number = format!("{}.{:09}", nano_cpus / 1_000_000_000, nano_cpus % 1_000_000_000);
             let number = number.trim_end_matches('0').trim_end_matches('.');
+            self.about(ObstacleKind::Capacity, "");
             self.require_reported(format_args!("{number} CPUs free"), |usage| {
                 let freed = demand.freed_on(usage).map(|(own, _)| own.nano_cpus);
                 let used = freed.fold(usage.nano_cpus, u64::saturating_sub);
                 used.saturating_add(nano_cpus) <= usage.total_nano_cpus()
             });
         }
+        self.about(ObstacleKind::Ports, "");
         self.require_reported(describe_ports(demand.ports.iter().copied()), |usage| {
             demand.ports.iter().all(|port| demand.is_port_free(usage, port))
         });

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, Reserved};
 use berth_wire::network::port_key;
 
-use crate::model::services::{Port, TaskRef, TaskSpec};
+use crate::model::services::{Port, Task, TaskRef, TaskSpec};
 use crate::model::volumes::original_name;
 use crate::model::{Container, RunState, State, StoredStatus};
 use crate::placement::topology::Topology;
@@ -297,6 +297,17 @@ impl<'a> ResourceLedger<'a> {
             && let Some(account) = self.host_usage_mut(&task.task.host)
         {
             account.release(resources.reserved, resources.ports());
+            account.task_count = account.task_count.saturating_sub(1);
+        }
+    }
+
+    /// Likewise for a task that the current pass has placed.
+    pub(crate) fn remove_new_task(&mut self, task: &Task) {
+        if let Some(revision) = self.state.services.revision(&task.revision)
+            && let Some(account) = self.host_usage_mut(&task.host)
+        {
+            let reserved = &revision.spec.reserved;
+            account.release(reserved, reserved.ports.iter().map(Cow::from));
             account.task_count = account.task_count.saturating_sub(1);
         }
     }

@@ -31,23 +31,7 @@ pub fn without_services<'a>(state: &State, ids: impl Iterator<Item = &'a str>) -
 pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bool) -> Result<Value, ServiceError> {
     let mut after = state.clone();
     after.preview(deploy);
-    let new = live_service(&after, id)?;
-    let (action, changes) = match live_service(state, id).ok() {
-        None => ("create", Vec::new()),
-        Some(old) if is_equivalent(&old.current, &new.current) => ("none", Vec::new()),
-        Some(old) => {
-            let settings = changed_settings(&old.current, &new.current);
-            let mut changes: BTreeSet<String> = settings.into_iter().map(str::to_owned).collect();
-            match state.services.revision(&old.current.revision) {
-                Some(revision) => changes.extend(changed_task_fields(revision, revision_of(&after, new)?)),
-                None => changes.extend([IMAGE.to_owned()]),
-            }
-            let mut changes = Vec::from_iter(changes);
-            changes.sort_by_key(|name| *name != IMAGE);
-            let only_scales = changes == [REPLICAS] && new.current.settings.job.is_none();
-            (if only_scales { "scale" } else { "update" }, changes)
-        }
-    };
+    let (action, changes) = describe_change(state, &after, id)?;
     let (mut hosts, mut problems) = (Vec::new(), BTreeSet::<String>::new());
     if with_hosts {
         for slot in Scheduler::preview_hosts(if action == "none" { state } else { &after }, id) {
@@ -58,6 +42,31 @@ pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bo
         }
     }
     Ok(json!({ "action": action, "changes": changes, "hosts": hosts, "problems": problems }))
+}
+
+/// The action that takes the service `id` from `state` to `after`, and the names of what differs.
+pub(super) fn describe_change(
+    state: &State,
+    after: &State,
+    id: &str,
+) -> Result<(&'static str, Vec<String>), ServiceError> {
+    let new = live_service(after, id)?;
+    Ok(match live_service(state, id).ok() {
+        None => ("create", Vec::new()),
+        Some(old) if is_equivalent(&old.current, &new.current) => ("none", Vec::new()),
+        Some(old) => {
+            let settings = changed_settings(&old.current, &new.current);
+            let mut changes: BTreeSet<String> = settings.into_iter().map(str::to_owned).collect();
+            match state.services.revision(&old.current.revision) {
+                Some(revision) => changes.extend(changed_task_fields(revision, revision_of(after, new)?)),
+                None => changes.extend([IMAGE.to_owned()]),
+            }
+            let mut changes = Vec::from_iter(changes);
+            changes.sort_by_key(|name| *name != IMAGE);
+            let only_scales = changes == [REPLICAS] && new.current.settings.job.is_none();
+            (if only_scales { "scale" } else { "update" }, changes)
+        }
+    })
 }
 
 /// Names the changes that replace no task. The settings that are not compared here come from labels.

@@ -102,6 +102,10 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         self.transactions
     }
 
+    pub(super) fn into_transactions(self) -> Vec<Transaction> {
+        self.transactions
+    }
+
     pub(super) fn ledger(&self) -> &ResourceLedger<'a> {
         self.ledger
             .get_or_init(|| super::services::ledger_with_holds(self.state))

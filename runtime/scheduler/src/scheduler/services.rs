@@ -34,6 +34,7 @@ use crate::volumes::records::Records;
 use rollout::Rollout;
 use slots::{Demand, Slot};
 
+pub(crate) use preview::SlotOutcome;
 pub(super) use replacement::task_id;
 pub(super) use reservations::ledger_with_holds;
 
@@ -149,23 +150,8 @@ impl<'a> SchedulingRound<'a, '_> {
         let mut writes = Vec::new();
         let mut stand_ins = rollout.count_stand_ins(slots);
         for index in 0..slots.len() {
-            let slot = &mut slots[index];
-            let is_in_batch = batch.contains(&slot.id);
-            if rollout.is_job() {
-                slot.run_job(rollout, is_in_batch);
-            } else {
-                match slot.demand {
-                    Demand::AwaitsVolume => {}
-                    Demand::Unwanted => slot.wind_down(&mut stand_ins),
-                    Demand::Wanted => slot.replace_tasks(rollout, is_in_batch),
-                }
-            }
-            slot.follow_volume_moves(rollout);
-            if slot.demand == Demand::Wanted {
-                slot.trim_history();
-                self.place_with_hold(rollout.service, slots, index);
-                slots[index].promote_task();
-            }
+            let is_in_batch = batch.contains(&slots[index].id);
+            self.reconcile_slot(rollout, slots, index, is_in_batch, &mut stand_ins);
             let of_slot = slots[index].writes(self.state);
             if !writes.is_empty() && writes.len() + of_slot.len() > MAX_WRITES {
                 break;
@@ -174,6 +160,32 @@ impl<'a> SchedulingRound<'a, '_> {
             writes.extend(of_slot.into_iter().take(MAX_WRITES));
         }
         writes
+    }
+
+    fn reconcile_slot(
+        &mut self,
+        rollout: &Rollout<'a>,
+        slots: &mut [Slot<'a>],
+        index: usize,
+        is_in_batch: bool,
+        stand_ins: &mut usize,
+    ) {
+        let slot = &mut slots[index];
+        if rollout.is_job() {
+            slot.run_job(rollout, is_in_batch);
+        } else {
+            match slot.demand {
+                Demand::AwaitsVolume => {}
+                Demand::Unwanted => slot.wind_down(stand_ins),
+                Demand::Wanted => slot.replace_tasks(rollout, is_in_batch),
+            }
+        }
+        slot.follow_volume_moves(rollout);
+        if slot.demand == Demand::Wanted {
+            slot.trim_history();
+            self.place_with_hold(rollout.service, slots, index);
+            slots[index].promote_task();
+        }
     }
 
     /// Deletes a removed service without tasks, once its endpoints are gone too.

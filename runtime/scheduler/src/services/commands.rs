@@ -22,7 +22,7 @@ use super::{
 use crate::model::{Image, State, TransactionBuilder, budget};
 
 /// Further services are rejected, because every host keeps all specs in memory.
-const MAX_SERVICES: usize = 1_000;
+pub const MAX_SERVICES: usize = 1_000;
 /// Further slots are rejected, because each scheduling round visits all of them. A global service has one per host.
 const MAX_SLOTS: u64 = 5_000;
 

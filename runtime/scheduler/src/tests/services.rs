@@ -2,6 +2,7 @@
 
 mod blame;
 mod changes;
+mod forecast;
 mod jobs;
 mod leftovers;
 mod lost_volumes;

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::forecast::Obstacle;
+
 use super::slots::Slot;
 use crate::scheduler::round::SchedulingRound;
 use crate::services::Service;
@@ -31,14 +33,9 @@ impl<'a> SchedulingRound<'a, '_> {
             }
         }
         let slot = &slots[index];
-        let Some(mut query) = TaskQuery::new(self.ledger(), &slot.tasks[newest]) else {
+        let Some(mut query) = self.task_query(service, slots, slot) else {
             return;
         };
-        query.history = slot.stored_tasks().collect();
-        query.other_slots = count_other_slots(slots, slot);
-        if !service.current.settings.shared_volumes.is_empty() {
-            query.siblings = locate_siblings(slots, slot);
-        }
         if let Some(home) = query.moved_home() {
             // The next round places it.
             home.clone_into(&mut slots[index].tasks[newest].edit().home);
@@ -66,6 +63,35 @@ impl<'a> SchedulingRound<'a, '_> {
                 slots[index].cancel_orders();
             }
         }
+    }
+
+    /// All that must change for the pending task of `slot` to get a host; nothing if waiting is enough.
+    pub(super) fn find_obstacles(&self, service: &Service, slots: &[Slot<'a>], slot: &Slot<'a>) -> BTreeSet<Obstacle> {
+        let awaits_move = slot
+            .newest()
+            .is_some_and(|task| awaited_move(self.state, service, task).is_some());
+        let Some(mut query) = self.task_query(service, slots, slot).filter(|_| !awaits_move) else {
+            return BTreeSet::new();
+        };
+        query.starts_first = false;
+        query.obstacles()
+    }
+
+    /// The query for the newest task of `slot`.
+    fn task_query<'q>(
+        &'q self,
+        service: &Service,
+        slots: &'q [Slot<'a>],
+        slot: &'q Slot<'a>,
+    ) -> Option<TaskQuery<'q, 'a>> {
+        let task = slot.newest()?;
+        let mut query = TaskQuery::new(self.ledger(), task)?;
+        query.history = slot.stored_tasks().collect();
+        query.other_slots = count_other_slots(slots, slot);
+        if !service.current.settings.shared_volumes.is_empty() {
+            query.siblings = locate_siblings(slots, slot);
+        }
+        Some(query)
     }
 }
 

@@ -1,12 +1,44 @@
-//! Predicts where a deploy ends up, by replacing one slot after the other in a round whose writes are dropped.
+//! Predicts where a service's slots end up, in a round whose writes are dropped.
+
+use std::collections::BTreeSet;
+
+use berth_wire::forecast::Obstacle;
 
 use super::rollout::Rollout;
 use super::slots::{Demand, Slot};
-use crate::model::State;
+use crate::model::{State, Stored};
 use crate::scheduler::Scheduler;
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::{HostLosses, Timers};
-use crate::services::{Desired, Task};
+use crate::services::{Desired, Service, Task};
+
+/// What becomes of a wanted slot. Hosts are given by ID.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum SlotOutcome {
+    Runs(String),
+    /// Its task has done its work on this host.
+    Finished(String),
+    /// Its task has failed on this host, and gets no restart.
+    GaveUp(String),
+    /// The scheduler's reason, and what must change; nothing if waiting is enough.
+    Pending(String, BTreeSet<Obstacle>),
+}
+
+impl SlotOutcome {
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(self, Self::Pending(..))
+    }
+}
+
+/// How far a deploy gets without the help of other services.
+#[derive(Debug, Default)]
+pub(in crate::scheduler) struct DeployPreview {
+    pub(in crate::scheduler) slots: Vec<SlotOutcome>,
+    /// The new tasks that have got a host.
+    pub(in crate::scheduler) started: Vec<Task>,
+    /// The IDs of the tasks that they replace, or that are scaled away.
+    pub(in crate::scheduler) stopped: Vec<String>,
+}
 
 impl Scheduler {
     /// For the service with this ID: per wanted slot, the name of the host that it has or would get, or why none fits.
@@ -16,65 +48,122 @@ impl Scheduler {
             return Vec::new();
         };
         let mut timers = Timers::default();
-        let mut round = SchedulingRound::new(state, &mut timers, HostLosses::default());
-        let rollout = Rollout::new(state, service, 0);
-        let mut slots = round.read_slots(service, state.services.tasks_of(&service.id).collect());
-        for slot in slots.iter().filter(|slot| !slot.is_wanted()) {
-            round.release_slot(slot);
-        }
-        slots.retain(Slot::is_wanted);
-        let mut hosts: Vec<_> = (0..slots.len())
-            .map(|index| round.preview_slot(&rollout, &mut slots, index))
-            .collect();
-        let settings = &service.current.settings;
-        if settings.job.is_some()
-            && settings.replicas.is_some()
-            && let Some(first) = hosts.iter().find(|host| host.is_ok()).cloned()
-        {
-            // The slots of a job need not fit at once: one that can run anywhere follows an earlier one.
-            for (host, slot) in hosts.iter_mut().zip(&slots) {
-                if host.is_err() && slot.newest().is_some_and(|task| task.home.is_empty()) {
-                    host.clone_from(&first);
-                }
+        let preview = SchedulingRound::new(state, &mut timers, HostLosses::default()).preview_deploy(service, 0);
+        let hosts = preview.slots.into_iter().map(|slot| match slot {
+            SlotOutcome::Runs(host) | SlotOutcome::Finished(host) | SlotOutcome::GaveUp(host) => {
+                Ok(state.host_name(&host).to_owned())
             }
-        }
-        hosts
+            SlotOutcome::Pending(reason, _) => Err(reason),
+        });
+        hosts.collect()
     }
 }
 
 impl<'a> SchedulingRound<'a, '_> {
-    fn preview_slot(&mut self, rollout: &Rollout<'a>, slots: &mut [Slot<'a>], index: usize) -> Result<String, String> {
-        let slot = &mut slots[index];
-        if !keeps_task(rollout, slot) {
-            let old = slot.newest().or(slot.tasks.last());
-            let task = Task {
-                starts_first: rollout.starts_first(&rollout.service.current.revision),
-                ..slot.new_task(rollout, &rollout.service.current.revision, old)
-            };
-            for old in &mut slot.tasks {
-                old.desire(Desired::Shutdown);
-            }
-            slot.push(task);
-            self.place_with_hold(rollout.service, slots, index);
-            self.release_slot(&slots[index]);
+    /// Replaces one slot after the other. A task from before `min_generation` counts as outdated.
+    pub(in crate::scheduler) fn preview_deploy(
+        &mut self,
+        service: &'a Stored<Service>,
+        min_generation: u64,
+    ) -> DeployPreview {
+        let (rollout, mut preview) = (Rollout::new(self.state, service, 0), DeployPreview::default());
+        let mut slots = self.read_slots(service, self.state.services.tasks_of(&service.id).collect());
+        for slot in slots.iter().filter(|slot| !slot.is_wanted()) {
+            self.release_slot(slot, &mut preview);
         }
-        match slots[index].newest() {
-            Some(task) if !task.host.is_empty() => Ok(self.state.host_name(&task.host).to_owned()),
-            pending => Err(pending.map(|task| task.pending_reason.clone()).unwrap_or_default()),
+        slots.retain(Slot::is_wanted);
+        for index in 0..slots.len() {
+            if !keeps_task(&rollout, &slots[index], min_generation) {
+                self.replace_now(&rollout, &mut slots, index, &service.current.revision);
+                if let Some(task) = slots[index].newest().filter(|task| !task.host.is_empty()) {
+                    preview.started.push(Task::clone(task));
+                    self.release_slot(&slots[index], &mut preview);
+                }
+            }
+            preview.slots.push(self.slot_outcome(service, &slots, index));
+        }
+        let settings = &service.current.settings;
+        if settings.job.is_some()
+            && settings.replicas.is_some()
+            && let Some(first) = preview.slots.iter().find(|slot| !slot.is_pending()).cloned()
+        {
+            // The slots of a job need not fit at once: one that can run anywhere follows an earlier one.
+            for (outcome, slot) in preview.slots.iter_mut().zip(&slots) {
+                if outcome.is_pending() && slot.newest().is_some_and(|task| task.home.is_empty()) {
+                    outcome.clone_from(&first);
+                }
+            }
+        }
+        preview
+    }
+
+    /// The slots after an ordinary round that begins no planned replacement.
+    pub(in crate::scheduler) fn preview_round(&mut self, service: &'a Stored<Service>) -> Vec<SlotOutcome> {
+        let rollout = Rollout::new(self.state, service, 0);
+        let mut slots = self.read_slots(service, self.state.services.tasks_of(&service.id).collect());
+        slots.retain(Slot::is_wanted);
+        let mut outcomes = Vec::new();
+        for index in 0..slots.len() {
+            self.reconcile_slot(&rollout, &mut slots, index, false, &mut 0);
+            let awaited = slots[index]
+                .newest()
+                .filter(|task| task.is_lost && !task.has_given_up());
+            if let Some(revision) = awaited.map(|task| task.revision.clone()) {
+                // The round leaves a slot with its volume. Only an attempt shows all that keeps it there.
+                self.replace_now(&rollout, &mut slots, index, &revision);
+            }
+            outcomes.push(self.slot_outcome(service, &slots, index));
+        }
+        outcomes
+    }
+
+    fn replace_now(&mut self, rollout: &Rollout<'a>, slots: &mut [Slot<'a>], index: usize, revision: &str) {
+        let slot = &mut slots[index];
+        let task = Task {
+            starts_first: rollout.starts_first(revision),
+            ..slot.new_task(rollout, revision, slot.newest().or(slot.tasks.last()))
+        };
+        for old in &mut slot.tasks {
+            old.desire(Desired::Shutdown);
+        }
+        slot.push(task);
+        self.place_with_hold(rollout.service, slots, index);
+        if slots[index].newest().is_some_and(|task| task.pending_reason.is_empty()) {
+            // A task whose volumes have moved is placed in a second round.
+            self.place_with_hold(rollout.service, slots, index);
         }
     }
 
-    fn release_slot(&mut self, slot: &Slot<'a>) {
+    fn slot_outcome(&mut self, service: &Service, slots: &[Slot<'a>], index: usize) -> SlotOutcome {
+        let slot = &slots[index];
+        match slot.active().rfind(|task| task.is_under_way()).or(slot.newest()) {
+            Some(task) if task.is_under_way() => SlotOutcome::Runs(task.host.clone()),
+            Some(task) if slot.has_finished() => SlotOutcome::Finished(task.host.clone()),
+            Some(task) if task.has_given_up() => SlotOutcome::GaveUp(task.host.clone()),
+            task => {
+                let holds = self.release_holds(slot);
+                let obstacles = self.find_obstacles(service, slots, slot);
+                self.restore_holds(holds);
+                SlotOutcome::Pending(
+                    task.map(|task| task.pending_reason.clone()).unwrap_or_default(),
+                    obstacles,
+                )
+            }
+        }
+    }
+
+    fn release_slot(&mut self, slot: &Slot<'a>, preview: &mut DeployPreview) {
         for task in slot.stored_tasks() {
             self.ledger_mut().remove_task(task);
+            preview.stopped.push(task.task.id.clone());
         }
     }
 }
 
-fn keeps_task(rollout: &Rollout<'_>, slot: &Slot<'_>) -> bool {
+fn keeps_task(rollout: &Rollout<'_>, slot: &Slot<'_>, min_generation: u64) -> bool {
     slot.newest().is_some_and(|task| {
-        let must_move = (task.is_misplaced || task.is_lost) && slot.demand == Demand::Wanted && !slot.has_finished();
+        let must_move = (task.is_lost || task.is_misplaced && slot.demand == Demand::Wanted) && !slot.has_finished();
         let is_current = task.revision == rollout.service.current.revision && task.iteration == rollout.iteration();
-        is_current && !must_move && !task.host.is_empty()
+        is_current && task.generation >= min_generation && !must_move && !task.host.is_empty()
     })
 }

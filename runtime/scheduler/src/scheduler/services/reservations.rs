@@ -9,6 +9,9 @@ use crate::scheduler::round::SchedulingRound;
 use crate::services::constraints::restart::next_restart;
 use crate::services::{Service, TaskRef};
 
+/// A task's ID, and the host and capacity that are kept for its slot.
+type Hold<'a> = (&'a str, &'a str, &'a Reserved);
+
 /// The ledger, with the capacity held that slots need for their next task.
 pub(in crate::scheduler) fn ledger_with_holds(state: &State) -> ResourceLedger<'_> {
     let mut ledger = ResourceLedger::from_state(state);
@@ -47,17 +50,26 @@ impl<'a> SchedulingRound<'a, '_> {
     /// Places the pending task of `slots[index]`, which alone may use the capacity that is held for its slot.
     pub(super) fn place_with_hold(&mut self, service: &Service, slots: &mut [Slot<'a>], index: usize) {
         let is_pending = |slot: &Slot<'a>| slot.newest().is_some_and(|task| task.host.is_empty());
-        let mut holds = Vec::new();
         if is_pending(&slots[index]) {
-            for TaskRef { task, .. } in slots[index].stored_tasks() {
-                holds.extend(self.ledger_mut().release_hold(&task.id));
+            let holds = self.release_holds(&slots[index]);
+            self.place_task(service, slots, index);
+            if is_pending(&slots[index]) {
+                self.restore_holds(holds);
             }
         }
-        self.place_task(service, slots, index);
-        if is_pending(&slots[index]) {
-            for (task, host, reserved) in holds {
-                self.ledger_mut().hold(task, host, reserved);
-            }
+    }
+
+    pub(super) fn release_holds(&mut self, slot: &Slot<'a>) -> Vec<Hold<'a>> {
+        let mut holds = Vec::new();
+        for TaskRef { task, .. } in slot.stored_tasks() {
+            holds.extend(self.ledger_mut().release_hold(&task.id));
+        }
+        holds
+    }
+
+    pub(super) fn restore_holds(&mut self, holds: Vec<Hold<'a>>) {
+        for (task, host, reserved) in holds {
+            self.ledger_mut().hold(task, host, reserved);
         }
     }
 }

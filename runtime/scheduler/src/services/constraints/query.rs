@@ -5,6 +5,8 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::forecast::{Obstacle, ObstacleKind};
+
 use crate::model::Feature;
 use crate::placement::{Candidates, Demand, HostUsage, ResourceLedger, TaskResources};
 use crate::services::{Revision, Service, Task, TaskRef};
@@ -102,27 +104,45 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
     /// Returns the ID of the best host for a pending task, or why none fits. `only` excludes all other hosts.
     pub(crate) fn select_host(&self, only: Option<&str>) -> Result<&'a str, String> {
         self.copies().obstacle().map_or(Ok(()), Err)?;
-        let (task, mut candidates) = (self.task, Candidates::new(&self.ledger.accounts));
+        let mut candidates = Candidates::new(&self.ledger.accounts);
         candidates
             .hosts
             .retain(|usage| only.is_none_or(|only| usage.host.id == only));
+        self.filter(&mut candidates);
+        let best = self.rank(&candidates.hosts).first().map(|best| best.host);
+        best.ok_or_else(|| rejection(&candidates))
+    }
+
+    /// All that must change for a host with a lease to fit; nothing if waiting is enough.
+    pub(crate) fn obstacles(&self) -> BTreeSet<Obstacle> {
+        let (state, accounts) = (self.ledger.state, self.ledger.accounts.iter());
+        let mut candidates = Candidates::for_diagnosis(accounts.filter(|usage| !state.is_host_lost(&usage.host.id)));
+        self.filter(&mut candidates);
+        if candidates.has_obstacles() {
+            return candidates.into_obstacles();
+        }
+        BTreeSet::from_iter(self.copies().obstacle().map(|reason| ObstacleKind::Other.of(reason)))
+    }
+
+    fn filter(&self, candidates: &mut Candidates<'_, 'a>) {
+        let task = self.task;
         if task.slot == 0 {
             candidates.hosts.retain(|usage| usage.host.id == task.home);
         } else {
-            self.filter_by_volumes(&mut candidates);
+            self.filter_by_volumes(candidates);
         }
-        self.exclude_old_copies(&mut candidates);
-        require_task_agent(&mut candidates);
-        if task.home.is_empty() && !self.follows_shared_volume() {
+        // A diagnosis that has set the volumes aside goes on as for a task without them.
+        let is_unbound = candidates.has_obstacles();
+        self.exclude_old_copies(candidates);
+        require_task_agent(candidates);
+        if is_unbound || task.home.is_empty() && !self.follows_shared_volume() {
             candidates.require_active();
         }
         // A slot keeps running with its volume when that host's labels or role change.
-        if task.slot == 0 || task.home.is_empty() {
-            self.filter_by_constraints(&mut candidates);
+        if is_unbound || task.slot == 0 || task.home.is_empty() {
+            self.filter_by_constraints(candidates);
         }
-        self.filter_by_demand(&mut candidates, &self.demand(), 1);
-        let best = self.rank(&candidates.hosts).first().map(|best| best.host);
-        best.ok_or_else(|| rejection(&candidates))
+        self.filter_by_demand(candidates, &self.demand(), 1);
     }
 
     /// The hosts that fit a replacement of a replica that no volume binds.
@@ -139,6 +159,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
     fn filter_by_constraints(&self, candidates: &mut Candidates<'_, 'a>) {
         for constraint in &self.service.current.settings.constraints {
             let description = constraint.describe(self.ledger.state, self.service);
+            candidates.about(ObstacleKind::Constraint, constraint);
             candidates.require(description, |usage| constraint.holds_on(self.ledger.state, usage.host));
         }
     }
@@ -168,6 +189,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         candidates.require_capacity(demand);
         let limit = self.service.current.settings.max_per_host;
         if limit > 0 {
+            candidates.about(ObstacleKind::MaxReplicas, limit);
             candidates.require(format_args!("max replicas per node {limit}"), |usage| {
                 let overlaps = self.starts_first && self.predecessors().any(|(host, _)| host == usage.host.id);
                 self.other_slots_on(usage) + u64::from(overlaps) + replicas <= limit

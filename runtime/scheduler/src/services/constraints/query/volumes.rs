@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::forecast::ObstacleKind;
+
 use super::{Candidates, TaskQuery};
 use crate::model::slot_volumes::VolumeCopy;
 use crate::model::volumes::is_volume_reported;
@@ -170,6 +172,7 @@ impl<'a> TaskQuery<'_, 'a> {
                 holders = BTreeSet::from([usage.host.id.as_str()]);
             }
             if let Some(first) = holders.first() {
+                candidates.about(ObstacleKind::Volume, volume);
                 candidates.require(format_args!("has volume {}", self.name_on(volume, first)), |usage| {
                     holders.contains(usage.host.id.as_str())
                 });
@@ -179,6 +182,9 @@ impl<'a> TaskQuery<'_, 'a> {
         if home.is_empty() {
             self.exclude_ambiguous_copies(candidates);
         } else {
+            if let Some(volume) = self.pinning_volumes().next() {
+                candidates.about(ObstacleKind::Volume, volume);
+            }
             candidates.require("the slot's host", |usage| usage.host.id == home);
         }
     }
@@ -190,7 +196,7 @@ impl<'a> TaskQuery<'_, 'a> {
             return;
         };
         let (name, host) = (self.name_on(volume, host), state.host_name(host));
-        candidates.require(
+        candidates.for_now().require(
             format_args!("has volume {name}, which {host} may have got since the backup"),
             |usage| usage.has_volume(&self.name_on(volume, &usage.host.id)),
         );

@@ -1,0 +1,150 @@
+//! Runs the scheduler's rounds on a copy of the state, with hosts on which every task starts and stops at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_wire::forecast::{Obstacle, ObstacleKind};
+
+use super::round::SchedulingRound;
+use super::services::SlotOutcome;
+use super::timers::{HostLosses, Timers};
+use crate::containers::group::{ColocationGroup, groups_on};
+use crate::model::{State, Stored, to_json};
+use crate::services::constraints::task_volumes;
+use crate::services::jobs::cron_of;
+use crate::services::{Desired, Service, TaskReport, TaskState, keys};
+
+/// As the least generation that a deploy keeps, it gives each slot a new task, as a schedule does.
+pub(crate) const NEXT_RUN: u64 = u64::MAX;
+
+/// A state that nobody else sees.
+#[derive(Debug)]
+pub(crate) struct Simulation {
+    pub(crate) state: State,
+}
+
+/// The scheduler's reaction to the loss of a host.
+#[derive(Debug, Default)]
+pub(crate) struct Reaction {
+    /// The slots of each service that has a task there, by its ID.
+    pub(crate) services: BTreeMap<String, Vec<SlotOutcome>>,
+    /// The containers there that no other host starts, by ID.
+    pub(crate) stopped_containers: BTreeMap<String, BTreeSet<Obstacle>>,
+}
+
+impl Simulation {
+    /// Ends the tasks that hold their capacity only for a while: those of jobs, and those that are to stop.
+    pub(crate) fn end_passing_tasks(&mut self) {
+        let before = self.state.clone();
+        for one in before.services.tasks_where(|task| !before.is_host_lost(&task.host)) {
+            let Some(service) = before.services.all.get(&one.task.service).filter(|_| !one.has_ended()) else {
+                continue;
+            };
+            if service.is_leaving() {
+                self.write(&keys::task_directory(&one.task.id), None);
+            } else if one.task.is_retired() {
+                self.report(&one.task.id, TaskState::Shutdown);
+            } else if service.current.settings.job.is_some() {
+                self.report(&one.task.id, TaskState::Complete);
+            }
+        }
+    }
+
+    /// Takes a service's deploy as far as it gets now. Returns its slots, and whether a task has started or stopped.
+    pub(crate) fn deploy(&mut self, service: &Stored<Service>, min_generation: u64) -> (Vec<SlotOutcome>, bool) {
+        let preview = SchedulingRound::new(&self.state, &mut Timers::default(), HostLosses::default())
+            .preview_deploy(service, min_generation);
+        let has_progress = !preview.started.is_empty() || !preview.stopped.is_empty();
+        for id in &preview.stopped {
+            self.write(&keys::task_directory(id), None);
+        }
+        for mut task in preview.started {
+            task.desired = Desired::Running;
+            self.write(&keys::task(&task.id), Some(&to_json(&task)));
+            self.report(&task.id, TaskState::Running);
+            let volumes = task_volumes(&self.state, &task);
+            if !volumes.is_empty()
+                && let Some(status) = self.state.status.get_mut(&task.host)
+            {
+                Arc::make_mut(status).host.inventory.volumes.extend(volumes);
+            }
+        }
+        (preview.slots, has_progress)
+    }
+
+    /// The slots of a service that nobody deploys.
+    pub(crate) fn observe(&self, service: &Stored<Service>) -> Vec<SlotOutcome> {
+        SchedulingRound::new(&self.state, &mut Timers::default(), HostLosses::default()).preview_round(service)
+    }
+
+    /// Runs the round after a host's lease has expired. All that ran there competes for the other hosts, in the order
+    /// of a real round.
+    pub(crate) fn lose_host(&self, host: &str) -> Reaction {
+        let mut state = self.state.clone();
+        state.leases.remove(host);
+        state.registrations.remove(host);
+        let (mut timers, mut reaction) = (Timers::default(), Reaction::default());
+        let mut round = SchedulingRound::new(&state, &mut timers, HostLosses::default());
+        let groups = groups_on(&state, host);
+        for group in &groups {
+            round.reconcile_group(group);
+        }
+        let tasks = state.services.tasks_on(host).filter(|one| !one.task.is_retired());
+        let ids: BTreeSet<&String> = tasks.map(|one| &one.task.service).collect();
+        let services = ids.into_iter().filter_map(|id| state.services.all.get(id));
+        let (scheduled, others): (Vec<_>, Vec<_>) = services.partition(|service| cron_of(service).is_some());
+        for service in others {
+            reaction
+                .services
+                .insert(service.id.clone(), round.preview_round(service));
+        }
+        for service in scheduled {
+            let next_run = round.preview_deploy(service, NEXT_RUN);
+            // Runs can follow one another.
+            for task in &next_run.started {
+                round.ledger_mut().remove_new_task(task);
+            }
+            reaction.services.insert(service.id.clone(), next_run.slots);
+        }
+        let mut after = state.clone();
+        for transaction in round.into_transactions() {
+            after.preview(&transaction);
+        }
+        for group in &groups {
+            reaction.stopped_containers.extend(stopped_members(&after, group, host));
+        }
+        reaction
+    }
+
+    fn report(&mut self, task: &str, state: TaskState) {
+        let report = TaskReport {
+            state,
+            ..TaskReport::default()
+        };
+        self.write(&keys::report(task), Some(&to_json(&report)));
+    }
+
+    fn write(&mut self, key: &str, value: Option<&str>) {
+        self.state.apply(key, value, self.state.index + 1);
+    }
+}
+
+/// The members that the round which led to `after` has started on no other host than `lost`.
+fn stopped_members(after: &State, group: &ColocationGroup<'_>, lost: &str) -> Vec<(String, BTreeSet<Obstacle>)> {
+    let restarted = group.ids_to_start_on_failover();
+    let stopped = group.members.iter().filter_map(|member| {
+        let container = after.containers.get(member.id)?;
+        let plan = container.clone_plan();
+        if container.host() != Some(lost) && plan.starts {
+            return None;
+        }
+        let mut obstacles = BTreeSet::from_iter(group.pin_reason().map(|pin| ObstacleKind::Pin.of(pin)));
+        if !restarted.contains(member.id) {
+            obstacles.insert(ObstacleKind::RestartPolicy.of(""));
+        } else if obstacles.is_empty() {
+            obstacles.insert(ObstacleKind::Other.of(format!("it {}", plan.waits)));
+        }
+        Some((member.id.to_owned(), obstacles))
+    });
+    stopped.collect()
+}
