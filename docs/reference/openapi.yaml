@@ -394,6 +394,42 @@ paths:
           content: {application/json: {schema: {$ref: '#/components/schemas/Stacks'}}}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/stacks/{name}/forecast:
+    post:
+      operationId: forecastProject
+      tags: [engine]
+      x-role: admin
+      summary: Predict where a project runs and what each host's loss would stop, without writing or pulling
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              description: A deploy. An empty object asks about the project as it runs, also as plain containers.
+              properties:
+                services:
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      name: {type: string, description: The name in the Compose files.}
+                      spec: {type: object, description: Docker's ServiceSpec.}
+                      after: {type: array, items: {type: string}, description: The services that it waits for.}
+                      is_forced: {type: boolean, description: Replace its tasks even if the spec is unchanged.}
+                without: {type: array, items: {type: string}, description: IDs of services to treat as removed.}
+                networks: {type: array, items: {type: string}, description: Overlays to treat as existing.}
+                secrets: {type: array, items: {type: string}, description: Secrets to treat as existing.}
+                configs: {type: array, items: {type: string}, description: Configs to treat as existing.}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/Forecast'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/plans:
     post:
       operationId: planDeploy
@@ -1105,6 +1141,55 @@ components:
       properties:
         moves: {type: array, items: {$ref: '#/components/schemas/Move'}}
         skipped: {type: array, items: {type: string}}
+    Forecast:
+      type: object
+      required: [host_count, changes, services]
+      properties:
+        host_count: {type: integer}
+        changes:
+          type: array
+          description: One for each service of the request.
+          items:
+            type: object
+            properties:
+              action: {type: string, enum: [create, none, scale, update]}
+              changes: {type: array, items: {type: string}}
+              warnings: {type: array, items: {type: string}}
+              force_update: {type: integer, description: The ForceUpdate with which to send the spec.}
+        services:
+          type: array
+          items:
+            type: object
+            properties:
+              name: {type: string}
+              workload: {type: string, enum: [replicated, global, job, scheduled, containers]}
+              spec: {description: Docker's ServiceSpec; null for plain containers.}
+              image: {type: string, description: The image's ID; empty if it is yet to be built or pulled.}
+              desired: {type: integer}
+              hosts: {type: array, items: {type: string}, description: One for each slot that has a host.}
+              problems: {type: array, items: {type: string}, description: Why the other slots have none.}
+              obstacles: {$ref: '#/components/schemas/Obstacles'}
+              losses:
+                type: array
+                description: The hosts without which fewer slots would run.
+                items:
+                  type: object
+                  properties:
+                    host: {type: string}
+                    remaining: {type: integer}
+                    obstacles: {$ref: '#/components/schemas/Obstacles'}
+              image_source: {type: string, description: The only host with the image while another fetches it.}
+    Obstacles:
+      type: array
+      description: All that must change for a slot to get a host. Empty if waiting is enough.
+      items:
+        type: object
+        required: [kind, subject]
+        properties:
+          kind:
+            type: string
+            enum: [volume, constraint, pin, ports, capacity, max-replicas, availability, restart-policy, image, quorum, other]
+          subject: {type: string}
     Stacks:
       type: object
       required: [host_id, former_host_ids, is_cluster_socket, has_network, unsupported, services]

@@ -29,7 +29,7 @@ const DENIED: &str = "
     /images/search /images/prune /images/create /images/load /images/get /images/* /images/*/get /images/*/tag
     /images/*/push /networks/*/connect /networks/*/disconnect
     /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey /berth/abandonments
-    /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/creatable
+    /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/creatable /berth/stacks/*/forecast
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";

@@ -175,7 +175,7 @@ pub(super) async fn get_placements(State(cluster): State<Arc<Cluster>>, name: Op
 }
 
 /// Whether the store keeps its quorum without host `lost`. Also true if the voters are unknown.
-fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
+pub(super) fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     let voters = || hosts.iter().filter(|row| row.has_vote == Some(true));
     let left = voters()
         .filter(|row| row.silent.is_none() && row.host.name != lost)

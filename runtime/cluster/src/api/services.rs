@@ -1,6 +1,7 @@
 //! API handlers for Docker's services and tasks.
 
 mod docker_data;
+mod forecast;
 mod image;
 
 use std::collections::BTreeMap;
@@ -42,6 +43,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/tasks", get(list_tasks))
         .route("/tasks/{id}", get(inspect_task))
         .route("/berth/plans", post(plan))
+        .route("/berth/stacks/{name}/forecast", post(forecast::forecast))
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -92,8 +92,9 @@ fn container_entries<'a>(state: &'a State, project: &str) -> BTreeMap<&'a str, E
         }
     }
     for entry in entries.values_mut() {
-        if let Some(member) = entry.containers.first().copied() {
-            entry.add_image(state, &member.request.image);
+        let request = entry.containers.first().map(|member| member.request);
+        for image in request.into_iter().flat_map(|request| request.value.images()) {
+            entry.add_image(state, image);
         }
     }
     entries

@@ -1,0 +1,118 @@
+//! The route that plans all services of a project together. It writes and pulls nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::Path;
+use berth_scheduler::State;
+use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_before_deploy};
+use berth_scheduler::services::commands::MAX_SERVICES;
+use berth_wire::forecast::{ForecastRequest, PlannedService};
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, JoinSet, spawn_blocking};
+
+use super::image::{Images, Pull};
+use super::{DeployRequest, builtin_networks, docker_data, new_id};
+use crate::api::placement::has_majority_without;
+use crate::api::{ApiResult, InCluster, json_response, parse};
+use crate::cluster::JoinedHost;
+use crate::error::ClusterError;
+
+/// Each service asks all hosts for its image. Further ones wait their turn.
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
+
+pub(super) async fn forecast(InCluster(joined): InCluster, Path(project): Path<String>, body: Bytes) -> ApiResult {
+    let request: ForecastRequest = parse(&body)?;
+    if request.services.len() > MAX_SERVICES {
+        return Err(ClusterError::bad_request(format!(
+            "a cluster has at most {MAX_SERVICES} services"
+        )));
+    }
+    // No write follows a plan without changes, so nothing else would notice an outdated view.
+    let view = joined.store.confirmed_services_view().await?;
+    let prepare = move || (Arc::new(state_before_deploy(&view, &request)), request.services);
+    let (state, services) = spawn_blocking(prepare).await.map_err(|error| aborted(&error))?;
+    let (steps, critical) = tokio::join!(read_steps(&joined, &state, services), critical_hosts(&joined));
+    let (steps, warnings): (Vec<_>, Vec<_>) = steps?.into_iter().unzip();
+    let simulate = move || -> ApiResult {
+        let mut forecast = forecast_project(&state, &project, &steps, &critical)?;
+        for (change, warnings) in forecast.changes.iter_mut().zip(warnings) {
+            change.warnings = warnings;
+        }
+        json_response(&forecast)
+    };
+    spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
+}
+
+fn aborted(error: &JoinError) -> ClusterError {
+    ClusterError::internal("planning the project", error)
+}
+
+/// The IDs of the hosts without which the store has no majority.
+async fn critical_hosts(joined: &JoinedHost) -> BTreeSet<String> {
+    let rows = joined.host_rows_with_voter_status().await;
+    let critical = rows.iter().filter(|row| !has_majority_without(&rows, &row.host.name));
+    critical.map(|row| row.host.id.clone()).collect()
+}
+
+/// The steps in the order of `services`, each with the warnings about its image.
+async fn read_steps(
+    joined: &Arc<JoinedHost>,
+    state: &Arc<State>,
+    services: Vec<PlannedService>,
+) -> Result<Vec<(DeployStep, Vec<String>)>, ClusterError> {
+    let (networks, permits) = (
+        builtin_networks(joined).await?,
+        Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS)),
+    );
+    let mut calls = JoinSet::new();
+    for (index, mut service) in services.into_iter().enumerate() {
+        let request = DeployRequest {
+            spec: service.spec.take(),
+            builtin_networks: networks.clone(),
+            revision_id: new_id()?,
+        };
+        let (joined, state, permits) = (Arc::clone(joined), Arc::clone(state), Arc::clone(&permits));
+        calls.spawn(async move {
+            let _permit = permits.acquire().await;
+            let step = read_step(&joined, &state, request, &service).await;
+            let name = &service.name;
+            (
+                index,
+                step.map_err(|error| ClusterError::Upstream(error.status(), format!("service {name}: {error}"))),
+            )
+        });
+    }
+    let mut steps = calls.join_all().await;
+    steps.sort_by_key(|(index, _)| *index);
+    steps.into_iter().map(|(_, step)| step).collect()
+}
+
+async fn read_step(
+    joined: &JoinedHost,
+    state: &State,
+    mut request: DeployRequest,
+    service: &PlannedService,
+) -> Result<(DeployStep, Vec<String>), ClusterError> {
+    let parsed = request.prepare(state, &Images::unknown())?.parsed;
+    docker_data::check_binds(joined, &parsed).await?;
+    let stored = state.services.live().find(|stored| stored.name == parsed.name);
+    if let Some((stored, Value::Object(template))) = stored.zip(request.spec.get_mut("TaskTemplate")) {
+        template.insert(
+            "ForceUpdate".to_owned(),
+            stored.current.spec.task_template.force_update.into(),
+        );
+    }
+    let id = stored.map_or_else(new_id, |stored| Ok(stored.id.clone()))?;
+    let images = request.resolve_images(joined, &id, &parsed, Pull::Never).await?;
+    let step = DeployStep {
+        name: service.name.clone(),
+        id,
+        deploy: request.prepare(state, &images)?,
+        after: service.after.clone(),
+        is_forced: service.is_forced,
+    };
+    Ok((step, images.warnings))
+}
