@@ -464,6 +464,34 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/services/{id}/stop:
+    post:
+      operationId: stopService
+      tags: [engine]
+      x-role: admin
+      summary: Have a service stop until its next start or deploy, without waiting
+      parameters:
+        - {name: id, in: path, required: true, schema: {type: string}, description: A name or ID.}
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/services/{id}/start:
+    post:
+      operationId: startService
+      tags: [engine]
+      x-role: admin
+      summary: Have the stopped or failed replicas of a service start, without waiting
+      parameters:
+        - {name: id, in: path, required: true, schema: {type: string}, description: A name or ID.}
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/drains/{host}:
     get:
       operationId: getDrain
@@ -1224,6 +1252,7 @@ components:
           description: >-
             No replica runs although one should. During a deploy, only if `message` names a problem. Never true for a
             job. Older hosts omit it.
+        is_stopped: {type: boolean, description: It was stopped on request. Its state is then degraded.}
         message: {type: string, description: 'What is wrong, or empty.'}
         tasks: {type: array, items: {$ref: '#/components/schemas/Task'}, description: 'By slot, oldest first.'}
     Task:
@@ -1241,6 +1270,7 @@ components:
           enum: [pending, preparing, ready, starting, running, complete, shutdown, failed, rejected]
         is_active: {type: boolean, description: False once it is replaced.}
         is_up_to_date: {type: boolean}
+        has_given_up: {type: boolean, description: It has ended and is not restarted.}
         failures: {type: integer}
         error: {type: string}
         time: {type: integer, description: 'Its last change, in Unix nanoseconds.'}

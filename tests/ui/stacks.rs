@@ -21,6 +21,7 @@ fn the_page_shows_replicas_updates_jobs_and_why_a_task_failed() {
         browser.wait("document.querySelector('#stacks').hidden");
         finished_job_is_no_problem(&browser, &hosts);
         update_shows_its_progress(&browser, &hosts);
+        stopped_service_is_no_problem(&browser, &hosts);
         failure_is_explained_and_only_root_sees_details(&browser, &hosts);
     });
 }
@@ -69,6 +70,12 @@ fn update_shows_its_progress(browser: &Browser, hosts: &Hosts) {
     browser.wait_text(".tasks [data-title=State]", "outdated");
     browser.wait_text(".tasks [data-title=State]", "replaced");
     browser.wait_text(".tasks tbody tr:last-child", "web.2");
+}
+
+fn stopped_service_is_no_problem(browser: &Browser, hosts: &Hosts) {
+    post(hosts, "/berth/services/web/stop", &json!({}));
+    browser.wait_text(".title .badge.dim", "stopped");
+    assert_eq!(read("summary")["problems"], json!([]));
 }
 
 fn failure_is_explained_and_only_root_sees_details(browser: &Browser, hosts: &Hosts) {

@@ -251,7 +251,7 @@ impl ClusterStartControl for ClusterStartGate {
     }
 
     fn is_protected_from_prune(&self, id: &str) -> bool {
-        self.0.is_moving_or_starting(id)
+        self.0.is_protected_from_prune(id)
     }
 
     fn owners(&self, confirms: bool) -> Option<OwnersFuture> {

@@ -292,11 +292,11 @@ impl Cluster {
             .is_some_and(|joined| joined.agent.records.get(id).is_some())
     }
 
-    /// Whether a container is moving between hosts or waiting to start, and so must not be pruned.
+    /// Whether a container is moving between hosts, waiting to start, or has the log of a stopped service.
     #[must_use]
-    pub fn is_moving_or_starting(&self, id: &str) -> bool {
+    pub fn is_protected_from_prune(&self, id: &str) -> bool {
         self.joined()
-            .is_some_and(|joined| joined.agent.is_moving_or_starting(id))
+            .is_some_and(|joined| joined.agent.is_moving_or_starting(id) || joined.agent.has_owned_log(id))
     }
 
     /// Whether this container is being stopped in order to move to another host.

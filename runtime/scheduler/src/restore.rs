@@ -101,7 +101,7 @@ pub fn restore_warnings(backup: &BTreeMap<String, String>) -> Vec<String> {
                 .services
                 .status(service)
                 .is_some_and(|status| status.phase == Phase::Completed);
-        service.current.settings.replicas != Some(0) && !is_done
+        !service.is_leaving() && !is_done
     };
     let restarted = "these services may run again, even if they were removed or scaled to 0 since the backup";
     let skipped = "these jobs will not make up the runs that were due since the backup";

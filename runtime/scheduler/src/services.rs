@@ -26,6 +26,7 @@ pub mod render;
 pub mod restore;
 pub mod secrets;
 pub mod standby;
+pub mod stopping;
 pub(crate) mod template;
 pub(crate) mod waiting;
 pub mod writers;

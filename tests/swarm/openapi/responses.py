@@ -167,6 +167,8 @@ def check_services_and_volumes():
     call("getStack", name="shop", until=lambda stack: stack["services"])
     host = service["tasks"][-1]["host"]
     call("getDrain", host=host, leftovers="true")
+    call("stopService", id="none", status=404)
+    call("startService", id="db")
     call("abandonVolume", {"name": "data"}, 409)
     call("startDrain", host=host)
     [moved] = call("getDrain", host=host, until=lambda drain: drain["is_finished"] and drain["moved"])["moved"]

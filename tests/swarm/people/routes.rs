@@ -31,6 +31,7 @@ const DENIED: &str = "
     /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey /berth/abandonments
     /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/creatable /berth/stacks/*/forecast
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
+    /berth/services/*/stop /berth/services/*/start
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_discovery::follow::index_from_not_found_error;
 use berth_scheduler::Feature;
 use berth_scheduler::services::keys;
-use berth_scheduler::services::ownership::Owned;
+use berth_scheduler::services::ownership::{Owned, is_log_owned};
 use berth_sdk::KeysCall;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -85,6 +85,12 @@ impl AgentState {
         let target = format!("/berth/owned/{}", self.identity.id);
         let response = self.engines.get(&member, &target, QUORUM_TIMEOUT).await.ok()?;
         response.error_for_status().ok()?.json().ok()
+    }
+
+    /// Whether the container is a task of a stopped service, or may be one while the state is not loaded.
+    pub(crate) fn has_owned_log(&self, id: &str) -> bool {
+        let view = self.store.snapshot();
+        self.tasks.contains(id) && (!view.is_synced || is_log_owned(&view, id))
     }
 
     /// Whether the container is a task whose end has been reported.

@@ -358,6 +358,7 @@ struct ServiceHealth {
     name: String,
     state: ServiceState,
     is_down: bool,
+    is_stopped: bool,
     message: String,
     up_to_date: usize,
     desired: usize,
@@ -365,7 +366,9 @@ struct ServiceHealth {
 
 /// What is wrong with a service, given its summary.
 fn service_problem(summary: &Value) -> Option<Value> {
-    let health = ServiceHealth::deserialize(summary).ok()?;
+    let health = ServiceHealth::deserialize(summary)
+        .ok()
+        .filter(|health| !health.is_stopped)?;
     let (name, message) = (health.name.as_str(), health.message.as_str());
     let (kind, text) = match (health.state, message) {
         (ServiceState::Failed, _) => ("deploy_failed", format!("{name}: {message}")),

@@ -17,6 +17,7 @@ use berth_scheduler::report::leftovers::{bind_warning, volume_warnings};
 use berth_scheduler::report::{docker, plan_deploy, unconfirmed_stops, without_services};
 use berth_scheduler::services::commands::{self, Deploy};
 use berth_scheduler::services::parse::{ParsedSpec, parse_spec, preference_warnings};
+use berth_scheduler::services::stopping::set_stopped;
 use berth_scheduler::services::writers::writer_warnings;
 use berth_scheduler::services::{ServiceError, guard, swarm_id};
 use berth_wire::transaction::Transaction;
@@ -40,6 +41,8 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         // A route of its own for `/services/create` would hide a service of that name.
         .route("/services/{id}", get(inspect).post(create).delete(remove))
         .route("/services/{id}/update", post(update))
+        .route("/berth/services/{id}/stop", post(stop))
+        .route("/berth/services/{id}/start", post(start))
         .route("/tasks", get(list_tasks))
         .route("/tasks/{id}", get(inspect_task))
         .route("/berth/plans", post(plan))
@@ -220,6 +223,18 @@ async fn remove(InCluster(joined): InCluster, Path(reference): Path<String>) -> 
     let id = find_id(&joined, &reference).await?;
     let decide = |state: &State| commands::remove_service(state, &id, now_nanos());
     joined.store.commit_guarded(&decide).await
+}
+
+async fn stop(InCluster(joined): InCluster, Path(reference): Path<String>) -> ApiResult {
+    let decide = |state: &State| set_stopped(state, &reference, true, now_nanos());
+    joined.store.commit_guarded(&decide).await?;
+    json_response(&Value::Null)
+}
+
+async fn start(InCluster(joined): InCluster, Path(reference): Path<String>) -> ApiResult {
+    let decide = |state: &State| set_stopped(state, &reference, false, now_nanos());
+    joined.store.commit_guarded(&decide).await?;
+    json_response(&Value::Null)
 }
 
 async fn find_id(joined: &JoinedHost, reference: &str) -> Result<String, ClusterError> {

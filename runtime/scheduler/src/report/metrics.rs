@@ -29,6 +29,14 @@ pub fn gauges_by_service(state: &State, now: i64) -> Vec<(&str, Vec<Gauge>)> {
         };
         let help = "The most tasks of one slot that have failed within ten minutes.";
         gauges.push(("berth_service_recent_failures", help, recent_failures(&tasks, now)));
+        if service.is_stopped {
+            // It should have nothing, so it lacks nothing.
+            for (.., value) in &mut gauges {
+                *value = 0;
+            }
+        }
+        let help = "Whether a service or job was stopped on request.";
+        gauges.push(("berth_service_stopped", help, u64::from(service.is_stopped)));
         (service.name.as_str(), gauges)
     });
     all.collect()

@@ -66,7 +66,14 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
         Some(note) => reasons.push(note),
         None => reasons.extend(unused.collect::<BTreeSet<_>>()),
     }
-    reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
+    if service.is_stopped {
+        reasons.push(format!(
+            "{} is stopped until compose start or its next deploy",
+            service.name
+        ));
+    } else {
+        reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
+    }
     reasons.extend(describe_isolation(state, service));
     reasons.extend(unconfirmed_stops(state, &service.id));
     hosts.remove("");
@@ -80,16 +87,15 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
     })
 }
 
-/// One line for each lost host with a task that the service has scaled away, and that nothing else shows.
+/// One line for each lost host with a task that the service has stopped or scaled away, and that nothing else shows.
 #[must_use]
 pub fn unconfirmed_stops(state: &State, id: &str) -> Vec<String> {
-    let replicas = state
-        .services
-        .all
-        .get(id)
-        .and_then(|service| service.current.settings.replicas);
+    let Some(service) = state.services.all.get(id) else {
+        return Vec::new();
+    };
+    let replicas = service.current.settings.replicas.unwrap_or(u64::MAX);
     let surplus = state.services.tasks_of(id).filter(|one| {
-        replicas.is_some_and(|replicas| one.task.slot > replicas) && !one.has_ended() && one.is_on_lost_host(state)
+        (service.is_stopped || one.task.slot > replicas) && !one.has_ended() && one.is_on_lost_host(state)
     });
     let hosts = surplus.filter_map(|one| state.hosts.get(&one.task.host));
     let names: BTreeSet<&str> = hosts.map(|host| host.name.as_str()).collect();
@@ -208,9 +214,12 @@ impl<'a> SlotView<'a> {
         }
     }
 
-    /// How a slot has ended for good.
+    /// Why a slot gets no further task.
     fn outcome(&self) -> Option<String> {
         let newest = self.active().next_back()?;
+        if self.service.holds_back(newest.task) {
+            return Some("is stopped".to_owned());
+        }
         if self.is_job() && newest.state() == TaskState::Complete {
             return Some("has completed".to_owned());
         }
@@ -224,7 +233,7 @@ impl<'a> SlotView<'a> {
             if one.task.is_retired() {
                 !one.has_ended() && !one.is_on_lost_host(state)
             } else {
-                !has_given_up(self.service, *one)
+                !has_given_up(self.service, *one) && !self.service.holds_back(one.task)
             }
         });
         let oldest = present.next()?;
@@ -287,7 +296,10 @@ impl<'a> SlotView<'a> {
 
     fn waits(&self, oldest: TaskRef<'a>) -> Option<String> {
         let state = self.state;
-        let newest = self.active().next_back().unwrap_or(oldest);
+        let newest = self
+            .active()
+            .rfind(|one| !self.service.holds_back(one.task))
+            .unwrap_or(oldest);
         let (old_host, new_host) = (state.host_name(&oldest.task.host), state.host_name(&newest.task.host));
         if newest.task.host.is_empty() {
             awaited_move(state, self.service, newest.task)

@@ -11,7 +11,7 @@ use super::docker::{
 };
 use crate::model::{State, Stored};
 use crate::services::constraints::restart::{has_given_up, has_succeeded};
-use crate::services::constraints::{SlotId, count_slots, is_up_to_date, sort_by_slot, wanted_slots};
+use crate::services::constraints::{SlotId, count_live_tasks, count_slots, is_up_to_date, sort_by_slot, wanted_slots};
 use crate::services::jobs::{cron_of, job_progress};
 use crate::services::names::{alias_pattern, expand_alias, slot_name};
 use crate::services::parse::mode_name;
@@ -66,10 +66,16 @@ fn stack_of(service: &Service) -> &str {
 
 fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Value {
     let (spec, settings) = (&service.current.spec, &service.current.settings);
-    let assessment = match settings.job {
+    let mut assessment = match settings.job {
         Some(_) => assess_job(state, service, tasks),
         None => assess_service(state, service, tasks),
     };
+    if service.is_stopped {
+        // Older clients reject any further state, and this one makes their `up` start the service.
+        (assessment.health, assessment.lacks_all_replicas) = (ServiceState::Degraded, false);
+        assessment.failure = Some("it is stopped".to_owned());
+        assessment.running = count_live_tasks(state, tasks.iter());
+    }
     let is_current =
         |one: TaskRef<'_>| one.task.iteration == assessment.iteration && is_up_to_date(state, service, one.task);
     let message = match (assessment.health, assessment.failure.clone()) {
@@ -99,12 +105,13 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
         "completed": assessment.completed,
         "state": assessment.health,
         "is_down": assessment.lacks_all_replicas && !is_starting,
+        "is_stopped": service.is_stopped,
         "message": message,
         "tasks": listed,
     })
 }
 
-fn summarize_task(state: &State, service: &Service, one: TaskRef<'_>, is_current: bool) -> Value {
+fn summarize_task(state: &State, service: &Stored<Service>, one: TaskRef<'_>, is_current: bool) -> Value {
     let task = one.task;
     let host = node_id(task).unwrap_or_default();
     let alias = alias_pattern(service).map(|pattern| expand_alias(state, pattern, task));
@@ -118,6 +125,7 @@ fn summarize_task(state: &State, service: &Service, one: TaskRef<'_>, is_current
         "state": shown_state(state, one),
         "is_active": !task.is_retired(),
         "is_up_to_date": is_current,
+        "has_given_up": !task.is_retired() && has_given_up(service, one),
         "failures": task.failures,
         "error": one.error(),
         "time": last_change(one),
@@ -127,6 +135,7 @@ fn summarize_task(state: &State, service: &Service, one: TaskRef<'_>, is_current
 fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Assessment {
     let (status, slots) = (state.services.status(service), count_slots(state, service, tasks));
     let completed = count_finished_slots(state, service, tasks);
+    let resuming = tasks.iter().filter(|one| is_resuming(state, service, **one)).count();
     let has_no_host = service.current.settings.replicas.is_none() && slots.desired == 0;
     let failure = failure_message(service, status).or_else(|| has_no_host.then(|| no_host_message(service)));
     let mut active = tasks.iter().filter(|one| !one.task.is_retired() && !one.has_ended());
@@ -140,9 +149,9 @@ fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>
         ServiceState::Deploying
     } else if failure.is_some() {
         ServiceState::Failed
-    } else if slots.up_to_date + completed < slots.desired || unconfirmed.is_some() {
+    } else if slots.up_to_date + completed + resuming < slots.desired || unconfirmed.is_some() {
         ServiceState::Degraded
-    } else if slots.surplus > 0 {
+    } else if slots.surplus + resuming > 0 {
         ServiceState::Deploying
     } else {
         ServiceState::Running
@@ -158,6 +167,17 @@ fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>
         up_to_date: slots.up_to_date,
         completed,
     }
+}
+
+/// Whether a task has waited for its service's start, and nothing keeps it from serving soon.
+fn is_resuming(state: &State, service: &Service, one: TaskRef<'_>) -> bool {
+    let (task, host) = (one.task, one.task.data_host());
+    service.switched.is_some_and(|started| task.created <= started)
+        && !task.is_retired()
+        && one.state() < TaskState::Running
+        && one.error().is_empty()
+        && task.pending_reason.is_empty()
+        && (host.is_empty() || state.is_host_ready(host))
 }
 
 /// The slots whose task of the current revision has succeeded and gets no restart.

@@ -15,6 +15,7 @@ mod replacement;
 mod reservations;
 mod rollout;
 mod slots;
+mod stopping;
 mod stranded;
 mod volume_moves;
 
@@ -119,6 +120,8 @@ impl<'a> SchedulingRound<'a, '_> {
         let mut rollout = Rollout::new(state, service, wall_clock);
         let batch = if rollout.is_job() {
             rollout.advance_job(&slots, self.timers)
+        } else if service.is_stopped {
+            BTreeSet::new()
         } else if let Some(mut rollback) = rollout.advance(&slots, self.timers) {
             rollback.conditions.extend(self.new_transaction().build().conditions);
             return Some(rollback);
@@ -171,7 +174,9 @@ impl<'a> SchedulingRound<'a, '_> {
         stand_ins: &mut usize,
     ) {
         let slot = &mut slots[index];
-        if rollout.is_job() {
+        if rollout.service.is_stopped {
+            slot.stop(rollout);
+        } else if rollout.is_job() {
             slot.run_job(rollout, is_in_batch);
         } else {
             match slot.demand {
@@ -183,6 +188,8 @@ impl<'a> SchedulingRound<'a, '_> {
         slot.follow_volume_moves(rollout);
         if slot.demand == Demand::Wanted {
             slot.trim_history();
+        }
+        if slot.demand == Demand::Wanted && !rollout.service.is_stopped {
             self.place_with_hold(rollout.service, slots, index);
             slots[index].promote_task();
         }
@@ -228,7 +235,9 @@ fn lacks_resources(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> b
         .into_iter()
         .filter(|one| !one.spec.is_dnsrr)
         .flat_map(|one| one.spec.overlays.keys());
-    tasks.iter().any(|one| one.task.host.is_empty()) && !awaits_matching_host(state, service, tasks)
+    !service.is_stopped
+        && tasks.iter().any(|one| one.task.host.is_empty())
+        && !awaits_matching_host(state, service, tasks)
         || overlays.any(|id| claims.iter().all(|(_, claim)| claim.network != *id))
 }
 

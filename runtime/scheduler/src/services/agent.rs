@@ -362,7 +362,7 @@ impl AssignedTask<'_> {
             && others_in_slot(self.all_local, task).any(|other| other.run_state() == Some(RunState::Running))
     }
 
-    /// Whether a task of a service that is removed or scaled to 0 may still write what this task writes.
+    /// Whether a task of a service that is removed, stopped or scaled to 0 may still write what this task writes.
     fn awaits_volume(&self) -> bool {
         let (state, own) = (self.state, written_by(self.state, self.stored.task));
         if own.is_empty() {

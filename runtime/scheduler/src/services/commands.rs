@@ -257,6 +257,8 @@ fn next_generation(old: &Service, change: Change, now: i64) -> Service {
         is_repeat: false,
         rollback_cause: String::new(),
         updated: now,
+        is_stopped: false,
+        switched: if old.is_stopped { Some(now) } else { old.switched },
         ..old.clone()
     }
 }

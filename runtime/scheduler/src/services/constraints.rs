@@ -294,6 +294,12 @@ pub struct SlotCounts {
     pub surplus: usize,
 }
 
+/// The tasks whose container runs on a host that is not lost, also while it is being stopped.
+pub(crate) fn count_live_tasks<'a>(state: &State, tasks: impl Iterator<Item = &'a TaskRef<'a>>) -> usize {
+    let started = tasks.filter(|one| matches!(one.state(), TaskState::Starting | TaskState::Running));
+    started.filter(|one| !one.is_on_lost_host(state)).count()
+}
+
 /// Counts a service's slots, given all its tasks.
 #[must_use]
 pub fn count_slots(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> SlotCounts {
@@ -309,13 +315,8 @@ pub fn count_slots(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> S
         }
     }
     let replicas = service.current.settings.replicas.unwrap_or(u64::MAX);
-    let surplus = tasks.iter().filter(|one| {
-        one.task.slot > replicas
-            && matches!(one.state(), TaskState::Starting | TaskState::Running)
-            && !one.is_on_lost_host(state)
-    });
     SlotCounts {
-        surplus: surplus.count(),
+        surplus: count_live_tasks(state, tasks.iter().filter(|one| one.task.slot > replicas)),
         desired: wanted.len(),
         running: running.len(),
         up_to_date: up_to_date.len(),

@@ -37,7 +37,7 @@ fn is_restartable(state: &State, task: &LocalTask, saved: &SavedServices) -> boo
     let stored = state.services.all.get(&record.service);
     let service = stored.map_or(&saved.service, |stored| &stored.value);
     let settings = &service.current.settings;
-    if service.is_removed() || settings.job.is_some() {
+    if service.is_removed() || service.is_stopped || settings.job.is_some() {
         false
     } else if task.was_interrupted {
         // Any other task has probably been replaced while this host was down.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::labels::STACK_LABEL;
 use serde::{Deserialize, Serialize};
 
 use super::constraints::SlotId;
@@ -54,6 +55,23 @@ pub fn image_owner<'a>(state: &'a State, image: &str) -> Option<&'a str> {
     let revisions = || services.revisions_with_image(image);
     let owner = revisions().find_map(keeper).or_else(|| revisions().find_map(runner))?;
     Some(owner.name.as_str())
+}
+
+/// Whether a prune must keep the container of an ended task, since its stack has a stopped service. That includes the
+/// logs of its finished jobs, which are never marked as stopped.
+#[must_use]
+pub fn is_log_owned(state: &State, task: &str) -> bool {
+    let services = &state.services;
+    let Some(own) = services
+        .tasks
+        .get(task)
+        .and_then(|task| services.all.get(&task.service))
+    else {
+        return false;
+    };
+    let stack = own.current.spec.labels.get(STACK_LABEL);
+    let mut stopped = services.live().filter(|other| other.is_stopped);
+    own.is_stopped || stack.is_some() && stopped.any(|other| other.current.spec.labels.get(STACK_LABEL) == stack)
 }
 
 /// The versions of secrets and configs whose data a task has or may get.

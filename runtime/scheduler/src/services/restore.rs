@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::agent::{LocalTask, LocalTasks};
 use super::ownership::needed_versions;
 use super::secrets::with_same_name;
+use super::stopping::last_change;
 use super::{Change, Desired, Port, Revision, Secret, Service, Task, guard, keys};
 use crate::model::{Agent, Feature, RunState, State, Stored, TransactionBuilder};
 
@@ -38,7 +39,9 @@ pub type SavedServices = BTreeMap<String, SavedService>;
 
 /// Whether the store has lost changes. A change since the restore wins, although its generation may be lower.
 fn is_newer_service(saved: &Service, stored: &Service) -> bool {
-    !stored.is_removed() && stored.generation < saved.generation && stored.updated <= saved.updated
+    !stored.is_removed()
+        && (stored.generation, stored.switched) < (saved.generation, saved.switched)
+        && last_change(stored) <= last_change(saved)
 }
 
 fn is_newer_secret(saved: &Secret, stored: &Secret) -> bool {
@@ -46,7 +49,7 @@ fn is_newer_secret(saved: &Secret, stored: &Secret) -> bool {
 }
 
 fn is_stopped(service: &Service) -> bool {
-    !service.is_removed() && service.current.settings.replicas == Some(0)
+    !service.is_removed() && service.is_leaving()
 }
 
 fn deployed_revisions(service: &Service) -> impl Iterator<Item = &str> {
@@ -60,7 +63,8 @@ fn used_features(saved: &SavedService) -> BTreeSet<Feature> {
         let revisions = saved.revisions.values();
         revisions.flat_map(move |revision| guard::used_features(&deployment.settings, revision))
     });
-    uses.map(|(feature, _)| feature).collect()
+    let stops = saved.service.is_stopped.then_some(Feature::Projects);
+    uses.map(|(feature, _)| feature).chain(stops).collect()
 }
 
 /// What the disk should hold: the services of `local` and of the host's active tasks, and the stopped ones that last

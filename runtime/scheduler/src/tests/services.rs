@@ -13,6 +13,7 @@ mod rebalance;
 mod redeploys;
 mod sharing;
 mod status;
+mod stopping;
 mod stranded;
 mod traffic;
 mod volume_moves;

@@ -18,7 +18,7 @@ pub struct Service {
     pub id: String,
     /// The name, which is unique among the services that are not removed.
     pub name: String,
-    /// Counts the changes of this document, from 1. Clients see it as `Version.Index`.
+    /// Counts the changes other than stops and starts, from 1. Clients see it as `Version.Index`.
     pub generation: u64,
     /// What made this generation.
     pub change: Change,
@@ -34,6 +34,12 @@ pub struct Service {
     pub created: i64,
     /// When this generation was made.
     pub updated: i64,
+    /// Whether no task may run until the service is started or gets another generation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
+    /// When it was last stopped or started, which makes no generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switched: Option<i64>,
 }
 
 impl Service {
@@ -54,9 +60,19 @@ impl Service {
         self.change == Change::Remove
     }
 
-    /// Whether the service is removed or scaled to 0.
+    /// Whether the service is removed, stopped or scaled to 0.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.is_removed() || self.current.settings.replicas == Some(0)
+        self.is_removed() || self.is_stopped || self.current.settings.replicas == Some(0)
+    }
+
+    /// Whether the task only keeps its slot's revision and home until the service is started.
+    pub(crate) fn holds_back(&self, task: &Task) -> bool {
+        self.is_stopped && task.host.is_empty()
+    }
+
+    /// Whether the service was stopped until this generation.
+    pub(crate) fn was_started_by_deploy(&self) -> bool {
+        !self.is_stopped && self.switched == Some(self.updated)
     }
 
     /// The policy by which this generation is rolled out.

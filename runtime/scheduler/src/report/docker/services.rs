@@ -8,7 +8,8 @@ use super::filters::{Filters, check_names, has_labels, passes};
 use super::jobs::{job_counts, job_status};
 use super::progress::update_status;
 use crate::model::State;
-use crate::services::constraints::count_slots;
+use crate::services::constraints::{count_live_tasks, count_slots};
+use crate::services::jobs::job_progress;
 use crate::services::parse::json::without_nulls;
 use crate::services::parse::{DEFAULT_GRACE_NANOS, DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, mode_name};
 use crate::services::{Deployment, Service, ServiceError, TaskRef};
@@ -60,6 +61,13 @@ pub fn list_services<'a>(
 }
 
 fn task_counts(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> Value {
+    if service.is_stopped {
+        let (running, completed) = (
+            count_live_tasks(state, tasks.iter()),
+            job_progress(state, service, tasks).completed,
+        );
+        return json!({ "RunningTasks": running, "DesiredTasks": 0, "CompletedTasks": completed });
+    }
     job_counts(state, service, tasks).unwrap_or_else(|| {
         let slots = count_slots(state, service, tasks);
         json!({ "RunningTasks": slots.running + slots.surplus, "DesiredTasks": slots.desired, "CompletedTasks": 0 })

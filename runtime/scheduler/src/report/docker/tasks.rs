@@ -126,6 +126,9 @@ pub fn poll_delay(state: &State, filters: &Filters, now: i64) -> Duration {
 /// Responds to the poll of a client that waits for a deploy, with exactly the tasks that it should wait for.
 fn poll_deploy<'a>(state: &'a State, service: &'a Service) -> Result<Selection<'a>, ServiceError> {
     let mut tasks: Vec<_> = state.services.tasks_of(&service.id).collect();
+    if service.is_stopped {
+        return Err(error(409, format!("service {} has been stopped", service.name)));
+    }
     if service.current.settings.job.is_some() {
         return poll_job(state, service, tasks);
     }
@@ -209,7 +212,7 @@ fn is_listed(state: &State, filters: &Filters, task: TaskRef<'_>) -> bool {
     };
     // `docker stack rm --detach=false` can spin for ever once it has seen an ended task.
     let is_removed = service.is_removed() || stored.desired == Desired::Remove;
-    if is_removed && (task.has_ended() || task.is_on_lost_host(state)) {
+    if is_removed && (task.has_ended() || task.is_on_lost_host(state)) || service.holds_back(stored) {
         return false;
     }
     passes(filters, "id", |prefix| stored.id.starts_with(prefix))

@@ -25,6 +25,10 @@ impl<'a> Rollout<'a> {
         if self.state.services.status(self.service).is_none() {
             self.adopt_schedule(slots);
         }
+        if self.service.is_stopped {
+            self.status.has_finished_tasks |= self.status.cron_run.is_some();
+            return BTreeSet::new();
+        }
         match cron_of(self.service).map(Schedule::parse) {
             Some(Ok(schedule)) => self.follow_schedule(&schedule, slots, timers),
             Some(Err(reason)) => self.status.failure = format!("invalid berth.cron: {reason}"),
@@ -69,7 +73,9 @@ impl<'a> Rollout<'a> {
         self.status.has_finished_tasks |= !lasts && self.iteration().is_some() && self.vacant_slots(slots).is_empty();
         let now_ms = unix_millis(self.wall_clock);
         let (now, deployed) = (now_ms / MINUTE_MS, unix_millis(self.service.updated) / MINUTE_MS);
-        let due = schedule.next_after(self.status.cron_cursor.unwrap_or(deployed));
+        // No run was due while the service was stopped.
+        let started = unix_millis(self.service.switched.unwrap_or(0)) / MINUTE_MS;
+        let due = schedule.next_after(self.status.cron_cursor.unwrap_or(deployed).max(started));
         if let Some(due) = due.filter(|due| *due <= now) {
             self.status.cron_cursor = Some(now);
             let is_skipped = lasts || is_restored;

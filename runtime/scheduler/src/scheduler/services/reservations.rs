@@ -32,11 +32,13 @@ pub(in crate::scheduler) fn ledger_with_holds(state: &State) -> ResourceLedger<'
 /// Whether an active task has ended and gets a successor, or is a replica that waits for the host of its volume.
 fn awaits_start(state: &State, one: TaskRef<'_>) -> bool {
     let task = one.task;
+    let Some(service) = state.services.all.get(&task.service).filter(|one| !one.is_stopped) else {
+        return false;
+    };
     if !one.has_ended() {
         return task.slot != 0 && task.host.is_empty() && !task.home.is_empty();
     }
-    let service = state.services.all.get(&task.service);
-    service.is_some_and(|service| next_restart(service, one).is_some())
+    next_restart(service, one).is_some()
 }
 
 /// Holds beyond a host's capacity would block each other for ever.

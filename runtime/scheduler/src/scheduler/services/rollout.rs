@@ -278,7 +278,7 @@ impl<'a> Rollout<'a> {
 
     /// The slots whose task gets a planned replacement now.
     pub(super) fn next_batch(&self, slots: &[Slot<'a>], timers: &mut Timers) -> BTreeSet<SlotId<'a>> {
-        let mut due = Vec::new();
+        let (mut due, mut batch) = (Vec::new(), BTreeSet::new());
         for slot in slots
             .iter()
             .filter(|slot| slot.demand == Demand::Wanted && !slot.has_pair())
@@ -286,18 +286,20 @@ impl<'a> Rollout<'a> {
             if let Some(task) = slot.newest()
                 && (self.is_outdated(task) || task.is_misplaced && task.serves)
             {
-                due.push((task.serves, slot.id));
+                if task.host.is_empty() && self.service.was_started_by_deploy() {
+                    // Waiting for its turn, a stopped slot would start the old revision.
+                    batch.insert(slot.id);
+                } else {
+                    due.push((task.serves, slot.id));
+                }
             }
         }
-        if due.is_empty() {
-            return BTreeSet::new();
+        if !due.is_empty() {
+            // Slots that do not serve come first: replacing them costs no capacity.
+            due.sort_unstable();
+            batch.extend(due.into_iter().take(self.budget(slots, timers)).map(|(_, id)| id));
         }
-        // Slots that do not serve come first: replacing them costs no capacity.
-        due.sort_unstable();
-        due.into_iter()
-            .take(self.budget(slots, timers))
-            .map(|(_, id)| id)
-            .collect()
+        batch
     }
 
     /// How many slots that were scaled away keep serving, in place of those in which the update still starts a task.

@@ -95,10 +95,10 @@ pub(crate) fn has_succeeded(service: &Service, task: TaskRef<'_>) -> bool {
     task.state() == TaskState::Complete && !(task.task.must_keep_running && is_early)
 }
 
-/// Whether a task had already ended when the service's current generation was written.
+/// Whether a task had already ended when the service's current generation was written, stopped or started.
 pub(crate) fn ended_before_deploy(service: &Stored<Service>, task: TaskRef<'_>) -> bool {
     task.has_ended()
-        && task.task.generation < service.generation
+        && (task.task.generation < service.generation || service.switched.is_some())
         && task.report.is_some_and(|report| report.index < service.index)
 }
 

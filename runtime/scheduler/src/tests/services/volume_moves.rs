@@ -72,6 +72,20 @@ fn slots_stop_together_and_start_on_the_target_without_failing_an_update() {
 }
 
 #[test]
+fn stopped_slots_follow_their_volume_without_starting() {
+    let mut web = with_shared_volume();
+    web.set_stopped(true);
+    assert!(bound_replica_on(&web.cluster.state, "a").is_some());
+    begin_move(&mut web);
+    for phase in [MovePhase::Copied, MovePhase::Committed, MovePhase::Arrived] {
+        advance(&mut web, phase);
+    }
+    assert!(web.hosts().is_empty() && web.cluster.state.volume_moves.is_empty());
+    web.set_stopped(false);
+    assert_eq!(web.hosts(), ["b"; 2]);
+}
+
+#[test]
 fn slots_return_to_the_source_after_an_abort() {
     let mut web = with_shared_volume();
     begin_move(&mut web);

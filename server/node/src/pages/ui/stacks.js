@@ -13,13 +13,15 @@ import { errorNotice } from './trouble.js';
  *   is_active: boolean, is_up_to_date: boolean, time: number}} Task
  * @typedef {{id: string, name: string, stack: string, image: string, mode: string, cron: string, ports: ?object[],
  *   desired: number, running: number, up_to_date: number, completed: number, state: string, message: string,
- *   is_down: boolean, tasks: Task[]}} Service
+ *   is_down: boolean, is_stopped: boolean, tasks: Task[]}} Service
  */
 
 /** How much of a failed task's log is shown. */
 const LOG_LINES = 20;
 /** The CSS class for each state of a service, least urgent first. */
 const STATES = {
+  stopped: 'dim',
+  stopping: 'dim',
   completed: 'dim',
   scheduled: 'dim',
   running: 'good',
@@ -38,8 +40,12 @@ const TASK_STATES = {
   rejected: 'bad',
 };
 
-/** @type {(service: Service) => Service} */
-const withShownState = (service) => (service.is_down ? { ...service, state: 'down' } : service);
+/** @param {Service} service @returns {Service} */
+function withShownState(service) {
+  if (!service.is_stopped) return service.is_down ? { ...service, state: 'down' } : service;
+  const tasks = service.tasks.filter(({ state }) => state !== 'pending').map((task) => ({ ...task, isStopped: true }));
+  return { ...service, state: service.running ? 'stopping' : 'stopped', message: '', tasks };
+}
 
 /** @type {(service: Service) => HTMLElement} */
 const stateOf = ({ state }) => badge(STATES[state] ?? 'dim', state);
@@ -108,9 +114,9 @@ const TASK_COLUMNS = [
   {
     title: 'State',
     order: ({ state }) => state,
-    cell: ({ state, is_active: isActive, is_up_to_date: isUpToDate }) => [
+    cell: ({ state, is_active: isActive, is_up_to_date: isUpToDate, isStopped }) => [
       badge(TASK_STATES[state] ?? 'new', state),
-      el('small', {}, isActive ? !isUpToDate && 'outdated' : 'replaced'),
+      el('small', {}, isActive ? !isUpToDate && 'outdated' : !isStopped && 'replaced'),
     ],
   },
   { title: 'Host', order: ({ host }) => host, cell: hostOf },
