@@ -128,14 +128,18 @@ async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, comman
         ComposeCommand::Exec(args) => sessions::exec(global, &context, &args).await,
         ComposeCommand::Start(args) => {
             let state = context.state(&args.services).await?;
-            state.refuse_on_stack("start", "use up")?;
+            if state.stack.exists() {
+                return stack::start(&context, &state.stack, &args.services).await;
+            }
             context
                 .apply(&executor, &state, &args.services, ContainerAction::Start)
                 .await
         }
         ComposeCommand::Stop(args) => {
             let state = context.state(&args.services).await?;
-            state.refuse_on_stack("stop", "use scale SERVICE=0, or down")?;
+            if state.stack.exists() {
+                return stack::stop(&context, &state.stack, &args).await;
+            }
             let executor = executor.with_stop_timeout(args.timeout);
             context
                 .apply(&executor, &state, &args.services, ContainerAction::Stop)
@@ -144,7 +148,7 @@ async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, comman
         ComposeCommand::Restart(args) => context.restart(&args).await,
         ComposeCommand::Kill(args) => {
             let state = context.state(&args.services).await?;
-            state.refuse_on_stack("kill", "use restart or down, or berth -H cluster kill for one task")?;
+            state.refuse_on_stack("kill", "use stop or restart, or berth -H cluster kill for one task")?;
             let executor = executor.with_kill_signal(args.signal.as_deref());
             context
                 .apply(&executor, &state, &args.services, ContainerAction::Kill)

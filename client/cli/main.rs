@@ -245,7 +245,7 @@ async fn dispatch(
         Command::Why(args) => services::why::why(global, &session()?, args).await,
         Command::Watch(args) => keys::keyspaces::watch(&session()?, args).await,
         Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
-        Command::Notify(args) => services::notify::run(&session()?, args).await,
+        Command::Notify(args) => services::notify::run(global, &session()?, args).await,
         Command::Member(args) => keys::kv::members::run_member_command(&session()?, args.command).await,
         Command::User(args) => keys::kv::users::run_user_command(&session()?, args.command).await,
         Command::Role(args) => keys::kv::users::run_role_command(&session()?, args.command).await,

@@ -5,6 +5,7 @@ mod commands;
 mod kinds;
 mod shop;
 mod sockets;
+mod stopping;
 pub(crate) mod upgrade;
 
 use berth_harness::{CommandOutput, Project};

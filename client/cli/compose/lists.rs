@@ -298,7 +298,9 @@ pub(super) async fn list_projects(global: &GlobalFlags, client: &EngineClient, a
     for row in rows {
         let label = |name: &str| row.labels.get(name).cloned().unwrap_or_default();
         let (states, files) = projects.entry(label(names::PROJECT_LABEL)).or_default();
-        *states.entry(row.state.clone()).or_default() += 1;
+        let is_stopped = row.state == "exited" && stacks.is_stopped_task(&row.id);
+        let state = if is_stopped { "stopped" } else { row.state.as_str() };
+        *states.entry(state.to_owned()).or_default() += 1;
         *files = label(names::CONFIG_FILES_LABEL);
     }
     for service in stacks.services() {

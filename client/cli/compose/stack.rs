@@ -5,6 +5,7 @@ mod dry_run;
 mod removal;
 mod rollout;
 mod secrets;
+mod stopping;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use changes::{plan_changes, stored_spec};
 pub(super) use dry_run::dry_run;
 pub(super) use removal::down;
 use rollout::Deploy;
+pub(super) use stopping::{start, stop};
 
 /// Deploys the selected services and waits until they are well. No service changes unless all specs are valid.
 pub(super) async fn up(

@@ -12,7 +12,8 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::args::NotifyArgs;
+use super::why::services::Catalog;
+use crate::args::{GlobalFlags, NotifyArgs};
 use crate::exit::Outcome;
 use crate::keys::kv::StoreSession;
 use crate::terminal::{StopSignals, print_diagnostic};
@@ -88,7 +89,7 @@ struct NotificationBatch {
     more: usize,
 }
 
-pub(crate) async fn run(session: &StoreSession, args: NotifyArgs) -> Outcome {
+pub(crate) async fn run(global: &GlobalFlags, session: &StoreSession, args: NotifyArgs) -> Outcome {
     let mut stop_signals = StopSignals::new()?;
     let directory = services_directory(&args.prefix);
     let below = |name: &str| format!("{directory}/{name}");
@@ -109,7 +110,9 @@ pub(crate) async fn run(session: &StoreSession, args: NotifyArgs) -> Outcome {
         tokio::select! {
             change = follower.next() => {
                 let change = change.map_err(|failures| session.request_failure(failures, false))?;
-                tracker.update(change).into_iter().for_each(|gone| batch.add(NotificationEvent::Instance(gone)));
+                for gone in without_stopped(global, tracker.update(change)).await {
+                    batch.add(NotificationEvent::Instance(gone));
+                }
             }
             reason = quorum.wait_for_quorum_loss() => batch.add(NotificationEvent::Store { reason }),
             Ok(permit) = sender.reserve(), if !batch.events.is_empty() => permit.send(std::mem::take(&mut batch)),
@@ -133,6 +136,19 @@ pub(crate) async fn run(session: &StoreSession, args: NotifyArgs) -> Outcome {
         print_diagnostic("notices are lost: the receiver did not accept them");
     }
     Ok(0)
+}
+
+/// Drops the tasks of stopped services, which only an engine of the cluster can name.
+async fn without_stopped(global: &GlobalFlags, mut lost: Vec<LostInstance>) -> Vec<LostInstance> {
+    // The name of a task ends with its ID.
+    if lost
+        .iter()
+        .any(|gone| !gone.id.is_empty() && gone.name.contains(&gone.id))
+    {
+        let catalog = Catalog::fetch(global).await;
+        lost.retain(|gone| !catalog.was_stopped(&gone.id));
+    }
+    lost
 }
 
 impl NotificationBatch {

@@ -6,7 +6,7 @@ mod explain;
 mod network;
 mod placement;
 mod probe;
-mod services;
+pub(super) mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

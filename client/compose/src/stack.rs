@@ -11,6 +11,7 @@ mod networks;
 mod rollout;
 mod spec;
 mod status;
+mod stopping;
 mod storage;
 mod tasks;
 
@@ -18,4 +19,5 @@ pub use kind::ProjectKind;
 pub use rollout::{DeployAction, Rollout, RolloutFailure, ServiceWrite, Target};
 pub use spec::{ServicePlan, StackPlan};
 pub use status::{StackService, StackStatus, removal_order};
+pub use stopping::Transition;
 pub use tasks::{PENDING_STATE, is_task};

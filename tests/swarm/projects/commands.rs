@@ -152,7 +152,7 @@ fn check_sessions(cluster: &Fixture, site: &Project) {
 
 fn check_rejected_commands(cluster: &Fixture, site: &Project) {
     let web = cluster.expect_running("site_web", 2);
-    for command in ["create", "start", "stop", "kill", "rm", "pause", "unpause"] {
+    for command in ["create", "kill", "rm", "pause", "unpause"] {
         site.compose(command)
             .assert_fails(&format!("compose {command} does not work on a stack: "));
     }

@@ -159,7 +159,9 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
 /// Explains the cluster's services of a name under which nothing is registered.
 fn diagnose_services(evidence: &DiscoveryEvidence) -> impl Iterator<Item = InstanceDiagnosis> {
     evidence.catalog.named(&evidence.name).into_iter().map(|service| {
-        let (state, detail) = if service.running == 0 {
+        let (state, detail) = if service.is_stopped {
+            ("", ": it is stopped")
+        } else if service.running == 0 {
             ("", "")
         } else if evidence.registered_names.contains(&service.name) {
             (STATE_RUNNING, ", and is registered under that name")

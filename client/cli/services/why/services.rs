@@ -12,7 +12,7 @@ const MAX_SUGGESTIONS: usize = 10;
 
 /// The response of `/berth/stacks`.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Catalog {
+pub(in crate::services) struct Catalog {
     services: Vec<Service>,
 }
 
@@ -23,6 +23,7 @@ pub(super) struct Service {
     stack: String,
     pub(super) desired: u64,
     pub(super) running: u64,
+    pub(super) is_stopped: bool,
     ports: Option<Vec<Port>>,
     tasks: Vec<Task>,
 }
@@ -43,6 +44,8 @@ struct Port {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Task {
+    id: String,
+    error: String,
     /// The name of its slot.
     name: String,
     alias: String,
@@ -52,7 +55,7 @@ struct Task {
 
 impl Catalog {
     /// It is empty if no cluster responds in time.
-    pub(super) async fn fetch(global: &GlobalFlags) -> Self {
+    pub(in crate::services) async fn fetch(global: &GlobalFlags) -> Self {
         let request = async {
             let document = engine_client(global).ok()?.get_value("/berth/stacks").await.ok()?;
             serde_json::from_value::<Self>(document).ok()
@@ -62,6 +65,20 @@ impl Catalog {
             .ok()
             .flatten()
             .unwrap_or_default()
+    }
+
+    /// The task with this short ID, and its service.
+    fn task(&self, id: &str) -> Option<(&Service, &Task)> {
+        let has_id = |task: &&Task| !id.is_empty() && task.id.starts_with(id);
+        self.services
+            .iter()
+            .find_map(|service| Some((service, service.tasks.iter().find(has_id)?)))
+    }
+
+    /// Whether the container with this short ID has ended only because its service was stopped.
+    pub(in crate::services) fn was_stopped(&self, id: &str) -> bool {
+        self.task(id)
+            .is_some_and(|(service, task)| service.is_stopped && task.error.is_empty())
     }
 
     /// The service with this full name, or else those that have this name within their stacks.

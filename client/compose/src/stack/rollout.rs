@@ -11,7 +11,7 @@ use super::status::{StackService, StackStatus, StackTask};
 use crate::service::Dependency;
 
 /// Outside an update, the cluster restarts a task until the deadline. After this many failures the deploy has failed.
-const MAX_TASK_FAILURES: u32 = 3;
+pub(super) const MAX_TASK_FAILURES: u32 = 3;
 /// A host's view may lag behind a write. A new service that is missing from this many polls counts as removed.
 const MAX_MISSED_POLLS: u32 = 100;
 

@@ -42,6 +42,8 @@ pub struct StackService {
     pub version: u64,
     /// How its last deploy stands.
     pub state: ServiceState,
+    /// Whether it was stopped on request.
+    pub is_stopped: bool,
     pub(super) message: String,
     pub(super) image: String,
     pub(super) mode: String,
@@ -76,6 +78,8 @@ pub(super) struct StackTask {
     /// Whether it has not been replaced or scaled away.
     pub(super) is_active: bool,
     pub(super) is_up_to_date: bool,
+    /// Whether it has ended, and is not restarted.
+    pub(super) has_given_up: bool,
     /// The failures in a row of its predecessors.
     pub(super) failures: u32,
     pub(super) error: String,

@@ -47,6 +47,13 @@ impl StackStatus {
         rows
     }
 
+    /// Whether the container with this ID belongs to a stopped service.
+    #[must_use]
+    pub fn is_stopped_task(&self, id: &str) -> bool {
+        let stopped = self.services().filter(|service| service.is_stopped);
+        stopped.flat_map(|service| &service.tasks).any(|task| task.id == id)
+    }
+
     /// A list entry without an ID for each slot that waits, and has no container in `listed` that may be running.
     #[must_use]
     pub fn pending_slots(&self, listed: &[ContainerSummary]) -> Vec<ContainerSummary> {
@@ -55,7 +62,7 @@ impl StackStatus {
             row.is_some_and(|row| row.state == "running" || (task.is_active && has_unknown_state(row)))
         };
         let mut rows = Vec::new();
-        for service in self.services() {
+        for service in self.services().filter(|service| !service.is_stopped) {
             for slot in slots(service) {
                 let waits = |task: &&&StackTask| {
                     task.is_active && ["pending", "preparing", "ready", "rejected"].contains(&task.state.as_str())

@@ -1,0 +1,115 @@
+//! Judges how far a service has followed a stop or start. Neither is a deploy, so only its tasks count.
+
+use berth_wire::cluster::ServiceState;
+
+use super::rollout::MAX_TASK_FAILURES;
+use super::status::{StackService, StackTask};
+
+/// How far a stop or start is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Transition {
+    /// Hosts are at work.
+    UnderWay,
+    /// A task has no live host.
+    Pending,
+    /// It has happened.
+    Done,
+    /// It will not happen, for this reason.
+    Failed(String),
+}
+
+impl StackTask {
+    fn is_on_live_host(&self) -> bool {
+        ["preparing", "ready", "starting", "running"].contains(&self.state.as_str())
+    }
+}
+
+impl StackService {
+    /// Whether it is a job without a schedule that has succeeded or failed.
+    #[must_use]
+    pub fn has_run_ended(&self) -> bool {
+        self.is_job() && matches!(self.state, ServiceState::Completed | ServiceState::Failed)
+    }
+
+    /// How far an acknowledged stop is. It leaves a job whose run has ended as it is.
+    #[must_use]
+    pub fn stop_progress(&self) -> Transition {
+        let is_busy = self.tasks.iter().any(StackTask::is_on_live_host);
+        if !self.is_stopped && (is_busy || !self.is_job()) {
+            Transition::Failed("another client has started it".to_owned())
+        } else if is_busy {
+            Transition::UnderWay
+        } else {
+            Transition::Done
+        }
+    }
+
+    /// How far an acknowledged start is.
+    #[must_use]
+    pub fn start_progress(&self) -> Transition {
+        // After a failed update, a finished slot may have another revision, and a running one a failed replacement.
+        let has_finished = |task: &&StackTask| task.has_given_up && task.state == "complete";
+        let finished = self.active_tasks().filter(has_finished).count() as u64;
+        let has_failed =
+            |task: &&StackTask| !has_finished(task) && (task.has_given_up || task.failures >= MAX_TASK_FAILURES);
+        if self.is_stopped {
+            Transition::Failed("another client has stopped it".to_owned())
+        } else if self.is_well() || !self.is_job() && self.running + finished >= self.desired {
+            Transition::Done
+        } else if let Some(task) = self
+            .active_tasks()
+            .filter(|task| task.state != "running")
+            .find(has_failed)
+        {
+            let last = self
+                .tasks
+                .iter()
+                .rfind(|other| other.name == task.name && !other.error.is_empty());
+            let cause = self.early_exit(task).or(last.map(|last| last.error.as_str()));
+            Transition::Failed(cause.map_or_else(|| self.problem(), str::to_owned))
+        } else if self.active_tasks().any(|task| task.state == "pending") && !self.is_stopping() {
+            Transition::Pending
+        } else {
+            Transition::UnderWay
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// One replica, whose last update has failed.
+    fn service(is_stopped: bool, mut task: Value) -> StackService {
+        task["is_active"] = true.into();
+        let running = u8::from(task["state"] == "running");
+        let summary = json!({ "state": "failed", "mode": "replicated", "is_stopped": is_stopped, "desired": 1,
+            "running": running, "tasks": [{ "state": "failed", "error": "crash" }, task] });
+        serde_json::from_value(summary).unwrap()
+    }
+
+    #[test]
+    fn start_is_judged_by_the_tasks_alone() {
+        let failed = || Transition::Failed("crash".to_owned());
+        for (task, expected) in [
+            (json!({ "state": "running" }), Transition::Done),
+            (json!({ "state": "complete", "has_given_up": true }), Transition::Done),
+            (json!({ "state": "pending" }), Transition::Pending),
+            (json!({ "state": "ready", "failures": 2 }), Transition::UnderWay),
+            (json!({ "state": "ready", "failures": 3 }), failed()),
+            (json!({ "state": "failed", "has_given_up": true }), failed()),
+        ] {
+            assert_eq!(service(false, task).start_progress(), expected);
+        }
+    }
+
+    #[test]
+    fn stop_waits_for_a_task_that_may_be_starting() {
+        let progress = |is_stopped, state: &str| service(is_stopped, json!({ "state": state })).stop_progress();
+        assert_eq!(progress(true, "ready"), Transition::UnderWay);
+        assert_eq!(progress(true, "pending"), Transition::Done);
+        assert!(matches!(progress(false, "pending"), Transition::Failed(_)));
+    }
+}
