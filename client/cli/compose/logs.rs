@@ -1,13 +1,17 @@
 //! Prints service logs, prefixing each line with its container's name.
 
-use std::collections::{BTreeSet, VecDeque};
+mod lines;
+
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use berth_compose::stack::is_task;
 use berth_compose::{ExistingResources, has_unknown_state, replica_number, service_name_of};
+use berth_sdk::log_merge::{LogMerge, LogSink};
 use berth_sdk::{EngineClient, LogsOptions};
-use berth_wire::docker::{ContainerSummary, Stream};
+use berth_wire::clock;
+use berth_wire::docker::ContainerSummary;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -15,15 +19,19 @@ use super::ProjectContext;
 use super::state::{list_containers, stack_status};
 use crate::args::ComposeLogsArgs;
 use crate::docker::containers::operations::{parse_tail, parse_time_flag};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::ProgressMode;
 use crate::terminal::{eprint_line, print};
+use lines::{Line, LineSplitter};
 
 /// Capacity of the log line queue; readers block when it is full.
 const LINE_QUEUE_CAPACITY: usize = 256;
 
-/// Maximum length of a printed log line; longer lines are split.
-const MAX_LINE_BYTES: usize = 64 << 10;
+/// Each log takes a connection. Without `--follow`, further containers are merged separately, the oldest first.
+const MAX_MERGED_LOGS: usize = 256;
+
+/// How long a host that is missing from the container list gets to respond. Then its logs are reported as missing.
+const SILENT_HOST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often all hosts are asked for new tasks to follow. No line is lost in between.
 const NEW_TASKS_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,6 +73,9 @@ struct LogSource {
     service: String,
     prefix: String,
     is_task: bool,
+    is_running: bool,
+    is_host_silent: bool,
+    created: i64,
 }
 
 /// `berth compose logs`.
@@ -83,32 +94,39 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
         return follow_stack(&context.client, &context.name, &args.services, options, prefix).await;
     }
     let containers = [state.plain.containers, state.tasks].concat();
-    let sources = log_sources(&context.client, &containers, &args.services, prefix);
-    let (sender, mut events) = mpsc::channel(LINE_QUEUE_CAPACITY);
-    let mut readers: JoinSet<Result<(), Failure>> = JoinSet::new();
-    let mut pending: VecDeque<LogSource> = sources.into();
-    loop {
-        // With `--follow` the logs are read concurrently, otherwise sequentially.
-        while args.follow || readers.is_empty() {
-            let Some(source) = pending.pop_front() else { break };
-            let (options, sender) = (options.clone(), sender.clone());
-            readers.spawn(async move {
-                if source.is_task {
-                    source.read_or_report(&options, &sender).await;
-                    return Ok(());
-                }
-                source.read(&options, &sender).await
-            });
+    let mut sources = log_sources(&context.client, &containers, &args.services, prefix);
+    sources.sort_by_key(|source| source.created);
+    for group in sources.chunks(if args.follow { usize::MAX } else { MAX_MERGED_LOGS }) {
+        let (sender, mut events) = mpsc::channel(LINE_QUEUE_CAPACITY);
+        let mut readers = JoinSet::new();
+        read_merged(group.to_vec(), &options, sender, &mut readers);
+        while let Some(event) = events.recv().await {
+            print_event(event)?;
         }
-        tokio::select! {
-            biased;
-            Some(event) = events.recv() => drop(print_event(event)?),
-            read = readers.join_next() => match read {
-                None => return Ok(0),
-                Some(read) => read??,
-            },
+        if readers.join_all().await.contains(&false) {
+            return Ok(FAILED);
         }
     }
+    Ok(0)
+}
+
+/// Starts to read the logs, merged by time. A reader returns false if the command should fail in the end.
+fn read_merged(
+    sources: Vec<LogSource>,
+    options: &LogsOptions,
+    output: mpsc::Sender<LogEvent>,
+    readers: &mut JoinSet<bool>,
+) {
+    let (mut merge, now) = (LogMerge::new(output), berth_engine::clock::now());
+    for source in sources {
+        let (sink, options) = (
+            merge.add((options.follow && source.is_running).then_some(now)),
+            options.clone(),
+        );
+        // The loss of a task's container or host is part of a stack's normal life.
+        readers.spawn(async move { source.read_or_report(&options, &sink).await || source.is_task });
+    }
+    tokio::spawn(merge.run());
 }
 
 /// Follows the logs of a stack, including those of tasks that start later, until the stack is removed.
@@ -126,12 +144,9 @@ pub(super) async fn follow_stack(
             let mut containers = list_containers(client, project).await?;
             // The log of a container that has not started would end at once.
             containers.retain(|container| container.state != "created" && !has_unknown_state(container));
-            for source in log_sources(client, &containers, services, prefix) {
-                if followed.insert(source.id.clone()) {
-                    let (options, sender) = (options.clone(), sender.clone());
-                    readers.spawn(async move { source.read_or_report(&options, &sender).await });
-                }
-            }
+            let mut sources = log_sources(client, &containers, services, prefix);
+            sources.retain(|source| followed.insert(source.id.clone()));
+            read_merged(sources, &options, sender.clone(), &mut readers);
             options.tail = None;
             tokio::time::sleep(NEW_TASKS_INTERVAL).await;
             while readers.try_join_next().is_some() {}
@@ -182,6 +197,9 @@ fn log_sources(
             service: service_name_of(container).to_owned(),
             prefix,
             is_task: is_task(container),
+            is_running: container.state != "exited",
+            is_host_silent: has_unknown_state(container),
+            created: container.created,
         }
     };
     containers.iter().enumerate().map(source).collect()
@@ -199,9 +217,19 @@ fn print_event(event: LogEvent) -> std::io::Result<Option<ServiceExit>> {
 
 impl LogSource {
     /// Reads the container's log to the end.
-    async fn read(&self, options: &LogsOptions, lines: &mpsc::Sender<LogEvent>) -> Result<(), Failure> {
-        let inspected = self.client.inspect(&self.id).await?;
-        let frames = match self.client.logs(&self.id, options).await {
+    async fn read(&self, options: &LogsOptions, lines: &LogSink<LogEvent>) -> Result<(), Failure> {
+        let limit = if self.is_host_silent {
+            SILENT_HOST_TIMEOUT
+        } else {
+            Duration::MAX
+        };
+        let inspected = tokio::time::timeout(limit, self.client.inspect(&self.id)).await;
+        let inspected = inspected.map_err(|_| Failure::usage("its host does not respond".to_owned()))??;
+        let with_times = LogsOptions {
+            timestamps: true,
+            ..options.clone()
+        };
+        let frames = match self.client.logs(&self.id, &with_times).await {
             Ok(frames) => frames,
             // Print the error without failing: some log drivers do not support reading logs back.
             Err(error) if error.engine_status().is_some() => {
@@ -211,39 +239,39 @@ impl LogSource {
             Err(error) => return Err(error.into()),
         };
         let mut frames = frames.raw(inspected.config.tty);
-        let mut partial_lines = [Vec::new(), Vec::new()];
+        let mut splitter = LineSplitter::new(inspected.config.tty);
+        lines.mark_open().await;
         while let Some(frame) = frames.next().await? {
-            let line = &mut partial_lines[usize::from(frame.stream == Stream::Stderr)];
-            for chunk in frame.payload.split_inclusive(|byte| *byte == b'\n') {
-                line.extend_from_slice(chunk);
-                if chunk.ends_with(b"\n") || line.len() > MAX_LINE_BYTES {
-                    self.send_line(line, lines).await;
-                }
-            }
+            self.send(splitter.push(&frame), options.timestamps, lines).await;
         }
-        for line in partial_lines.iter_mut().filter(|line| !line.is_empty()) {
-            self.send_line(line, lines).await;
-        }
+        self.send(splitter.finish(), options.timestamps, lines).await;
         Ok(())
     }
 
-    /// Like [`Self::read`], for a task. The loss of its container or host must not end the other logs.
-    async fn read_or_report(&self, options: &LogsOptions, lines: &mpsc::Sender<LogEvent>) {
-        if let Err(Failure { error: Some(error), .. }) = self.read(options, lines).await {
+    /// Like [`Self::read`], but prints an error, which must not end the other logs. Returns whether there was none.
+    async fn read_or_report(&self, options: &LogsOptions, lines: &LogSink<LogEvent>) -> bool {
+        let result = self.read(options, lines).await;
+        if let Err(Failure { error: Some(error), .. }) = &result {
             eprint_line(&format!("{}{error:#}", self.prefix));
+        }
+        result.is_ok()
+    }
+
+    async fn send(&self, lines: Vec<Line>, timestamps: bool, sink: &LogSink<LogEvent>) {
+        for Line { time, text } in lines {
+            let stamp = if timestamps {
+                clock::render_fixed(time) + " "
+            } else {
+                String::new()
+            };
+            let text = String::from_utf8_lossy(&text);
+            let text = format!("{}{stamp}{}\n", self.prefix, text.trim_end_matches(['\r', '\n']));
+            sink.send(time, LogEvent::Line(text)).await;
         }
     }
 
-    async fn send_line(&self, line: &mut Vec<u8>, lines: &mpsc::Sender<LogEvent>) {
-        let text = String::from_utf8_lossy(line);
-        let text = format!("{}{}\n", self.prefix, text.trim_end_matches(['\r', '\n']));
-        line.clear();
-        // Ignore send errors: the log printer is dropped only when this process is exiting.
-        drop(lines.send(LogEvent::Line(text)).await);
-    }
-
     /// Follows the container's log across restarts, until it stops.
-    async fn follow(self, timestamps: bool, since: i64, lines: mpsc::Sender<LogEvent>) -> Result<(), Failure> {
+    async fn follow(self, timestamps: bool, since: i64, lines: LogSink<LogEvent>) -> Result<(), Failure> {
         let mut since = since.to_string();
         loop {
             let options = LogsOptions {
@@ -265,7 +293,8 @@ impl LogSource {
                 };
                 let name = self.prefix.trim_end_matches(['|', ' ']).to_owned();
                 let name = if name.is_empty() { self.service.clone() } else { name };
-                drop(lines.send(LogEvent::Exited(exited, name)).await);
+                let time = clock::parse_rfc3339(&state.finished_at).unwrap_or_default();
+                lines.send(time, LogEvent::Exited(exited, name)).await;
                 return Ok(());
             }
             let moment = parse_time_flag("--since", Some(&state.finished_at)).ok().flatten();
@@ -287,12 +316,17 @@ impl LogFollower {
         since: i64,
     ) -> Self {
         let (sender, events) = mpsc::channel(LINE_QUEUE_CAPACITY);
-        let mut readers = JoinSet::new();
+        let (mut readers, mut merge) = (JoinSet::new(), LogMerge::new(sender));
         if !services.is_empty() {
             for source in log_sources(client, &resources.containers, services, style.prefix) {
-                readers.spawn(source.follow(style.timestamps, since, sender.clone()));
+                let sink = merge.add(Some(berth_engine::clock::now()));
+                readers.spawn(source.follow(style.timestamps, since, sink));
             }
         }
+        readers.spawn(async move {
+            merge.run().await;
+            Ok(())
+        });
         Self { events, readers }
     }
 

@@ -1,4 +1,4 @@
-//! `docker service logs`: merges the logs of tasks, which it reads from their hosts' engines.
+//! `docker service logs`: merges by time the logs of tasks, which it reads from their hosts' engines.
 
 mod lines;
 mod reader;
@@ -17,6 +17,7 @@ use axum::routing::get;
 use berth_scheduler::State;
 use berth_scheduler::report::docker::find_task;
 use berth_scheduler::services::{Desired, TaskRef, TaskState};
+use berth_sdk::log_merge::LogMerge;
 use berth_wire::clock;
 use berth_wire::docker::Stream;
 use http::header;
@@ -28,6 +29,7 @@ use tokio::task::JoinSet;
 use super::{BoolQueryParam, InCluster};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::identity::machine::now_nanos;
 use lines::Format;
 use reader::{Session, TaskReader};
 
@@ -35,8 +37,8 @@ use reader::{Session, TaskReader};
 const MAX_STREAMS: usize = 512;
 /// Further streams wait to connect, so that a burst of TLS handshakes does not make hosts seem silent.
 const MAX_CONNECTING: usize = 32;
-/// Reading pauses when this many batches of lines wait for a slow client.
-const MAX_QUEUED_BATCHES: usize = 16;
+/// Reading pauses when this many lines wait for a slow client.
+const MAX_QUEUED_LINES: usize = 64;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -131,7 +133,7 @@ fn respond(joined: &JoinedHost, subject: Subject, query: &LogQuery, is_raw: bool
             query.since
         )));
     }
-    let (output, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
+    let (output, lines) = mpsc::channel(MAX_QUEUED_LINES);
     let session = Session {
         store: Arc::clone(&joined.store),
         engines: Arc::clone(&joined.engines),
@@ -153,45 +155,46 @@ fn respond(joined: &JoinedHost, subject: Subject, query: &LogQuery, is_raw: bool
     } else {
         "application/vnd.docker.multiplexed-stream"
     };
-    Ok(([(header::CONTENT_TYPE, content_type)], Body::new(ChannelBody(batches))).into_response())
+    Ok(([(header::CONTENT_TYPE, content_type)], Body::new(ChannelBody(lines))).into_response())
 }
 
 /// Runs a reader for each task, until the logs end, the client disconnects or this host leaves the cluster.
 async fn merge_logs(session: Arc<Session>, subject: Subject, mut tail: Option<u64>) {
     let mut views = session.store.view.clone();
     let (mut seen, mut errors) = (BTreeSet::<String>::new(), BTreeSet::<String>::new());
-    let (mut waiting, mut readers) = (Vec::<TaskReader>::new(), JoinSet::new());
+    let (mut waiting, mut readers, mut merges) = (Vec::new(), JoinSet::new(), JoinSet::new());
     let mut expects_tasks = true;
     loop {
         if expects_tasks {
             let view = Arc::clone(&views.borrow_and_update());
             seen.retain(|id| view.services.tasks.contains_key(id));
-            for TaskRef { task, .. } in subject.started_tasks(&view) {
-                if seen.insert(task.id.clone()) {
-                    waiting.push(TaskReader::new(
-                        &session,
-                        &task.value,
-                        has_tty(&view, &task.revision),
-                        tail,
-                    ));
+            for one in subject.started_tasks(&view) {
+                if seen.insert(one.task.id.clone()) {
+                    let followed_since = (session.follows && !one.has_ended()).then(now_nanos);
+                    let is_raw = has_tty(&view, &one.task.revision);
+                    waiting.push((Arc::clone(&one.task.value), is_raw, tail, followed_since));
                 }
             }
             // All lines of a task that starts later are new.
             tail = None;
             expects_tasks = session.follows && subject.expects_tasks(&view);
         }
-        while readers.len() < MAX_STREAMS
-            && let Some(reader) = waiting.pop()
-        {
-            readers.spawn(reader.run());
+        let due = waiting.split_off(waiting.len().saturating_sub(MAX_STREAMS - readers.len()));
+        if !due.is_empty() {
+            let mut merge = LogMerge::new(session.output.clone());
+            for (task, is_raw, tail, followed_since) in due {
+                readers.spawn(TaskReader::new(&session, &task, is_raw, tail, merge.add(followed_since)).run());
+            }
+            merges.spawn(merge.run());
         }
-        if readers.is_empty() && !expects_tasks {
+        if readers.is_empty() && merges.is_empty() && !expects_tasks {
             break;
         }
         tokio::select! {
             Some(result) = readers.join_next() => if let Ok(Err(error)) = result {
                 errors.insert(error);
             },
+            Some(_) = merges.join_next() => {},
             changed = views.changed() => if changed.is_err() { return },
             () = session.output.closed() => return,
         }
@@ -201,13 +204,14 @@ async fn merge_logs(session: Arc<Session>, subject: Subject, mut tail: Option<u6
         let text = format!("incomplete log stream: {}\n", Vec::from_iter(errors).join("; "));
         let mut batch = Vec::new();
         session.format.encode(Stream::System, text.as_bytes(), &mut batch);
-        session.send(batch).await;
+        // This fails only if the client has disconnected.
+        drop(session.output.send(batch).await);
     }
 }
 
 /// A response body that ends when the channel closes.
 #[derive(Debug)]
-struct ChannelBody(mpsc::Receiver<Bytes>);
+struct ChannelBody(mpsc::Receiver<Vec<u8>>);
 
 impl hyper::body::Body for ChannelBody {
     type Data = Bytes;
@@ -217,6 +221,8 @@ impl hyper::body::Body for ChannelBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|batch| batch.map(Frame::data).map(Ok))
+        let mut lines = Vec::new();
+        let count = self.0.poll_recv_many(context, &mut lines, MAX_QUEUED_LINES);
+        count.map(|count| (count > 0).then(|| Ok(Frame::data(Bytes::from(lines.concat())))))
     }
 }

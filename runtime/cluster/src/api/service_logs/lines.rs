@@ -51,24 +51,32 @@ impl LineConverter {
         }
     }
 
-    /// Returns the lines that `data` completes.
-    pub(super) fn push(&mut self, data: &[u8]) -> Result<Vec<u8>, FrameError> {
-        let mut batch = Vec::new();
+    /// Returns the lines that `data` completes, each with its time.
+    pub(super) fn push(&mut self, data: &[u8]) -> Result<Vec<(i64, Vec<u8>)>, FrameError> {
+        let mut lines = Vec::new();
         if self.has_tty {
             for part in data.split_inclusive(|byte| *byte == b'\n') {
                 self.partial_line.extend_from_slice(part);
                 self.partial_line.truncate(MAX_LINE_BYTES);
                 if part.ends_with(b"\n") {
-                    batch.extend(self.finish());
+                    let line = self.finish();
+                    lines.push((self.time(), line));
                 }
             }
         } else {
             self.frames.push(data);
             while let Some(frame) = self.frames.next_frame()? {
-                self.convert(frame.stream, &frame.payload, &mut batch);
+                let mut line = Vec::new();
+                self.convert(frame.stream, &frame.payload, &mut line);
+                lines.push((self.time(), line));
             }
         }
-        Ok(batch)
+        Ok(lines)
+    }
+
+    /// How far the log has been converted, in Unix nanoseconds.
+    pub(super) fn time(&self) -> i64 {
+        self.last_time.unwrap_or(0)
     }
 
     /// Ends and returns the buffered line of a TTY, if any.
@@ -148,9 +156,8 @@ mod tests {
                 };
                 let mut lines = LineConverter::new(format, "task=1".to_owned(), has_tty);
                 let input = encode(has_tty, input);
-                let mut batches: Vec<_> = input.chunks(1).map(|byte| lines.push(byte).unwrap()).collect();
-                batches.retain(|batch| !batch.is_empty());
-                assert_eq!(batches, [encode(is_raw, wanted)], "{wanted}");
+                let output: Vec<_> = input.chunks(1).flat_map(|byte| lines.push(byte).unwrap()).collect();
+                assert_eq!(output, [(7, encode(is_raw, wanted))], "{wanted}");
                 assert_eq!(lines.last_time, Some(7));
             }
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::services::{Desired, Task, swarm_id};
+use berth_sdk::log_merge::LogSink;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty};
@@ -36,17 +37,8 @@ pub(super) struct Session {
     pub(super) since: String,
     pub(super) format: Format,
     pub(super) connecting: Semaphore,
-    /// Takes batches of whole lines.
-    pub(super) output: mpsc::Sender<Bytes>,
-}
-
-impl Session {
-    pub(super) async fn send(&self, batch: Vec<u8>) {
-        if !batch.is_empty() {
-            // This fails once the client has disconnected, which also aborts the readers.
-            drop(self.output.send(batch.into()).await);
-        }
-    }
+    /// Takes whole lines.
+    pub(super) output: mpsc::Sender<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -55,12 +47,19 @@ pub(super) struct TaskReader {
     task: Arc<Task>,
     tail: Option<u64>,
     lines: LineConverter,
+    sink: LogSink<Vec<u8>>,
     /// Whether the client knows that lines are missing since the last stream.
     has_reported_gap: bool,
 }
 
 impl TaskReader {
-    pub(super) fn new(session: &Arc<Session>, task: &Arc<Task>, has_tty: bool, tail: Option<u64>) -> Self {
+    pub(super) fn new(
+        session: &Arc<Session>,
+        task: &Arc<Task>,
+        has_tty: bool,
+        tail: Option<u64>,
+        sink: LogSink<Vec<u8>>,
+    ) -> Self {
         let attributes = format!(
             "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",
             task.host,
@@ -72,6 +71,7 @@ impl TaskReader {
             task: Arc::clone(task),
             tail,
             lines: LineConverter::new(session.format, attributes, has_tty),
+            sink,
             has_reported_gap: false,
         }
     }
@@ -121,7 +121,8 @@ impl TaskReader {
             .is_some_and(|task| task.desired != Desired::Remove);
         if is_listed && self.session.stderr && !std::mem::replace(&mut self.has_reported_gap, true) {
             let text = format!("cannot read this task's log: {cause}");
-            self.session.send(self.lines.notice(now_nanos(), &text)).await;
+            let now = now_nanos();
+            self.sink.send(now, self.lines.notice(now, &text)).await;
         }
     }
 
@@ -155,6 +156,7 @@ impl TaskReader {
             // A new stream must not skip what was written in between.
             self.lines.last_time.get_or_insert_with(now_nanos);
         }
+        self.sink.mark_open().await;
         let mut body = response.into_body();
         self.lines.discard_partial_line();
         self.has_reported_gap = false;
@@ -166,11 +168,15 @@ impl TaskReader {
                 Err(elapsed) => return Err(elapsed.into()),
             };
             if let Some(data) = frame.data_ref() {
-                let batch = self.lines.push(data).map_err(io::Error::other)?;
-                self.session.send(batch).await;
+                for (time, line) in self.lines.push(data).map_err(io::Error::other)? {
+                    self.sink.send(time, line).await;
+                }
             }
         }
-        self.session.send(self.lines.finish()).await;
+        let last = self.lines.finish();
+        if !last.is_empty() {
+            self.sink.send(self.lines.time(), last).await;
+        }
         Ok(())
     }
 
