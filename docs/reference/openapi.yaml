@@ -1252,6 +1252,7 @@ components:
           description: >-
             No replica runs although one should. During a deploy, only if `message` names a problem. Never true for a
             job. Older hosts omit it.
+        first_crashes: {type: array, items: {type: string}, description: The tasks that began a crash loop.}
         is_stopped: {type: boolean, description: It was stopped on request. Its state is then degraded.}
         message: {type: string, description: 'What is wrong, or empty.'}
         tasks: {type: array, items: {$ref: '#/components/schemas/Task'}, description: 'By slot, oldest first.'}

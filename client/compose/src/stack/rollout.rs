@@ -388,8 +388,14 @@ impl Watch {
 }
 
 impl RolloutFailure {
-    fn new(message: String, service: Option<&StackService>) -> Self {
-        let container = service.and_then(failed_task).map(|task| task.id.clone());
+    fn new(mut message: String, service: Option<&StackService>) -> Self {
+        let failed = service.and_then(failed_task);
+        message.extend(
+            service
+                .zip(failed)
+                .map(|(service, task)| service.first_crash_note(task)),
+        );
+        let container = failed.map(|task| task.id.clone());
         Self { message, container }
     }
 }

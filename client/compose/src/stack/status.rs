@@ -52,6 +52,8 @@ pub struct StackService {
     pub(super) running: u64,
     pub(super) up_to_date: u64,
     pub(super) completed: u64,
+    /// The IDs of the tasks that began a crash loop.
+    pub(super) first_crashes: Vec<String>,
     pub(super) tasks: Vec<StackTask>,
 }
 
@@ -191,8 +193,21 @@ impl StackService {
         );
         (self.state == ServiceState::Running && age < CRASH_LOOP_SECS).then(|| {
             format!(
-                "it runs, but has failed {count} times in a row, last {age} s ago: {}",
-                last.error
+                "it runs, but has failed {count} times in a row, last {age} s ago: {}{}",
+                last.error,
+                self.first_crash_note(last)
+            )
+        })
+    }
+
+    /// What a message about a `later` failure adds if that is part of a crash loop; otherwise empty.
+    pub(super) fn first_crash_note(&self, later: &StackTask) -> String {
+        let is_first = |task: &&StackTask| task.name == later.name && self.first_crashes.contains(&task.id);
+        let first = self.tasks.iter().find(is_first).filter(|_| later.state == "failed");
+        first.map_or_else(String::new, |StackTask { id, error, .. }| {
+            format!(
+                "; its first crash ({id:.12}, kept in compose logs {}): {error}",
+                self.compose_name()
             )
         })
     }

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::clock;
 use berth_wire::cluster::{Availability, PlacementRow};
 use berth_wire::reasons::{Failover, Pin, Stay, Wait};
 
 use crate::model::{State, Stored};
 use crate::services::constraints::copies::SlotCopies;
-use crate::services::constraints::restart::{exit_reason, has_given_up, is_excused, run_time_ms};
+use crate::services::constraints::restart::{exit_reason, first_crash, has_given_up, is_excused, run_time_ms};
 use crate::services::constraints::{SlotId, awaited_move, meets_constraints, sort_by_slot, task_volumes};
 use crate::services::jobs::cron_of;
 use crate::services::waiting::{bound_volume, wait_reason};
-use crate::services::{Desired, Service, Task, TaskRef, TaskState};
+use crate::services::{Desired, Service, Task, TaskRef, TaskState, swarm_id};
 
 /// Explains each slot that has a task or is about to get one.
 #[must_use]
@@ -55,6 +56,7 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
             );
             reasons.push(format!("{} {reason}", slot.name()));
         }
+        reasons.extend(slot.first_crash_note());
     }
     let active = slots.iter().flat_map(SlotView::active);
     let advice = active.filter_map(|TaskRef { task, .. }| SlotCopies { state, service, task }.advice());
@@ -212,6 +214,16 @@ impl<'a> SlotView<'a> {
                 "; its task still runs on {host}, which no longer meets the constraints"
             ))
         }
+    }
+
+    fn first_crash_note(&self) -> Option<String> {
+        let first = first_crash(self.tasks)?;
+        let (time, id) = (clock::render_zulu(first.report?.time, false), swarm_id(&first.task.id));
+        Some(format!(
+            "{} first crashed at {time}: {}; docker service logs {id} shows that log",
+            self.name(),
+            first.error()
+        ))
     }
 
     /// Why a slot gets no further task.

@@ -10,7 +10,7 @@ use super::docker::{
     failure_message, job_failure, last_change, no_host_message, node_id, service_endpoint, shown_state,
 };
 use crate::model::{State, Stored};
-use crate::services::constraints::restart::{has_given_up, has_succeeded};
+use crate::services::constraints::restart::{first_crash, has_given_up, has_succeeded};
 use crate::services::constraints::{SlotId, count_live_tasks, count_slots, is_up_to_date, sort_by_slot, wanted_slots};
 use crate::services::jobs::{cron_of, job_progress};
 use crate::services::names::{alias_pattern, expand_alias, slot_name};
@@ -84,6 +84,8 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
     };
     // A deploy whose tasks are merely starting is no outage.
     let is_starting = assessment.health == ServiceState::Deploying && message.is_empty();
+    let slots = tasks.chunk_by(|one, other| SlotId::of(one.task) == SlotId::of(other.task));
+    let first_crashes: Vec<&String> = slots.filter_map(first_crash).map(|one| &one.task.id).collect();
     let listed: Vec<Value> = tasks
         .iter()
         .filter(|one| one.task.desired != Desired::Remove || !(one.has_ended() || one.is_on_lost_host(state)))
@@ -107,6 +109,7 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
         "is_down": assessment.lacks_all_replicas && !is_starting,
         "is_stopped": service.is_stopped,
         "message": message,
+        "first_crashes": first_crashes,
         "tasks": listed,
     })
 }

@@ -388,6 +388,24 @@ fn crash_loop_slows_down_and_keeps_four_tasks() {
 }
 
 #[test]
+fn crash_loop_keeps_its_first_crash_until_a_task_has_lasted() {
+    let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
+    for first_code in [3, 4] {
+        web.wait(60_000);
+        let first = web.active()[0].task.id.clone();
+        for code in [first_code, 1, 1, 1, 1, 1, 1] {
+            web.exit(1, "v1", code);
+            web.wait(MONITOR_MS);
+        }
+        assert!(web.engines.values().any(|tasks| tasks.contains_key(&first)));
+        assert_eq!(web.task_count(), 1 + 4);
+        let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
+        let pointer = format!("exit ({first_code}); docker service logs {first:.12}");
+        assert!(reasons[1].contains(&pointer), "{reasons:?}");
+    }
+}
+
+#[test]
 fn slot_that_gave_up_restarts_only_with_a_later_deploy() {
     let mut web = Web::create(|spec| spec.settings.restart.condition = RestartCondition::Never);
     web.update(|_| {});

@@ -8,7 +8,7 @@
 use super::rollout::Rollout;
 use super::slots::{Slot, SlotTask};
 use crate::model::budget::MAX_RETIRED_TASKS;
-use crate::services::constraints::restart::{Restart, run_time_ms};
+use crate::services::constraints::restart::{Restart, first_crash, run_time_ms};
 use crate::services::constraints::{SlotId, pinning_volumes};
 use crate::services::{Desired, Task, TaskState};
 
@@ -135,11 +135,17 @@ impl Slot<'_> {
         }
     }
 
+    /// Removes the oldest of too many retired tasks, except the one whose log explains a crash loop.
     pub(super) fn trim_history(&mut self) {
         let is_kept = |task: &SlotTask<'_>| task.desired == Desired::Shutdown && !task.host.is_empty();
         let kept = self.tasks.iter().filter(|task| is_kept(task)).count();
-        let removable = self.tasks.iter_mut().filter(|task| is_kept(task) && task.is_gone());
-        for task in removable.take(kept.saturating_sub(MAX_RETIRED_TASKS)) {
+        if kept <= MAX_RETIRED_TASKS {
+            return;
+        }
+        let first = first_crash(&self.stored_tasks().collect::<Vec<_>>());
+        let is_spare = |task: &SlotTask<'_>| task.is_gone() && first.is_none_or(|first| first.task.id != task.id);
+        let removable = self.tasks.iter_mut().filter(|task| is_kept(task) && is_spare(task));
+        for task in removable.take(kept - MAX_RETIRED_TASKS) {
             task.desire(Desired::Remove);
         }
     }

@@ -128,6 +128,28 @@ pub(crate) fn describe_failure(task: TaskRef<'_>) -> Option<String> {
     exit_reason(task).map(|reason| DeployFailure::Task(swarm_id(&task.task.id), reason).to_string())
 }
 
+/// The crashes of a slot's current loop, given its tasks; both are oldest first. A long or successful run ends a loop,
+/// and the crash of another revision begins a new one.
+fn crash_loop<'a>(slot: &[TaskRef<'a>]) -> Vec<TaskRef<'a>> {
+    let mut crashes: Vec<TaskRef<'a>> = Vec::new();
+    for &one in slot.iter().filter(|one| one.has_ended()) {
+        if one.state() == TaskState::Complete || run_time_ms(one).is_some_and(|run_ms| run_ms >= STABLE_RUN_MS) {
+            crashes.clear();
+        }
+        if one.state() == TaskState::Failed && !has_host_failed(one) {
+            crashes.retain(|earlier| earlier.task.revision == one.task.revision);
+            crashes.push(one);
+        }
+    }
+    crashes
+}
+
+/// The first crash of such a loop, once others have followed that may only be its effects.
+pub(crate) fn first_crash<'a>(slot: &[TaskRef<'a>]) -> Option<TaskRef<'a>> {
+    let crashes = crash_loop(slot);
+    crashes.first().copied().filter(|_| crashes.len() > 1)
+}
+
 /// How long a slot waits for its next start after `failures` short runs in a row.
 pub(crate) fn restart_delay_ms(service: &Service, failures: u32) -> u64 {
     let delay = service.current.settings.restart.delay_ms;

@@ -13,7 +13,7 @@ import { errorNotice } from './trouble.js';
  *   is_active: boolean, is_up_to_date: boolean, time: number}} Task
  * @typedef {{id: string, name: string, stack: string, image: string, mode: string, cron: string, ports: ?object[],
  *   desired: number, running: number, up_to_date: number, completed: number, state: string, message: string,
- *   is_down: boolean, is_stopped: boolean, tasks: Task[]}} Service
+ *   is_down: boolean, is_stopped: boolean, first_crashes: string[], tasks: Task[]}} Service
  */
 
 /** How much of a failed task's log is shown. */
@@ -136,12 +136,17 @@ function taskRow(task, position, all) {
   return { ...task, recency: all.length - position, key, text: [key, name, alias, state, host, error].join(' ') };
 }
 
+/** @type {(task: Task) => any} */
+const firstCrash = ({ id, name, error, time }) =>
+  detail('First crash', el('a', { href: containerLink(id) }, untrusted(`${name}: ${error}`)), ', ', age(time / 1e9));
+
 /** @param {Service} service @returns {any[]} */
 function serviceDetails(service) {
   const { name, stack, mode, cron, image, ports, message } = service;
   const title = [el('a', { href: '#/stacks' }, 'Stacks'), '›', el('h1', {}, untrusted(name))];
   const facts = [
     message && detail('Problem', untrusted(message, 'mild')),
+    ...service.tasks.filter(({ id }) => service.first_crashes.includes(id)).map(firstCrash),
     detail('Replicas', replicasOf(service)),
     stack && detail('Stack', untrusted(stack)),
     detail('Mode', mode),
