@@ -1,6 +1,7 @@
 //! `berth compose`: loads the project, has the `berth-compose` crate compute the required Engine API calls,
 //! and executes them.
 
+mod causes;
 mod down;
 mod events;
 mod executor;
@@ -56,7 +57,12 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
         ComposeCommand::Ls(args) => lists::list_projects(global, &client, &args).await,
         ComposeCommand::Up(mut up_args) => {
             up_args.dry_run |= args.dry_run;
-            up::up(&client, &load_project(&load_options, &up_args.services)?, &up_args).await
+            let project = load_project(&load_options, &up_args.services)?;
+            let outcome = up::up(&client, &project, &up_args).await;
+            if outcome.is_err() && up_args.wait_timeout.is_some() {
+                causes::report_open_checks(&client, &project.name).await;
+            }
+            outcome
         }
         ComposeCommand::Create(args) => up::create(&client, &load_project(&load_options, &args.services)?, &args).await,
         ComposeCommand::Run(args) => {

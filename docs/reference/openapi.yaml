@@ -1127,6 +1127,7 @@ components:
         state: {type: string, description: 'Docker''s state, pending, or unknown if its host is down.'}
         waits: {type: string, description: 'Why it does not run, or empty.'}
         is_unhealthy: {type: boolean}
+        cause: {type: string, description: 'Not in lists. Why it has ended, cannot start or is unhealthy.'}
         created: {type: integer, description: Unix seconds.}
         ports: {type: [array, 'null'], items: {type: object}, description: As in Docker's container list.}
         placement:

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use berth_compose::{EngineCall, FileUpload, Plan, Step};
 use berth_images::{end_archive, pack_text_with_owner};
 use berth_sdk::{EngineClient, SdkError, WaitCondition};
+use berth_wire::causes;
 use tokio::task::JoinSet;
 
 use crate::docker::proxies;
@@ -185,7 +186,9 @@ impl PlanExecutor {
             EngineCall::AwaitCompleted(container) => {
                 let code = client.wait(&container, WaitCondition::NotRunning).await?.code().await?;
                 if code != 0 {
-                    return Err(failure_from_message(format!("exited with code {code}")));
+                    let inspected = client.inspect(&container).await;
+                    let cause = causes::exit_suffix(code, inspected.is_ok_and(|one| one.state.oom_killed));
+                    return Err(failure_from_message(format!("exited with code {code}{cause}")));
                 }
             }
             EngineCall::RemoveNetwork(network) => ignore_not_found(client.remove_network(&network).await)?,
@@ -214,12 +217,14 @@ impl PlanExecutor {
         loop {
             let state = self.client.inspect(container).await?.state;
             let health = state.health.as_ref().filter(|health| health.status != "none");
+            let failure =
+                |fallback: &str| failure_from_message(causes::describe(&state).unwrap_or_else(|| fallback.to_owned()));
             match health {
                 _ if !state.running => {
                     if state.exit_code == 0 && !require_check {
                         return Ok(());
                     }
-                    return Err(failure_from_message(format!("exited with code {}", state.exit_code)));
+                    return Err(failure("exited with code 0"));
                 }
                 None if require_check => {
                     return Err(failure_from_message(
@@ -228,10 +233,7 @@ impl PlanExecutor {
                 }
                 None => return Ok(()),
                 Some(health) if health.status == "healthy" => return Ok(()),
-                Some(health) if health.status == "unhealthy" => {
-                    let last = health.log.last().map(|entry| entry.output.trim()).unwrap_or_default();
-                    return Err(failure_from_message(format!("it is unhealthy: {last}")));
-                }
+                Some(health) if health.status == "unhealthy" => return Err(failure("it is unhealthy")),
                 Some(_) => tokio::time::sleep(HEALTH_POLL_INTERVAL).await,
             }
         }

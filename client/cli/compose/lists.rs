@@ -8,6 +8,7 @@ use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
 
 use super::ProjectContext;
+use super::causes::{self, parse_health_and_exit_code};
 use super::operations::container_display_name;
 use super::sessions::running_container;
 use super::state::ProjectState;
@@ -86,7 +87,8 @@ fn ps_candidates(state: &ProjectState, args: &ComposePsArgs) -> Vec<ContainerSum
 
 /// `berth compose ps`.
 pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &ComposePsArgs) -> Outcome {
-    let containers = ps_candidates(&context.state(&args.services).await?, args);
+    let state = context.state(&args.services).await?;
+    let containers = ps_candidates(&state, args);
     let states = state_filters(args)?;
     let is_selected = |container: &&ContainerSummary| {
         let running = ["running", "paused", "restarting", PENDING_STATE].contains(&container.state.as_str());
@@ -136,27 +138,24 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
             OutputTemplate::new(format)?.print(&PS_COLUMNS, rows.iter().map(shown).collect())?;
         }
         Some(_) | None => {
-            let line = |row: &&ContainerSummary| {
-                let columns: BTreeMap<&str, String> = shown(row).into_iter().collect();
-                PS_COLUMNS
-                    .iter()
-                    .map(|(name, _)| columns.get(name).cloned().unwrap_or_default())
-                    .collect()
-            };
-            let titles = PS_COLUMNS.map(|(_, title)| title);
-            print(&output::format_table(&titles, rows.iter().map(line)))?;
+            let causes = causes::find(&context.client, &state.stack, &rows).await;
+            let lines = rows.iter().map(|row| ps_line(shown(row), causes.get(&row.id)));
+            print(&output::format_table(&PS_COLUMNS.map(|(_, title)| title), lines))?;
+            causes::report_services(&state.stack, &args.services);
         }
     }
     Ok(0)
 }
 
-/// Extracts health and exit code from a status string, as in `(healthy)` or `Exited (1)`.
-fn parse_health_and_exit_code(status: &str) -> (&str, i64) {
-    let inside = status.split_once('(').and_then(|(_, rest)| rest.split_once(')'));
-    let inside = inside.map_or("", |(inside, _)| inside);
-    let health = inside.strip_prefix("health: ").unwrap_or(inside);
-    let is_health = ["healthy", "unhealthy", "starting"].contains(&health);
-    (if is_health { health } else { "" }, inside.parse().unwrap_or_default())
+/// The cells of the default table. Only that has the cause of a failure, since scripts parse the status.
+fn ps_line(columns: Row, cause: Option<&String>) -> Vec<String> {
+    let mut columns: BTreeMap<&str, String> = columns.into_iter().collect();
+    if let Some((status, cause)) = columns.get_mut("Status").zip(cause) {
+        *status = format!("{status}: {cause}");
+    }
+    PS_COLUMNS
+        .map(|(name, _)| columns.remove(name).unwrap_or_default())
+        .into()
 }
 
 /// A container in docker-compose's JSON format.

@@ -48,6 +48,7 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         for row in &placements {
             print(&placement::format_placement(row))?;
         }
+        print_open_checks(global, catalog.named(&args.service)).await?;
         for line in catalog
             .named(&args.service)
             .into_iter()
@@ -88,6 +89,18 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         print(&explanation.render_text(&evidence.now))?;
     }
     Ok(if explanation.found { 0 } else { FAILED })
+}
+
+/// Until a task has used up the retries of its health check, only its engine has the output.
+async fn print_open_checks(global: &GlobalFlags, services: Vec<&Service>) -> std::io::Result<()> {
+    for (slot, id) in services.into_iter().filter_map(Service::starting_task) {
+        if let engine::ContainerLookup::Found(found) = engine::find_container(global, id, true).await
+            && let Some(failure) = found.failure
+        {
+            print(&escape_as_single_line(&format!("  {slot}: {failure}")))?;
+        }
+    }
+    Ok(())
 }
 
 async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_sdk::{Endpoint, EngineClient};
+use berth_wire::causes;
 use berth_wire::docker::ContainerInspect;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -22,6 +23,8 @@ pub(super) struct ContainerDiagnosis {
     pub(super) id: String,
     /// Why the container is missing from service discovery; `None` if its state in the engine does not explain it.
     pub(super) reason: Option<String>,
+    /// Why it does not work, if the engine knows of a failure.
+    pub(super) failure: Option<String>,
 }
 
 /// The result of looking up a container by name, on this host and across the cluster.
@@ -76,6 +79,7 @@ fn diagnose(container: &ContainerInspect) -> ContainerDiagnosis {
         name: container.name.trim_start_matches('/').to_owned(),
         id: container.id.chars().take(12).collect(),
         reason: undiscoverable_reason(container),
+        failure: causes::describe(&container.state),
     }
 }
 
@@ -86,18 +90,21 @@ fn undiscoverable_reason(container: &ContainerInspect) -> Option<String> {
         let (name, value) = variable.split_once('=').unwrap_or((variable, ""));
         name == "SERVICE_IGNORE" && !value.is_empty()
     };
-    let health = state.health.as_ref();
     let has_ports = !config.exposed_ports.is_empty() || !container.host_config.port_bindings.is_empty();
     if state.paused {
         Some("it is paused".to_owned())
     } else if !state.running || state.restarting {
         let code = state.exit_code;
         Some(match state.status.as_str() {
-            _ if !state.error.is_empty() => format!("it cannot start: {}", state.error),
+            _ if !state.error.is_empty() => causes::describe(state)?,
             "created" => "it was never started".to_owned(),
-            status if state.oom_killed => format!("it is {status}, with exit code {code}, and ran out of memory"),
-            status => format!("it is {status}, with exit code {code}"),
+            status => format!(
+                "it is {status}, with exit code {code}{}",
+                causes::exit_suffix(code, state.oom_killed)
+            ),
         })
+    } else if let Some(cause) = causes::describe(state) {
+        Some(cause)
     } else if !has_ports {
         Some("it has no ports: publish one with -p, name one with --expose, or let it register one".to_owned())
     } else if container.host_config.network_mode == "none" {
@@ -105,7 +112,6 @@ fn undiscoverable_reason(container: &ContainerInspect) -> Option<String> {
     } else if config.env.iter().any(|variable| ignored(variable)) || config.labels.contains_key("SERVICE_IGNORE") {
         Some("SERVICE_IGNORE is set".to_owned())
     } else {
-        let unhealthy = health.filter(|health| health.status == "unhealthy");
-        unhealthy.map(|_| "its health check fails".to_owned())
+        None
     }
 }

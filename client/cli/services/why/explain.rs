@@ -69,6 +69,9 @@ pub(super) struct Explanation {
     pub(super) found: bool,
     instances: Vec<InstanceDiagnosis>,
     changes: Vec<ChangeLogEntry>,
+    /// The changes as people should read them.
+    #[serde(skip)]
+    history: Vec<ChangeLogEntry>,
 }
 
 /// Explains why one service instance does or does not appear in service discovery.
@@ -153,7 +156,25 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
         found: instances.iter().any(|verdict| verdict.found),
         instances,
         changes: evidence.changes.iter().take(MAX_SHOWN_CHANGES).cloned().collect(),
+        history: history(evidence),
     }
+}
+
+/// The log calls every registration healthy, even without a check, and does not know how a task has ended.
+fn history(evidence: &DiscoveryEvidence) -> Vec<ChangeLogEntry> {
+    let mut changes: Vec<_> = evidence.changes.iter().take(MAX_SHOWN_CHANGES).cloned().collect();
+    let mut seen = BTreeSet::new();
+    for change in &mut changes {
+        let (is_newest, error) = (seen.insert(change.id.clone()), evidence.catalog.error_of(&change.id));
+        let is_task = short_name(&change.name, &change.id) != change.name;
+        if let Some(error) = error.filter(|_| is_newest) {
+            "failed".clone_into(&mut change.state);
+            error.clone_into(&mut change.reason);
+        } else if is_task && change.state == STATE_HEALTHY {
+            "registered".clone_into(&mut change.state);
+        }
+    }
+    changes
 }
 
 /// Explains the cluster's services of a name under which nothing is registered.
@@ -348,7 +369,7 @@ impl Explanation {
         if !self.changes.is_empty() {
             text.push_str("last changes (UTC):\n");
         }
-        for change in &self.changes {
+        for change in &self.history {
             let ChangeLogEntry {
                 name,
                 host,

@@ -75,6 +75,13 @@ impl Catalog {
             .find_map(|service| Some((service, service.tasks.iter().find(has_id)?)))
     }
 
+    /// Why the task with this short ID has failed.
+    pub(super) fn error_of(&self, id: &str) -> Option<&str> {
+        self.task(id)
+            .map(|(_, task)| task.error.as_str())
+            .filter(|error| !error.is_empty())
+    }
+
     /// Whether the container with this short ID has ended only because its service was stopped.
     pub(in crate::services) fn was_stopped(&self, id: &str) -> bool {
         self.task(id)
@@ -137,6 +144,15 @@ impl Service {
     fn short_name(&self) -> &str {
         let rest = self.name.strip_prefix(&self.stack);
         rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(&self.name)
+    }
+
+    /// The slot's name and the ID of a task that has yet to pass its health check.
+    pub(super) fn starting_task(&self) -> Option<(&str, &str)> {
+        let task = self
+            .tasks
+            .iter()
+            .find(|task| task.is_active && task.state == "starting")?;
+        Some((&task.name, &task.id))
     }
 
     /// Where clients outside the cluster connect.

@@ -212,6 +212,20 @@ impl StackService {
         })
     }
 
+    /// A failure that a list of its running and pending tasks does not show. `now` is in Unix seconds.
+    #[must_use]
+    pub fn unlisted_problem(&self, now: i64) -> Option<String> {
+        let abandoned = self
+            .tasks
+            .iter()
+            .find(|task| task.has_given_up && !task.error.is_empty());
+        match abandoned {
+            _ if self.state == ServiceState::Failed => Some(self.problem()),
+            Some(task) => Some(format!("{} is not restarted: {}", task.name, task.error)),
+            None => self.crash_loop_warning(now),
+        }
+    }
+
     /// Why it is not well.
     #[must_use]
     pub fn problem(&self) -> String {

@@ -47,6 +47,17 @@ impl StackStatus {
         rows
     }
 
+    /// Why the task with this ID has failed, which is empty if it has not; `None` unless it has failed or ended.
+    #[must_use]
+    pub fn task_outcome(&self, id: &str) -> Option<&str> {
+        let task = self
+            .services()
+            .flat_map(|service| &service.tasks)
+            .find(|task| task.id == id)?;
+        (!task.error.is_empty() || ["complete", "shutdown"].contains(&task.state.as_str()))
+            .then_some(task.error.as_str())
+    }
+
     /// Whether the container with this ID belongs to a stopped service.
     #[must_use]
     pub fn is_stopped_task(&self, id: &str) -> bool {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use berth_scheduler::report::stacks::summaries;
 use berth_scheduler::{Container, ContainerState, StoredStatus};
+use berth_wire::causes::exit_suffix;
 use berth_wire::cluster::{HostDetails, HostRow, ServiceState};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
@@ -388,9 +389,15 @@ fn service_problem(summary: &Value) -> Option<Value> {
 
 /// Whether this is just the end of `non-zero exit (1)`, which reveals nothing.
 fn is_exit_code(text: &str) -> bool {
-    let text = text.trim_end_matches(berth_scheduler::services::agent::OUT_OF_MEMORY);
-    let code = text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
-    code.is_some_and(|code| code.parse::<u8>().is_ok())
+    let parts = text.strip_prefix('(').and_then(|rest| rest.split_once(')'));
+    parts.is_some_and(|(code, suffix)| {
+        let explains = |code: u8| {
+            [false, true]
+                .into_iter()
+                .any(|oom| suffix == exit_suffix(code.into(), oom))
+        };
+        code.parse().is_ok_and(|code: u8| suffix.is_empty() || explains(code))
+    })
 }
 
 /// A container's own name, without the aliases that links give it.

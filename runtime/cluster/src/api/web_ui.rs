@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use berth_scheduler::Container;
 use berth_scheduler::report::explain_placement;
-use berth_wire::docker::FrameDecoder;
+use berth_wire::docker::{ContainerInspect, FrameDecoder};
 use http::Request;
 use http_body_util::Full;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::overview::Overview;
+use super::overview::{ContainerOverview, Overview};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::state::view::host_port;
 use crate::transport::http::{send, url_encode};
@@ -23,6 +23,8 @@ const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 const LOG_TAIL_LINES: u32 = 500;
 /// Timeout for fetching container logs.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
+/// After this time, a container is shown without the cause of its failure.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a member's health check, which itself takes up to a second.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -85,7 +87,7 @@ impl Cluster {
             }
             ["stacks"] => json_body(&overview().await?.stacks()),
             ["containers"] => json_body(&overview().await?.containers()),
-            ["containers", id] => json_body(&container_details(&overview().await?, id)?),
+            ["containers", id] => json_body(&container_details(&joined, &overview().await?, id).await?),
             _ => None,
         }
     }
@@ -95,11 +97,18 @@ fn json_body(document: &impl serde::Serialize) -> Option<(&'static str, Vec<u8>)
     Some((JSON_CONTENT_TYPE, serde_json::to_vec(document).ok()?))
 }
 
-fn container_details(overview: &Overview, id: &str) -> Option<Value> {
+async fn container_details(joined: &JoinedHost, overview: &Overview, id: &str) -> Option<Value> {
     // During a move, two hosts list the container.
     let active = overview.view.containers.get(id).and_then(Container::active_host);
-    let rows = overview.containers().into_iter().filter(|row| row.id == id);
-    let mut details = json!(rows.max_by_key(|row| Some(row.host) == active)?);
+    let mut rows = overview.containers();
+    rows.retain(|row| row.id == id);
+    let row = rows.into_iter().max_by_key(|row| Some(row.host) == active)?;
+    let mut details = json!(row);
+    if let Some(cause) = failure_cause(joined, overview, &row).await {
+        details
+            .as_object_mut()?
+            .insert("cause".to_owned(), overview.redact(&cause).into());
+    }
     details["placement"] = json!(explain_placement(&overview.view, id).map(|mut row| {
         for text in [&mut row.fail_over, &mut row.waits, &mut row.stays]
             .into_iter()
@@ -111,6 +120,20 @@ fn container_details(overview: &Overview, id: &str) -> Option<Value> {
     }));
     details["moves"] = overview.moves(id).into();
     Some(details)
+}
+
+/// Why a container does not work. The store has that for an ended task, and for any other only its engine.
+async fn failure_cause(joined: &JoinedHost, overview: &Overview, row: &ContainerOverview<'_>) -> Option<String> {
+    if let Some(task) = overview.view.services.task(row.id).filter(|task| task.has_ended()) {
+        return (!task.error().is_empty()).then(|| task.error().to_owned());
+    }
+    if ["pending", "unknown"].contains(&row.state) {
+        return None;
+    }
+    let target = format!("/containers/{}/json", row.id);
+    let response = joined.engines.get(row.host, &target, INSPECT_TIMEOUT).await.ok()?;
+    let inspected: ContainerInspect = response.error_for_status().ok()?.json().ok()?;
+    berth_wire::causes::describe(&inspected.state)
 }
 
 async fn read_log(joined: &JoinedHost, host: &str, id: &str, since: &str) -> Option<(&'static str, Vec<u8>)> {

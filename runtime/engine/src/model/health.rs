@@ -21,9 +21,6 @@ const MAX_LOG_ENTRIES: usize = 5;
 /// Probe output is truncated to this many bytes, as in Docker.
 pub(crate) const MAX_PROBE_OUTPUT_BYTES: usize = 4096;
 
-/// Maximum characters of probe output included in the reason that service discovery shows for an unhealthy container.
-const MAX_REASON_CHARS: usize = 200;
-
 /// Exit code recorded for a probe that did not finish.
 pub(crate) const NO_EXIT_CODE: i64 = -1;
 
@@ -204,12 +201,7 @@ impl Health {
     /// How the last probe failed, in one line; none if it did not.
     pub(crate) fn last_failure(&self) -> Option<String> {
         let last = self.log.last().filter(|result| result.exit_code != 0)?;
-        let line = last.output.lines().map(str::trim).find(|line| !line.is_empty());
-        let Some(line) = line else {
-            return Some(format!("exit code {}", last.exit_code));
-        };
-        let chars = line.chars().filter(|ch| !ch.is_control());
-        Some(chars.take(MAX_REASON_CHARS).collect())
+        Some(berth_wire::causes::check_output(last.exit_code, &last.output))
     }
 
     /// Builds the `State.Health` object of a container inspect response.

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use berth_wire::causes::exit_suffix;
 use berth_wire::transaction::{Condition, Transaction};
 
 use super::constraints::SlotId;
@@ -20,9 +21,6 @@ use crate::model::{Agent, RunState, State, TransactionBuilder, to_json};
 
 /// How long the agent may take to notice an exit.
 const OBSERVATION_DELAY_NANOS: i64 = 2_000_000_000;
-
-/// The end of the error of a task that the kernel has killed for lack of memory.
-pub const OUT_OF_MEMORY: &str = ": out of memory";
 
 /// A task's container, as the engine shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,7 +35,7 @@ pub struct Observed {
     pub pid: i64,
     /// Its exit code.
     pub exit_code: i64,
-    /// Whether the kernel has killed it for lack of memory.
+    /// Whether the kernel has killed one of its processes for lack of memory.
     pub is_out_of_memory: bool,
     /// Its addresses, by overlay ID.
     pub addresses: BTreeMap<String, Ipv4Addr>,
@@ -331,7 +329,7 @@ impl AssignedTask<'_> {
             (None, Some(Observed { exit_code: 0, .. })) => Some((TaskState::Complete, String::new())),
             (None, Some(container)) => {
                 let exit_code = container.exit_code;
-                let cause = if container.is_out_of_memory { OUT_OF_MEMORY } else { "" };
+                let cause = exit_suffix(exit_code, container.is_out_of_memory);
                 Some((TaskState::Failed, format!("task: non-zero exit ({exit_code}){cause}")))
             }
         }

@@ -16,12 +16,6 @@ use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
 use crate::state::view::View;
 
-/// The exit code after `SIGKILL`.
-const KILLED: i64 = 137;
-
-/// How many characters of a failed health check's output a task's error has.
-const MAX_CHECK_OUTPUT: usize = 100;
-
 /// Tracks which tasks must be inspected.
 #[derive(Debug, Default)]
 pub(super) struct TaskObserver {
@@ -137,8 +131,7 @@ fn summarize(inspected: &ContainerInspect) -> Observed {
         is_starting: health == Health::Starting,
         pid: inspected.state.pid,
         exit_code: inspected.state.exit_code,
-        // The flag is also set if the container has survived the kill of a child.
-        is_out_of_memory: inspected.state.oom_killed && inspected.state.exit_code == KILLED,
+        is_out_of_memory: inspected.state.oom_killed,
         ports: ports.into_iter().collect(),
         ..Observed::default()
     };
@@ -157,14 +150,10 @@ fn summarize(inspected: &ContainerInspect) -> Observed {
     observed
 }
 
-/// Swarm's error, with the check's last line. The quotes hide that from visitors of the page who may see no details.
+/// Swarm's error, with the check's output.
 fn describe_failed_check(inspected: &ContainerInspect) -> String {
-    let last = inspected.state.health.as_ref().and_then(|health| health.log.last());
-    match last.and_then(|check| check.output.trim().lines().next_back()) {
-        Some(line) => {
-            let line: String = line.chars().take(MAX_CHECK_OUTPUT).collect();
-            format!("unhealthy container: {line:?}")
-        }
+    match berth_wire::causes::failed_check(&inspected.state) {
+        Some(output) => format!("unhealthy container: {output}"),
         None => "unhealthy container".to_owned(),
     }
 }
@@ -234,10 +223,11 @@ mod tests {
     #[test]
     fn causes_of_failures_are_observed() {
         let observe = |state| summarize(&serde_json::from_value(json!({ "State": state })).unwrap());
-        let health = json!({ "Status": "unhealthy", "Log": [{ "Output": "old" }, { "Output": "a\nno curl\n" }] });
+        let log = ["old", "a\nno curl\n"].map(|output| json!({ "ExitCode": 1, "Output": output }));
+        let health = json!({ "Status": "unhealthy", "Log": log });
         let unhealthy = observe(json!({ "Running": true, "Health": health }));
-        assert_eq!(unhealthy.problem, r#"unhealthy container: "no curl""#);
-        for (flag, code, expected) in [(true, 137, true), (true, 1, false), (false, 137, false)] {
+        assert_eq!(unhealthy.problem, r#"unhealthy container: "a no curl""#);
+        for (flag, code, expected) in [(true, 137, true), (true, 1, true), (false, 137, false)] {
             let observed = observe(json!({ "OOMKilled": flag, "ExitCode": code }));
             assert_eq!(observed.is_out_of_memory, expected);
         }

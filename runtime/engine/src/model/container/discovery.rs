@@ -155,7 +155,8 @@ impl Container {
             return (InstanceState::Unhealthy, damped.reason.clone());
         }
         if run.status == Status::Restarting {
-            let reason = format!("it ended with exit code {} and is started again", run.exit_code);
+            let cause = berth_wire::causes::exit_suffix(run.exit_code, run.oom_killed);
+            let reason = format!("it ended with exit code {} and is started again{cause}", run.exit_code);
             return (InstanceState::Starting, reason);
         }
         if run.draining {

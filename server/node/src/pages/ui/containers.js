@@ -13,7 +13,8 @@ import { errorNotice } from './trouble.js';
 
 /**
  * @typedef {{id: string, name: string, host: string, hostName?: string, image: string, state: string, waits: string,
- *   is_unhealthy: boolean, created: number, ports: ?object[], placement?: ?object, moves?: object[]}} Container
+ *   is_unhealthy: boolean, created: number, ports: ?object[], placement?: ?object, moves?: object[],
+ *   cause?: string}} Container
  */
 
 /** The CSS class for each container state, least urgent first. */
@@ -165,6 +166,7 @@ function containerDetails(container) {
     'dl',
     { class: 'facts' },
     waits && detail('Waiting', untrusted(waits, 'mild')),
+    container.cause && detail('Cause', untrusted(container.cause, 'bad')),
     detail('Host', hostOf(container)),
     detail('Image', untrusted(image, 'mono')),
     detail('Id', untrusted(id.slice(0, 12), 'mono'), copyButton(id, 'Copy the id')),
