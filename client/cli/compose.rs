@@ -46,9 +46,17 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
         return operations::version(args);
     }
     warn_about_docker_host(global);
+    run_with_engine(global, args).await
+}
+
+async fn run_with_engine(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
     let client = engine_client(global)?;
     let load_options = load_options(&args)?;
+    stack::releases::remember_flags(global, &load_options);
+    let name = || load_options.project_name(&LocalEnvironment);
     match args.command {
+        ComposeCommand::Releases => stack::releases::list(global, &client, &name()?).await,
+        ComposeCommand::Rollback(args) => stack::rollback(&client, &name()?, args.release).await,
         ComposeCommand::Config(args) => {
             let project = load_project(&load_options, &[])?;
             print_warnings(&project, false);
@@ -179,6 +187,8 @@ async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, comman
         | ComposeCommand::Build(_)
         | ComposeCommand::Push(_)
         | ComposeCommand::Scale(_)
+        | ComposeCommand::Releases
+        | ComposeCommand::Rollback(_)
         | ComposeCommand::Pull(_) => Err(Failure::usage("this command needs a compose file".to_owned())),
     }
 }

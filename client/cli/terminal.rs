@@ -138,3 +138,35 @@ pub(crate) fn escape_as_single_line(text: &str) -> String {
     });
     shown.chain(['\n']).collect()
 }
+
+/// Joins arguments into a shell-quoted command line.
+pub(crate) fn shell_line(args: &[&str]) -> String {
+    let quoted: Vec<String> = args.iter().map(|arg| quote(arg)).collect();
+    quoted.join(" ")
+}
+
+fn quote(arg: &str) -> String {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
+    if !arg.is_empty() && arg.bytes().all(plain) {
+        arg.to_owned()
+    } else {
+        format!("'{}'", arg.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_lines_are_shell_quoted() {
+        assert_eq!(
+            shell_line(&["curl", "-s", "http://h:1/k?a=b&c=d", "-d", "it's", ""]),
+            r"curl -s 'http://h:1/k?a=b&c=d' -d 'it'\''s' ''"
+        );
+        assert_eq!(
+            shell_line(&["curl", "http://127.0.0.1:1/v2/keys/x"]),
+            "curl http://127.0.0.1:1/v2/keys/x"
+        );
+    }
+}

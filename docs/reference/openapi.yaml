@@ -492,6 +492,110 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/releases/{stack}:
+    get:
+      operationId: listReleases
+      tags: [engine]
+      x-role: read-only
+      summary: List the releases of a Compose stack
+      parameters:
+        - {name: stack, in: path, required: true, schema: {type: string}}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/Releases'}}}}
+        default: {$ref: '#/components/responses/EngineError'}
+    post:
+      operationId: beginRelease
+      tags: [engine]
+      x-role: admin
+      summary: Begin a release; for a rollback, also restore the project's secrets and configs
+      parameters:
+        - {name: stack, in: path, required: true, schema: {type: string}}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                who: {type: string, description: The name of a grant replaces it.}
+                restores: {type: [integer, 'null'], description: The target of a rollback.}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/ReleaseNumber'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+    delete:
+      operationId: deleteReleases
+      tags: [engine]
+      x-role: admin
+      summary: Delete all releases of a stack
+      parameters:
+        - {name: stack, in: path, required: true, schema: {type: string}}
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/releases/{stack}/{number}/end:
+    post:
+      operationId: endRelease
+      tags: [engine]
+      x-role: admin
+      summary: Record the outcome and the services of a release
+      parameters:
+        - {name: stack, in: path, required: true, schema: {type: string}}
+        - {name: number, in: path, required: true, schema: {type: integer}}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                has_succeeded: {type: boolean}
+                is_whole: {type: boolean, description: Services without a version need not be well.}
+                versions: {type: object, additionalProperties: {type: integer}}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/ReleaseNumber'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/releases/{stack}/{number}/plan:
+    get:
+      operationId: planRollback
+      tags: [engine]
+      x-role: admin
+      summary: Check and plan the return to a release
+      parameters:
+        - {name: stack, in: path, required: true, schema: {type: string}}
+        - {name: number, in: path, required: true, schema: {type: integer}}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/RollbackPlan'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/releases/{stack}/{number}/services/{name}:
+    post:
+      operationId: restoreService
+      tags: [engine]
+      x-role: admin
+      summary: Return one service to a release
+      parameters:
+        - {name: stack, in: path, required: true, schema: {type: string}}
+        - {name: number, in: path, required: true, schema: {type: integer}}
+        - {name: name, in: path, required: true, schema: {type: string}}
+        - {name: version, in: query, schema: {type: integer}, description: Omit it to create the service.}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {properties: {ID: {type: string}}}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/drains/{host}:
     get:
       operationId: getDrain
@@ -1219,6 +1323,48 @@ components:
             type: string
             enum: [volume, constraint, pin, ports, capacity, max-replicas, availability, restart-policy, image, quorum, other]
           subject: {type: string}
+    ReleaseNumber:
+      type: object
+      required: [number]
+      properties:
+        number: {type: integer}
+    Releases:
+      type: object
+      required: [releases, changed, is_settled, rollback_target, rejected]
+      properties:
+        releases:
+          type: array
+          items:
+            type: object
+            properties:
+              number: {type: integer}
+              time: {type: string, format: date-time}
+              who: {type: string}
+              outcome: {type: string, enum: [unfinished, succeeded, failed, partial, found]}
+              restores: {type: [integer, 'null'], description: The target of a rollback.}
+              is_current: {type: boolean}
+              images: {type: object, additionalProperties: {type: string}, description: IDs by service.}
+              changes: {type: array, items: {type: string}}
+        changed: {type: array, items: {type: string}, description: The services that differ from the last release.}
+        is_settled: {type: boolean, description: The last release is good and still deployed.}
+        rollback_target: {type: [integer, 'null']}
+        rejected: {type: array, items: {type: string}, description: The services that a restart must not roll out.}
+    RollbackPlan:
+      type: object
+      required: [warnings, remove_first, services, remove_last, images]
+      properties:
+        warnings: {type: array, items: {type: string}}
+        remove_first: {type: array, items: {type: string}}
+        services:
+          type: array
+          items:
+            type: object
+            properties:
+              name: {type: string}
+              version: {type: [integer, 'null']}
+              depends_on: {type: array, items: {type: string}}
+        remove_last: {type: array, items: {type: string}}
+        images: {type: object, additionalProperties: {type: string}, description: IDs by name.}
     Stacks:
       type: object
       required: [host_id, former_host_ids, is_cluster_socket, has_network, unsupported, services]

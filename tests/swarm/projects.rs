@@ -4,6 +4,7 @@ mod causes;
 mod checkouts;
 mod commands;
 mod kinds;
+mod releases;
 mod shop;
 mod sockets;
 mod stopping;

@@ -95,6 +95,9 @@ pub(crate) enum ComposeCommand {
     Unpause(ServicesArgs),
     Wait(ComposeWaitArgs),
     Scale(ScaleArgs),
+    /// List the last releases of a stack
+    Releases,
+    Rollback(RollbackArgs),
     Cp(ComposeCpArgs),
     Stats(ComposeStatsArgs),
     /// Print the processes of services
@@ -104,6 +107,19 @@ pub(crate) enum ComposeCommand {
     /// List all projects on the engine
     Ls(ProjectsArgs),
     Version(ComposeVersionArgs),
+}
+
+/// Return all services of a stack to an earlier release.
+///
+/// This is a rolling update to the release's images, settings, secrets and copied files. It builds and pulls nothing,
+/// runs no migration or other one-time job, and leaves volumes as they are.
+///
+/// Example: berth -H cluster compose -p shop rollback
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RollbackArgs {
+    /// A number from compose releases; defaults to the last good release before the present state
+    #[arg(value_name = "RELEASE")]
+    pub(crate) release: Option<u64>,
 }
 
 /// Arguments of the Compose commands that take only service names.

@@ -27,8 +27,15 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     let project = context.project.as_ref().filter(|_| args.rmi.is_some());
     let mut state = ProjectState::fetch(&context.client, &context.name, project).await?;
     context.check_services(&args.services, &state)?;
+    let mut rmi = args.rmi.as_deref();
     if state.stack.exists() || (state.stack.is_cluster_socket && !state.plain.has_service_containers()) {
         stack::down(context, &state, args).await?;
+        if args.services.is_empty() {
+            stack::releases::remove(&context.client, &context.name).await?;
+        } else if rmi.is_some() && stack::releases::keep_images(&context.client, &context.name, &args.services).await? {
+            print_diagnostic("warning: the images stay, since the project's releases need them for a rollback");
+            rmi = None;
+        }
         // A task may have created a volume since the first listing, which also omits hosts that respond late.
         state.plain.volumes.extend(context.client.volumes(&[]).await?);
         let mut seen = BTreeSet::new();
@@ -37,7 +44,7 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     let options = DownOptions {
         services: args.services.clone(),
         volumes: args.volumes,
-        images: args.rmi.as_deref().map(|which| match which {
+        images: rmi.map(|which| match which {
             "all" => ImageRemoval::All,
             _ => ImageRemoval::Local,
         }),

@@ -134,10 +134,20 @@ async fn prepare_run(
         .depends_on
         .keys()
         .filter(|name| project.services.contains_key(*name));
-    let options = UpOptions {
+    let mut options = UpOptions {
         services: dependencies.cloned().collect(),
         ..UpOptions::default()
     };
+    if is_stack
+        && !args.no_deps
+        && !options.services.is_empty()
+        && stack::releases::are_files_rejected(client, &project.name).await?
+    {
+        print_diagnostic(
+            "warning: after a failed release or a rollback, the dependencies stay as they are until the next up",
+        );
+        options.services.clear();
+    }
     if args.no_deps || options.services.is_empty() {
         return Ok(state);
     }

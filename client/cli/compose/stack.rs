@@ -2,7 +2,9 @@
 
 mod changes;
 mod dry_run;
+pub(super) mod releases;
 mod removal;
+mod rollback;
 mod rollout;
 mod secrets;
 mod stopping;
@@ -25,6 +27,7 @@ use crate::terminal::print_diagnostic;
 use changes::{plan_changes, stored_spec};
 pub(super) use dry_run::dry_run;
 pub(super) use removal::down;
+pub(super) use rollback::rollback;
 use rollout::Deploy;
 pub(super) use stopping::{start, stop};
 
@@ -51,8 +54,9 @@ pub(super) async fn up(
     for (service, _) in plan_changes(client, &state.stack, plan.services, &orphans, false).await? {
         deploy.add(service.target, Some(service.spec));
     }
-    removal::remove_services(client, &project.name, orphans).await?;
-    deploy.run(timeout).await
+    let release = releases::deploy(deploy, &state.stack, orphans, options.services.is_empty(), timeout).await?;
+    release.print();
+    Ok(())
 }
 
 /// The services that no file defines if `removes` is set. Otherwise it warns about them.
@@ -83,7 +87,13 @@ pub(super) async fn scale(
     counts: &BTreeMap<String, u32>,
 ) -> Outcome {
     let mut deploy = Deploy::new(client, project);
-    for service in in_start_order(stack, counts.keys())? {
+    let services = in_start_order(stack, counts.keys())?;
+    let starting = services
+        .iter()
+        .copied()
+        .filter(|service| counts[service.compose_name()] > 0);
+    releases::refuse_rejected(client, project, &Vec::from_iter(starting)).await?;
+    for service in services {
         let name = service.compose_name();
         let (count, mut spec) = (counts[name], stored_spec(client, &service.id).await?);
         let alias = spec["TaskTemplate"]["ContainerSpec"]["Labels"][names::ALIAS_LABEL].as_str();
@@ -128,6 +138,7 @@ pub(super) async fn restart(
     let mut deploy = Deploy::new(client, project);
     let services = in_start_order(stack, names.iter())?;
     check_stop_timeout(client, &services, timeout).await?;
+    releases::refuse_rejected(client, project, &services).await?;
     for service in services {
         let target = Target {
             is_forced: true,

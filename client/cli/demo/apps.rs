@@ -11,9 +11,8 @@ use berth_wire::access::{KEYS_ADDRESS, KEYS_PORT, KEYS_URL};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::show::shell_line;
 use crate::help::hello;
-use crate::terminal::print_line;
+use crate::terminal::{print_line, shell_line};
 
 /// The hidden subcommand of the server that registers itself.
 pub(crate) const SERVER_SUBCOMMAND: &str = "__demo-server";

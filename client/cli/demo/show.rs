@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::demo::environment::DemoEnvironment;
-use crate::terminal::print_line;
+use crate::terminal::{print_line, shell_line};
 
 /// Number of lines of each log to show after a failure.
 const LOG_LINES: usize = 15;
@@ -54,36 +54,4 @@ pub(super) fn print_log_tails(world: &DemoEnvironment) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Joins arguments into a shell-quoted command line.
-pub(super) fn shell_line(args: &[&str]) -> String {
-    let quoted: Vec<String> = args.iter().map(|arg| quote(arg)).collect();
-    quoted.join(" ")
-}
-
-fn quote(arg: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
-    if !arg.is_empty() && arg.bytes().all(plain) {
-        arg.to_owned()
-    } else {
-        format!("'{}'", arg.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn command_lines_are_shell_quoted() {
-        assert_eq!(
-            shell_line(&["curl", "-s", "http://h:1/k?a=b&c=d", "-d", "it's", ""]),
-            r"curl -s 'http://h:1/k?a=b&c=d' -d 'it'\''s' ''"
-        );
-        assert_eq!(
-            shell_line(&["curl", "http://127.0.0.1:1/v2/keys/x"]),
-            "curl http://127.0.0.1:1/v2/keys/x"
-        );
-    }
 }

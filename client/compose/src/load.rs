@@ -45,6 +45,36 @@ pub struct LoadOptions {
     pub compatibility: bool,
 }
 
+impl LoadOptions {
+    /// The project's name, for a command that needs nothing else of the files. They may be invalid, and are not read if
+    /// the options or the environment have the name.
+    ///
+    /// # Errors
+    /// If the name is invalid or cannot be found.
+    pub fn project_name(&self, environment: &dyn LoadEnvironment) -> Result<String> {
+        let warnings = Warnings::default();
+        let loader = Loader::new(environment, &warnings, &self.current_dir);
+        let explicit = self
+            .name
+            .clone()
+            .or_else(|| environment.variable("COMPOSE_PROJECT_NAME"));
+        let (files, directory, file_vars) = if explicit.is_some_and(|name| !name.is_empty()) {
+            Default::default()
+        } else {
+            loader.locate(self)?
+        };
+        let mut trees = Vec::new();
+        for file in &files {
+            trees.extend(
+                loader
+                    .parse(file)
+                    .or_else(|error| loader.parse_name(file).ok_or(error))?,
+            );
+        }
+        loader.resolve_project_name(self, &trees, &directory, &file_vars)
+    }
+}
+
 /// Access to the caller's files and environment variables.
 pub trait LoadEnvironment {
     /// The value of an environment variable.
@@ -116,7 +146,8 @@ impl<'a> Loader<'a> {
         Arc::from(path.to_string_lossy())
     }
 
-    pub(crate) fn load(mut self, options: &LoadOptions) -> Result<LoadedFiles> {
+    /// Finds the project's files, directory and variables.
+    fn locate(&self, options: &LoadOptions) -> Result<(Vec<PathBuf>, PathBuf, FileVariables)> {
         let resolve = |path: &PathBuf| {
             if path.as_os_str() == "-" {
                 path.clone()
@@ -151,6 +182,20 @@ impl<'a> Loader<'a> {
             }
             _ => dir,
         };
+        Ok((files, directory, file_vars))
+    }
+
+    /// Parses only the `name` of a file with invalid YAML. In flow style it has no line of its own.
+    fn parse_name(&self, file: &Path) -> Option<Vec<Node>> {
+        let text = self.environment.read(file).ok()?;
+        let is_key = |line: &str, key: &str| line.trim_start_matches(['"', '\'', '\u{feff}']).starts_with(key);
+        text.lines().find(|line| is_key(line, "services"))?;
+        let lines = text.lines().filter(|line| is_key(line, "name")).chain(["services: {}"]);
+        yaml::parse(&self.display_path(file), &Vec::from_iter(lines).join("\n")).ok()
+    }
+
+    pub(crate) fn load(mut self, options: &LoadOptions) -> Result<LoadedFiles> {
+        let (files, directory, mut file_vars) = self.locate(options)?;
         let mut trees = Vec::new();
         for file in &files {
             trees.extend(self.parse(file)?);

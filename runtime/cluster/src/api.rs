@@ -14,6 +14,7 @@ mod old_copies;
 mod overview;
 mod ownership;
 mod placement;
+mod releases;
 mod secrets;
 mod service_logs;
 mod services;
@@ -84,6 +85,7 @@ impl Api {
             .merge(grants::routes())
             .merge(container_access::routes())
             .merge(old_copies::routes())
+            .merge(releases::routes())
             .merge(services::routes())
             .merge(service_logs::routes())
             .merge(secrets::routes())

@@ -22,6 +22,7 @@ pub mod own_endpoints;
 pub mod ownership;
 pub mod parse;
 pub mod rebalance;
+pub mod releases;
 pub mod render;
 pub mod restore;
 pub mod secrets;

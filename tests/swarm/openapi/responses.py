@@ -177,6 +177,24 @@ def check_services_and_volumes():
     call("promoteCopy", {"force": True, "replace": True}, name=moved["old_copy"])
 
 
+def check_releases():
+    labels = {"com.docker.compose.project": "blog", "com.docker.compose.service": "web"}
+    template = {"ContainerSpec": {"Image": "app"}}
+    web = {"Name": "blog_web", "Labels": labels, "Mode": {"Replicated": {"Replicas": 0}}, "TaskTemplate": template}
+    call("beginRelease", {"who": "somebody else"}, role="admin", stack="blog")
+    assert send("engine", "post", "/services/create", web)[0] == 201
+    call("endRelease", {"has_succeeded": True, "versions": {"blog_web": 1}}, stack="blog", number=1)
+    [release] = call("listReleases", role="read-only", stack="blog")["releases"]
+    assert release["who"] == "admin", release
+    call("beginRelease", {"restores": 1}, stack="blog")
+    assert send("engine", "delete", "/services/blog_web")[0] == 200
+    assert call("planRollback", stack="blog", number=1)["services"]
+    call("restoreService", stack="blog", number=1, name="blog_web")
+    call("deleteReleases", stack="blog")
+    call("planRollback", status=404, stack="blog", number=1)
+    assert send("engine", "delete", "/services/blog_web")[0] == 200
+
+
 def check_problems():
     template = {"ContainerSpec": {"Image": "app", "Command": ["false"]}, "RestartPolicy": {"Condition": "none"}}
     job = {"Name": "crash", "Mode": {"ReplicatedJob": {}}, "TaskTemplate": template}
@@ -212,6 +230,7 @@ check_roles()
 check_store()
 check_containers()
 check_services_and_volumes()
+check_releases()
 check_problems()
 check_settings()
 assert not unchecked, f"no response of these operations was checked: {unchecked}"

@@ -15,7 +15,7 @@ const READABLE: &str = "
     /images/json /images/*/json /images/*/history
     /networks /networks/* /networks/create /networks/prune /volumes /volumes/* /volumes/create /volumes/prune
     /nodes /nodes/* /services /services/* /services/*/logs /tasks /tasks/* /tasks/*/logs
-    /secrets /secrets/* /configs /configs/*
+    /secrets /secrets/* /configs /configs/* /berth/releases/*
     /berth/crashed /berth/hosts /berth/placements /berth/placements/* /berth/moves /berth/authority /berth/drains/*
     /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/* /berth/access/containers";
 
@@ -29,6 +29,7 @@ const DENIED: &str = "
     /images/search /images/prune /images/create /images/load /images/get /images/* /images/*/get /images/*/tag
     /images/*/push /networks/*/connect /networks/*/disconnect
     /swarm /swarm/init /swarm/join /swarm/leave /swarm/update /swarm/unlock /swarm/unlockkey /berth/abandonments
+    /berth/releases/*/*/end /berth/releases/*/*/plan /berth/releases/*/*/services/*
     /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/creatable /berth/stacks/*/forecast
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/services/*/stop /berth/services/*/start

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use berth_compose::stack::{Rollout, ServiceWrite, StackService, StackStatus, Target};
+use berth_compose::stack::{DeployAction, Rollout, ServiceWrite, StackService, StackStatus, Target};
 use berth_sdk::{EngineClient, LogsOptions};
 use serde_json::Value;
 
@@ -25,10 +25,12 @@ const LOG_TAIL_LINES: u64 = 10;
 
 /// A deploy of some of a stack's services.
 pub(super) struct Deploy<'a> {
-    client: &'a EngineClient,
-    project: &'a str,
+    pub(super) client: &'a EngineClient,
+    pub(super) project: &'a str,
     targets: Vec<Target>,
     specs: BTreeMap<String, Value>,
+    /// The route of the release that has the specs, in a rollback.
+    release: Option<String>,
 }
 
 impl<'a> Deploy<'a> {
@@ -38,7 +40,24 @@ impl<'a> Deploy<'a> {
             project,
             targets: Vec::new(),
             specs: BTreeMap::new(),
+            release: None,
         }
+    }
+
+    pub(super) fn from_release(client: &'a EngineClient, project: &'a str, route: String) -> Self {
+        Self {
+            release: Some(route),
+            ..Self::new(client, project)
+        }
+    }
+
+    /// Whether each service has its spec and is well.
+    pub(super) fn changes_nothing(&self, stack: &StackStatus) -> bool {
+        self.targets.iter().all(|target| {
+            target.action == DeployAction::None
+                && !target.is_forced
+                && stack.service(&target.name).is_some_and(StackService::is_well)
+        })
     }
 
     /// Adds a service after its dependencies. Without a spec it is only awaited.
@@ -49,6 +68,11 @@ impl<'a> Deploy<'a> {
 
     /// Succeeds once all services are well. Without `timeout`, their own deadlines end the wait.
     pub(super) async fn run(self, timeout: Option<Duration>) -> Result<(), Failure> {
+        self.run_for_versions(timeout).await.map(drop)
+    }
+
+    /// Like [`Self::run`]. Returns the version at which each service was well, by its name in the cluster.
+    pub(super) async fn run_for_versions(self, timeout: Option<Duration>) -> Result<BTreeMap<String, u64>, Failure> {
         let (mut rollout, mut progress) = (Rollout::new(self.targets.clone()), Progress::new(false));
         let started = Instant::now();
         let status = loop {
@@ -76,7 +100,11 @@ impl<'a> Deploy<'a> {
                 print_diagnostic(&format!("warning: service {}: {warning}", service.compose_name()));
             }
         }
-        self.report_failures(&rollout).await
+        self.report_failures(&rollout).await?;
+        let services = self.targets.iter().filter_map(|target| status.service(&target.name));
+        Ok(services
+            .map(|service| (service.name.clone(), service.version))
+            .collect())
     }
 
     async fn poll(&self, timeout: Duration) -> Result<StackStatus, Failure> {
@@ -98,6 +126,22 @@ impl<'a> Deploy<'a> {
 
     /// Creates or updates a service, and returns its ID.
     async fn send(&self, write: &ServiceWrite, stored: Option<&StackService>) -> Result<String, String> {
+        if let Some(route) = &self.release {
+            let query = stored
+                .map(|stored| format!("?version={}", stored.version))
+                .unwrap_or_default();
+            let path = format!("{route}/services/{}_{}{query}", self.project, write.name);
+            let response = self
+                .client
+                .post_value(&path, &Value::Null)
+                .await
+                .map_err(|error| error.chain())?;
+            return Ok(response
+                .get("ID")
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+                .to_owned());
+        }
         let Some(mut spec) = self.specs.get(&write.name).cloned() else {
             return Err(stored.map(StackService::problem).unwrap_or_default());
         };

@@ -40,7 +40,7 @@ pub(super) async fn versions(
     Ok(listed.iter().filter_map(entry).collect())
 }
 
-/// Sends each file's data. The cluster makes a new version, which the next update rolls out, only if it differs.
+/// Sends each file's data. The cluster makes a new version, which only `up` rolls out, only if it differs.
 pub(super) async fn store(client: &EngineClient, project: &str, files: &[ConfigOrSecret]) -> Result<(), Failure> {
     for (section, _) in SECTIONS {
         let mut files = files.iter().filter(|file| file.section == section).peekable();

@@ -113,6 +113,21 @@ struct Watch {
 }
 
 impl Target {
+    /// A target whose spec comes from a release. It fails if the service no longer has `version`.
+    #[must_use]
+    pub fn restoring(name: &str, version: Option<u64>, depends_on: &BTreeSet<String>) -> Self {
+        Self {
+            name: name.to_owned(),
+            depends_on: depends_on
+                .iter()
+                .map(|other| (other.clone(), Dependency::STARTED))
+                .collect(),
+            version,
+            is_stored_spec: true,
+            ..Self::default()
+        }
+    }
+
     /// A target that sends a service's stored spec back.
     #[must_use]
     pub fn of(service: &StackService, action: DeployAction) -> Self {

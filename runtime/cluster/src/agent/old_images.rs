@@ -73,6 +73,7 @@ fn origin_of(state: &State, id: &str) -> Option<String> {
     let revisions = state.services.revisions_with_image(id);
     revisions
         .filter_map(|revision| state.services.revision(revision))
+        .chain(state.services.released_with_image(id).map(|kept| &kept.revision))
         .flat_map(Revision::all_images)
         .find(|(image, _)| image.id == id)
         .map(|(_, host)| host.to_owned())

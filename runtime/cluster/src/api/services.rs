@@ -340,8 +340,12 @@ impl DeployRequest {
 
     /// Each attempt parses the spec again, since the networks and secrets that it names may have changed.
     fn prepare(&self, state: &State, images: &Images) -> Result<Deploy, ServiceError> {
+        let mut parsed = parse_spec(state, &self.spec, &self.builtin_networks)?;
+        if self.is_read_back() {
+            commands::keep_project_data(state, &mut parsed);
+        }
         Ok(Deploy {
-            parsed: parse_spec(state, &self.spec, &self.builtin_networks)?,
+            parsed,
             image: images.main.clone(),
             other_images: images.others.clone(),
             mounted_images: images.mounted.clone(),

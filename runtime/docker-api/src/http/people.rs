@@ -137,7 +137,7 @@ fn is_read(method: &str, path: &str) -> bool {
                 "berth",
                 "hosts" | "crashed" | "placements" | "moves" | "authority" | "network" | "stacks"
             ]
-            | ["berth", "placements" | "stacks" | "drains", _]
+            | ["berth", "placements" | "stacks" | "releases" | "drains", _]
             | ["berth", "access", "containers"]
             | ["berth", "network", "local" | "path"]
     );

@@ -55,6 +55,12 @@ pub fn limit(state: &State) -> Option<(u64, &str)> {
     limits.filter(|(bytes, _)| *bytes > 0).min()
 }
 
+/// Whether the state takes more than three quarters of a limit.
+pub(crate) fn is_nearly_full(state: &State) -> bool {
+    state.sizes.total.text > MAX_TEXT_BYTES / 4 * 3
+        || limit(state).is_some_and(|(limit, _)| used_bytes(state) > limit / 4 * 3)
+}
+
 /// The memory for the labels and commands in one host's status. All hosts together get half of the state's limit.
 #[must_use]
 pub fn status_share(state: &State) -> usize {

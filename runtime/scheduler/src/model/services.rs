@@ -3,6 +3,7 @@
 mod documents;
 mod index;
 pub mod keys;
+mod releases;
 mod spec;
 mod state;
 mod switches;
@@ -12,6 +13,7 @@ pub use documents::{
     Change, Deployment, Desired, Phase, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport,
     TaskState,
 };
+pub use releases::{History, Release, ReleaseOutcome, ReleasedService};
 pub use spec::{
     Constraint, FailureAction, FileMount, Job, Port, RestartCondition, RestartPolicy, Settings, TaskSpec, UpdatePolicy,
 };

@@ -24,7 +24,7 @@ pub(crate) struct Size {
     pub(crate) memory: u64,
 }
 
-/// The sizes of specs, revisions, secrets, configs, overlays, host labels, container requests and uploads.
+/// The sizes of specs, revisions, releases, secrets, configs, overlays, host labels, container requests and uploads.
 #[derive(Debug, Clone, Default)]
 pub struct DocumentSizes {
     /// By the key below the cluster's directory.
@@ -43,6 +43,13 @@ impl DocumentSizes {
             }
             ("service-revisions", None) => self.set(name, value.map(measure_revision)),
             ("containers", Some("request")) => self.set(name, value.map(measure_request)),
+            ("service-releases", Some(_)) => self.set(name, value.map(|text| measure(text, false))),
+            ("service-releases", None) => {
+                let prefix = format!("{name}/");
+                for key in Vec::from_iter(self.by_name.keys().filter(|key| key.starts_with(&prefix)).cloned()) {
+                    self.set(&key, None);
+                }
+            }
             ("containers", None) => {
                 self.set(&format!("{name}/request"), None);
                 self.set(&format!("{name}/uploads"), None);

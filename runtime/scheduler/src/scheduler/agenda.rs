@@ -121,6 +121,7 @@ fn concern_shared_data(changes: Changes<'_>, services: &BTreeSet<&str>) -> bool 
     });
     touches_volumes
         || changes.touch_secrets()
+        || changes.touch(|state| &state.services.released)
         || changes.touch(|state| &state.slot_volumes)
         // A record may name a service that mounts nothing any more.
         || !changes.new.slot_volumes.is_empty() && !changes.specs().is_empty()

@@ -29,7 +29,7 @@ use super::timers::Timer;
 use crate::model::{Feature, State, Stored, TransactionBuilder};
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
-use crate::services::ownership::needed_versions;
+use crate::services::ownership::{needed_versions, released_versions};
 use crate::services::{Service, ServiceState, TaskRef, keys};
 use crate::volumes::records::Records;
 use rollout::Rollout;
@@ -264,7 +264,8 @@ fn unused_secret_data(services: &ServiceState) -> BTreeSet<&str> {
         unused.remove(secret.version.as_str());
     }
     if !unused.is_empty() {
-        let needed = needed_versions(services);
+        let mut needed = needed_versions(services);
+        needed.extend(released_versions(services));
         unused.retain(|version| !needed.contains(version));
     }
     unused

@@ -8,7 +8,7 @@ use berth_wire::reasons::ApiError;
 use berth_wire::transaction::Transaction;
 
 pub(crate) use self::ports::service_on_port;
-pub use self::rebuilds::{Rebuild, unrequested_rebuild};
+pub use self::rebuilds::{Rebuild, keep_project_data, unrequested_rebuild};
 pub(crate) use self::revisions::image_ids;
 use self::revisions::{build_revision, find_equal_revision};
 pub use self::revisions::{image_sources, images_of};
@@ -17,7 +17,8 @@ use super::names::alias_pattern;
 use super::parse::{ParsedSpec, mode_name, read};
 use super::writers::check_writers;
 use super::{
-    Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
+    Change, Deployment, Phase, ReleaseOutcome, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error,
+    guard, keys,
 };
 use crate::model::{Image, State, TransactionBuilder, budget};
 
@@ -198,7 +199,27 @@ pub fn remove_service(state: &State, id: &str, now: i64) -> Result<Transaction, 
     let service = next_generation(live_service(state, id)?, Change::Remove, now);
     let mut writes = TransactionBuilder::default();
     writes.set(keys::service(id), &service);
+    if let Some(stack) = service
+        .compose_project()
+        .filter(|stack| ends_releases(state, stack, id))
+    {
+        writes.delete_directory(keys::releases(stack));
+    }
     Ok(guard::finish(state, &mut writes))
+}
+
+/// A stack's releases go with its last service, whichever client removes that, unless a deploy is replacing it.
+fn ends_releases(state: &State, stack: &str, removed: &str) -> bool {
+    let last = state
+        .services
+        .histories
+        .get(stack)
+        .and_then(|history| history.releases.last());
+    last.is_some_and(|last| last.outcome != ReleaseOutcome::Unfinished)
+        && state
+            .services
+            .live()
+            .all(|other| other.id == removed || other.compose_project() != Some(stack))
 }
 
 /// Whether a spec changes the number of replicas and nothing else. Without [`Deploy::image`], such an update

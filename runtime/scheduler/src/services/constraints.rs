@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::host_paths::holds_files;
 
-use super::{Constraint, Revision, Service, ServiceError, Task, TaskRef, TaskState, error};
+use super::{Constraint, Deployment, Revision, Service, ServiceError, Task, TaskRef, TaskState, error};
 use crate::model::{State, former_ids};
 use crate::placement::host_label;
 
@@ -167,7 +167,11 @@ fn has_workers(state: &State) -> bool {
 
 /// Whether `host` belongs to the cluster and meets all constraints of the service.
 pub(crate) fn meets_constraints(state: &State, service: &Service, host: &str) -> bool {
-    let constraints = &service.current.settings.constraints;
+    allows_host(state, &service.current, host)
+}
+
+pub(crate) fn allows_host(state: &State, deployment: &Deployment, host: &str) -> bool {
+    let constraints = &deployment.settings.constraints;
     let host = state.hosts.get(host);
     host.is_some_and(|host| constraints.iter().all(|constraint| constraint.holds_on(state, host)))
 }

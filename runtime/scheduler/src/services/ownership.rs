@@ -1,4 +1,5 @@
-//! What a service owns, also while it has no container: all that its kept deployments and unfinished tasks need.
+//! What a service owns, also while it has no container: all that its kept deployments and unfinished tasks need,
+//! and the images and secret data of its stack's releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +54,11 @@ pub fn image_owner<'a>(state: &'a State, image: &str) -> Option<&'a str> {
         })
     };
     let revisions = || services.revisions_with_image(image);
-    let owner = revisions().find_map(keeper).or_else(|| revisions().find_map(runner))?;
-    Some(owner.name.as_str())
+    let owner = revisions().find_map(keeper).or_else(|| revisions().find_map(runner));
+    owner.map(|owner| owner.name.as_str()).or_else(|| {
+        let kept = services.released_with_image(image).next()?;
+        Some(kept.deployment.spec.name.as_str())
+    })
 }
 
 /// Whether a prune must keep the container of an ended task, since its stack has a stopped service. That includes the
@@ -84,6 +88,15 @@ pub(crate) fn needed_versions(services: &ServiceState) -> BTreeSet<&str> {
         .collect()
 }
 
+/// The versions that releases have. Whoever removes a secret or config also removes its data from them.
+pub(crate) fn released_versions(services: &ServiceState) -> BTreeSet<&str> {
+    let files = services.released.values().flat_map(|kept| &kept.revision.spec.files);
+    files
+        .filter(|file| services.secrets.contains_key(&file.secret))
+        .map(|file| file.version.as_str())
+        .collect()
+}
+
 /// The resources that services own on one host, whether or not it has them. A resource is a volume's name, or the ID
 /// of an image or network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +115,13 @@ impl Owned {
     #[must_use]
     pub fn on_host(state: &State, host: &str) -> Self {
         let (services, mut owned) = (&state.services, Self::default());
+        for kept in services.released.values() {
+            for (image, _) in kept.revision.all_images() {
+                owned
+                    .resources
+                    .insert(image.id.clone(), kept.deployment.spec.name.clone());
+            }
+        }
         for (service, id) in needed_revisions(services) {
             if let Some(service) = services.all.get(service).filter(|service| !service.is_removed())
                 && let Some(revision) = services.revision(id)

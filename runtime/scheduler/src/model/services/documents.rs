@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use berth_wire::docker::service::{ContainerSpec, ServiceSpec};
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
 use berth_wire::verbatim::Verbatim;
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +48,16 @@ impl Service {
     #[must_use]
     pub fn container(&self) -> &ContainerSpec {
         &self.current.spec.task_template.container_spec
+    }
+
+    /// The project for which `berth compose` has deployed it.
+    pub(crate) fn compose_project(&self) -> Option<&str> {
+        let labels = &self.current.spec.labels;
+        let project = self
+            .name
+            .strip_suffix(labels.get(COMPOSE_SERVICE_LABEL)?.as_str())?
+            .strip_suffix('_')?;
+        (labels.get(COMPOSE_PROJECT_LABEL)? == project).then_some(project)
     }
 
     /// The deployments that the service can run or return to. It owns everything that they need.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::network::SharedMap;
 
 use super::documents::{Revision, Service, Task};
+use super::releases::ReleasedService;
 
 type Ids = SharedMap<String, ()>;
 
@@ -44,6 +45,7 @@ pub(crate) struct ServiceIndex {
     /// By the revisions of their kept deployments.
     pub(crate) services_by_revision: Groups,
     pub(crate) revisions_by_image: Groups,
+    pub(crate) released_by_image: Groups,
     /// The stored revisions that no service or task refers to.
     pub(crate) unused_revisions: Ids,
     revisions: Ids,
@@ -73,6 +75,12 @@ impl ServiceIndex {
         });
         self.revisions.set(id.to_owned(), documents[1].map(|_| ()));
         self.update_use(id);
+    }
+
+    pub(super) fn update_released(&mut self, id: &str, documents: [Option<&ReleasedService>; 2]) {
+        self.released_by_image.update(id, documents, |kept| {
+            kept.revision.all_images().map(|(image, _)| &image.id)
+        });
     }
 
     fn update_use(&mut self, revision: &str) {

@@ -6,6 +6,8 @@
 //! | `services/ID` | the current and previous spec | the host that received the request; the scheduler rolls back |
 //! | `service-revisions/ID` | what a task runs; immutable | the host that received the request |
 //! | `service-status/ID` | the progress of a deploy; a condition for writes of tasks | the scheduler |
+//! | `service-releases/STACK/history` | a stack's releases | the host that received the request |
+//! | `service-releases/STACK/ID` | a service as releases have it; immutable | the host that received the request |
 //! | `tasks/ID/task` | a task's slot, host and desired state | the scheduler |
 //! | `tasks/ID/report` | its observed state | its host, which also deletes the task |
 //! | `tasks/ID/order` | the target of a `rebalance` move | the host that received the request |
@@ -35,6 +37,15 @@ pub fn service(id: &str) -> String {
 #[must_use]
 pub fn revision(id: &str) -> String {
     document_key("service-revisions", id)
+}
+
+/// The directory of a stack's releases, or the key of a released service, whose ID begins with `STACK/`.
+pub(crate) fn releases(name: &str) -> String {
+    document_key("service-releases", name)
+}
+
+pub(crate) fn history(stack: &str) -> String {
+    format!("{}/history", releases(stack))
 }
 
 /// The key of a service's status.

@@ -7,6 +7,7 @@ use imbl::OrdMap;
 
 use super::documents::{Desired, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport, TaskState};
 use super::index::ServiceIndex;
+use super::releases::{History, ReleasedService};
 use super::{ServiceError, error};
 use crate::model::volumes::local_volumes;
 use crate::model::{MoveOrder, State, Stored, insert_or_remove, parse_document};
@@ -30,6 +31,10 @@ pub struct ServiceState {
     pub secret_data: OrdMap<String, Stored<String>>,
     /// The orders of `rebalance`, by the container ID of the task to replace.
     pub orders: OrdMap<String, Stored<MoveOrder>>,
+    /// The releases, by stack.
+    pub histories: OrdMap<String, Stored<History>>,
+    /// Their services, by IDs that begin with `STACK/`.
+    pub released: OrdMap<String, Stored<ReleasedService>>,
     /// Only [`State::apply`] keeps it current.
     pub(crate) index: ServiceIndex,
 }
@@ -119,9 +124,43 @@ impl ServiceState {
             }
             ("secrets", "") => insert_or_remove(&mut self.secrets, id, parse_document(value, index)),
             ("secret-data", "") => insert_or_remove(&mut self.secret_data, id, parse_document(value, index)),
+            ("service-releases", "history") => insert_or_remove(&mut self.histories, id, parse_document(value, index)),
+            ("service-releases", "") => {
+                self.histories.remove(&id);
+                for released in Vec::from_iter(self.released_ids(&id).cloned()) {
+                    self.set_released(&released, None);
+                }
+            }
+            ("service-releases", _) => self.set_released(name, parse_document(value, index)),
             _ => return false,
         }
         true
+    }
+
+    fn set_released(&mut self, id: &str, new: Option<Stored<ReleasedService>>) {
+        self.index
+            .update_released(id, old_and_new(self.released.get(id), new.as_ref()));
+        insert_or_remove(&mut self.released, id.to_owned(), new);
+    }
+
+    /// The IDs of the services in a stack's releases.
+    pub(crate) fn released_ids<'a>(&'a self, stack: &str) -> impl Iterator<Item = &'a String> + use<'a> {
+        let prefix = format!("{stack}/");
+        self.released.keys().filter(move |id| id.starts_with(&prefix))
+    }
+
+    /// The services of releases that have the image with this ID.
+    pub fn released_with_image<'a>(&'a self, image: &str) -> impl Iterator<Item = &'a ReleasedService> + use<'a> {
+        self.index
+            .released_by_image
+            .get(image)
+            .filter_map(move |id| Some(&*self.released.get(id)?.value))
+    }
+
+    /// Whether the store has any document of a stack's releases.
+    #[must_use]
+    pub fn has_releases(&self, stack: &str) -> bool {
+        self.histories.contains_key(stack) || self.released_ids(stack).next().is_some()
     }
 
     /// The services that are not removed.

@@ -1,6 +1,8 @@
 //! Decides whether an edit of a stored spec also deploys the image that its tag now means. Docker's client sends the
 //! same request with and without `--image` for an unchanged name, so only an update without other changes clearly asks.
 
+use berth_wire::labels::COMPOSE_PROJECT_LABEL;
+
 use super::{image_ids, is_same_but_for_replicas};
 use crate::model::{Image, State};
 use crate::services::Service;
@@ -36,4 +38,27 @@ pub fn unrequested_rebuild(state: &State, service: &Service, parsed: &ParsedSpec
     } else {
         Rebuild::Deployed
     })
+}
+
+/// Gives an edit of a stack's stored spec the data that the service has of its project's secrets and configs.
+/// Newer data is from a `compose up` that has not deployed it.
+pub fn keep_project_data(state: &State, parsed: &mut ParsedSpec) {
+    let services = &state.services;
+    if let Some(service) = services.live().find(|service| service.name == parsed.name)
+        && let Some(project) = service.compose_project()
+        && let Some(revision) = services.revision(&service.current.revision)
+    {
+        for file in &mut parsed.task.files {
+            let owner = services
+                .secrets
+                .get(&file.secret)
+                .and_then(|secret| secret.labels.get(COMPOSE_PROJECT_LABEL));
+            if owner.is_some_and(|owner| owner == project)
+                && let Some(old) = revision.spec.files.iter().find(|old| old.secret == file.secret)
+                && services.secret_data.contains_key(&old.version)
+            {
+                file.version.clone_from(&old.version);
+            }
+        }
+    }
 }

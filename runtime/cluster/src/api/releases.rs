@@ -1,0 +1,135 @@
+//! The routes with which `berth compose` records the releases of a stack, lists them and returns to one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{Path, Query};
+use axum::routing::{get, post};
+use berth_scheduler::services::releases::{self, Beginning, Ending, Step};
+use berth_scheduler::services::{ServiceError, swarm_id};
+use berth_scheduler::{Scheduler, State};
+use berth_wire::access::Identity;
+use http::HeaderMap;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::access_change::client_of;
+use super::{ApiResult, InCluster, json_response, parse};
+use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::identity::machine::now_nanos;
+use crate::identity::random_id;
+
+/// One transaction for each service and secret that a cluster can have. A request that needs more fails.
+const MAX_STEPS: usize = 2_000;
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/berth/releases/{stack}", get(list).post(begin).delete(remove))
+        .route("/berth/releases/{stack}/{number}/end", post(finish))
+        .route("/berth/releases/{stack}/{number}/plan", get(plan_rollback))
+        .route(
+            "/berth/releases/{stack}/{number}/services/{name}",
+            post(restore_service),
+        )
+}
+
+async fn list(InCluster(joined): InCluster, Path(stack): Path<String>) -> ApiResult {
+    let view = joined.store.services_view().await?;
+    json_response(&releases::list(&view, &stack))
+}
+
+async fn begin(InCluster(joined): InCluster, Path(stack): Path<String>, headers: HeaderMap, body: Bytes) -> ApiResult {
+    let mut request: Beginning = parse(&body)?;
+    if let Identity::Person(person) = client_of(&headers).identity {
+        request.who = person.name;
+    }
+    let next = |state: &State| releases::begin(state, &stack, &request, now_nanos());
+    record(&joined, &stack, &next).await
+}
+
+async fn finish(InCluster(joined): InCluster, Path((stack, number)): Path<(String, u64)>, body: Bytes) -> ApiResult {
+    let ending: Ending = parse(&body)?;
+    let next = |state: &State| releases::finish(state, &stack, number, &ending);
+    record(&joined, &stack, &next).await
+}
+
+/// Commits the steps of `next`, deletes what they have dropped, and responds with the release's number.
+async fn record(
+    joined: &JoinedHost,
+    stack: &str,
+    next: &(dyn Fn(&State) -> Result<Step, ServiceError> + Sync),
+) -> ApiResult {
+    // It is 0 until the last step.
+    let number = AtomicU64::new(0);
+    let write = |state: &State| {
+        next(state).map(|(transaction, result)| {
+            number.store(result.unwrap_or(0), Ordering::Relaxed);
+            transaction
+        })
+    };
+    let clean_up = |state: &State| Ok::<_, ServiceError>(releases::delete_unused(state, stack));
+    for _ in 0..MAX_STEPS {
+        let has_unused = releases::has_unused(&joined.store.snapshot(), stack);
+        match number.load(Ordering::Relaxed) {
+            0 => joined.store.commit_guarded(&write).await?,
+            _ if has_unused => joined.store.commit_guarded(&clean_up).await?,
+            number => return json_response(&json!({ "number": number })),
+        }
+    }
+    Err(ClusterError::Conflict(format!(
+        "project {stack}: other clients keep changing it"
+    )))
+}
+
+async fn remove(InCluster(joined): InCluster, Path(stack): Path<String>) -> ApiResult {
+    // The write would mark a cluster without services as one that has them.
+    if joined.store.services_view().await?.services.has_releases(&stack) {
+        let decide = |state: &State| Ok::<_, ServiceError>(releases::delete_all(state, &stack));
+        joined.store.commit_guarded(&decide).await?;
+    }
+    json_response(&())
+}
+
+async fn plan_rollback(InCluster(joined): InCluster, Path((stack, number)): Path<(String, u64)>) -> ApiResult {
+    let view = joined.store.confirmed_services_view().await?;
+    let plan = releases::plan_rollback(&view, &stack, number, Scheduler::preview_hosts)?;
+    for (id, image) in releases::unreported_images(&view, &stack, number, &plan) {
+        if joined.router.resolve_on_all_hosts(&id).await?.0.is_none() {
+            let message = format!(
+                "release {number}: no reachable host has its image {} ({id:.19})",
+                image.name
+            );
+            return Err(ClusterError::Conflict(message));
+        }
+    }
+    json_response(&plan)
+}
+
+#[derive(Debug, Deserialize)]
+struct RestoreQuery {
+    /// Without it, the service is created.
+    version: Option<u64>,
+}
+
+async fn restore_service(
+    InCluster(joined): InCluster,
+    Path((stack, number, name)): Path<(String, u64, String)>,
+    Query(RestoreQuery { version }): Query<RestoreQuery>,
+) -> ApiResult {
+    let new_id = swarm_id(&random_id()?).to_owned();
+    let decide = |state: &State| {
+        releases::restore_service(
+            state,
+            (stack.as_str(), number, name.as_str()),
+            version,
+            &new_id,
+            now_nanos(),
+        )
+    };
+    joined.store.commit_guarded(&decide).await?;
+    let view = joined.store.snapshot();
+    json_response(&json!({ "ID": view.services.find(&name)?.id }))
+}

@@ -1,0 +1,135 @@
+//! The documents of a stack's releases, and the rules that need nothing but their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::documents::{Deployment, Revision};
+
+/// A service as one or more releases have it. It holds its revision, since an older scheduler deletes unused ones.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasedService {
+    /// Its spec.
+    pub deployment: Deployment,
+    /// What its tasks ran.
+    pub revision: Revision,
+}
+
+/// How a deploy has ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ReleaseOutcome {
+    /// Its client still runs, or was interrupted.
+    #[default]
+    Unfinished,
+    /// All of its services were well.
+    Succeeded,
+    /// One of them was not.
+    Failed,
+    /// It did not fail itself, but another deploy had failed or was under way.
+    Partial,
+    /// It is what a deploy found, after changes by hand or by an older version.
+    Found,
+}
+
+impl ReleaseOutcome {
+    /// Its name in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unfinished => "unfinished",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Partial => "partial",
+            Self::Found => "found",
+        }
+    }
+}
+
+/// One deploy or rollback of a stack.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// Counts from 1.
+    pub number: u64,
+    /// When it began, in Unix nanoseconds.
+    pub time: i64,
+    /// Who made it; empty if that is unknown.
+    pub who: String,
+    /// How it has ended.
+    pub outcome: ReleaseOutcome,
+    /// The target of a rollback.
+    pub restores: Option<u64>,
+    /// The release that first deployed these specs, which is this one unless it is a rollback.
+    pub origin: u64,
+    /// The ID of each [`ReleasedService`] at its end, by the service's name. Empty if they are not recorded.
+    pub services: BTreeMap<String, String>,
+    /// The names of those whose update had failed or not ended then.
+    pub unsettled: BTreeSet<String>,
+}
+
+impl Release {
+    /// Whether a rollback may choose it by itself.
+    pub(crate) fn is_good(&self) -> bool {
+        matches!(self.outcome, ReleaseOutcome::Succeeded | ReleaseOutcome::Found) && !self.services.is_empty()
+    }
+}
+
+/// The releases of one stack.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// Oldest first.
+    pub releases: Vec<Release>,
+}
+
+impl History {
+    pub(crate) fn get(&self, number: u64) -> Option<&Release> {
+        self.releases.iter().find(|release| release.number == number)
+    }
+
+    pub(crate) fn last_good(&self) -> Option<&Release> {
+        self.releases.iter().rfind(|release| release.is_good())
+    }
+
+    /// One step back from `release`. That skips what a rollback has left behind.
+    pub(crate) fn good_before(&self, release: &Release) -> Option<&Release> {
+        self.releases
+            .iter()
+            .rfind(|other| other.is_good() && other.number < release.origin)
+    }
+
+    /// The target of the last release, if that is a rollback which has not arrived there.
+    pub(crate) fn pending_target(&self) -> Option<u64> {
+        self.releases.last().filter(|last| !last.is_good())?.restores
+    }
+
+    /// Numbers and appends a release.
+    pub(crate) fn push(&mut self, release: Release) -> u64 {
+        let number = self.releases.last().map_or(1, |last| last.number + 1);
+        let target = release.restores.and_then(|target| self.get(target));
+        let origin = target.map_or(number, |target| target.origin);
+        self.releases.push(Release {
+            number,
+            origin,
+            ..release
+        });
+        number
+    }
+
+    /// Drops the oldest releases beyond `count`, but neither the last nor one that the next rollback may choose.
+    pub(crate) fn trim(&mut self, count: usize) {
+        let good = self.last_good();
+        let kept = [self.releases.last(), good, good.and_then(|good| self.good_before(good))];
+        let kept: Vec<u64> = kept
+            .into_iter()
+            .flatten()
+            .map(|one| one.number)
+            .chain(self.pending_target())
+            .collect();
+        let mut surplus = self.releases.len().saturating_sub(count);
+        self.releases.retain(|release| {
+            let is_dropped = surplus > 0 && !kept.contains(&release.number);
+            surplus -= usize::from(is_dropped);
+            !is_dropped
+        });
+    }
+}

@@ -1,0 +1,268 @@
+//! The releases of Compose stacks. A client marks the beginning and the end of each deploy, and the cluster records the
+//! services as it has them then. Which release runs is never stored, but follows from comparing the specs.
+
+mod record;
+mod rollback;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::clock;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::record::{Beginning, Ending, Step, begin, delete_all, delete_unused, finish, has_unused};
+pub use self::rollback::{RollbackPlan, RollbackService, plan_rollback, restore_service, unreported_images};
+pub use super::ReleaseOutcome;
+use super::parse::json::remove;
+use super::{
+    Change, Deployment, History, Phase, Release, ReleasedService, Revision, Service, ServiceError, Settings, TaskSpec,
+    error,
+};
+use crate::model::State;
+
+/// The response of `/berth/releases/STACK`. It has nothing of a spec but its image.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ReleaseList {
+    /// Oldest first.
+    pub releases: Vec<ReleaseRow>,
+    /// The services that differ from the last release that has any, apart from replicas and one-time jobs.
+    pub changed: BTreeSet<String>,
+    /// Whether the last release is a good one, and nothing has changed since.
+    pub is_settled: bool,
+    /// Where a rollback without a number goes.
+    pub rollback_target: Option<u64>,
+    /// The services whose stored spec is that of a failed update, or of a job that a rollback has left behind.
+    pub rejected: BTreeSet<String>,
+}
+
+/// A release, as clients see it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ReleaseRow {
+    /// Counts from 1.
+    pub number: u64,
+    /// When it began, as in RFC 3339.
+    pub time: String,
+    /// Who made it; empty if that is unknown.
+    pub who: String,
+    /// How it has ended.
+    pub outcome: ReleaseOutcome,
+    /// The target of a rollback.
+    pub restores: Option<u64>,
+    /// Whether the services have its specs now.
+    pub is_current: bool,
+    /// The image's ID, by service.
+    pub images: BTreeMap<String, String>,
+    /// The services that differ from the release before it in the list.
+    pub changes: BTreeSet<String>,
+}
+
+/// A stack's services and releases.
+struct Stack<'a> {
+    state: &'a State,
+    name: &'a str,
+    /// By name.
+    services: BTreeMap<&'a str, &'a Service>,
+    history: History,
+}
+
+/// Lists the releases of a stack, which may have none.
+#[must_use]
+pub fn list(state: &State, name: &str) -> ReleaseList {
+    let stack = Stack::read(state, name);
+    let releases = &stack.history.releases;
+    let current = stack.current().map(|current| current.number);
+    let (mut rows, mut recorded) = (Vec::new(), None);
+    for release in releases {
+        let images = stack
+            .services_of(release)
+            .map(|(name, kept)| (name.to_owned(), kept.revision.image.id.clone()));
+        let earlier = if release.services.is_empty() {
+            None
+        } else {
+            recorded.replace(release)
+        };
+        rows.push(ReleaseRow {
+            number: release.number,
+            time: clock::render(release.time),
+            who: release.who.clone(),
+            outcome: release.outcome,
+            restores: release.restores,
+            is_current: current == Some(release.number),
+            images: images.collect(),
+            changes: earlier.map(|earlier| differences(earlier, release)).unwrap_or_default(),
+        });
+    }
+    let changed = recorded.map(|last| stack.changed_since(last)).unwrap_or_default();
+    let rejected = stack.services.values().filter(|service| stack.is_rejected(service));
+    ReleaseList {
+        releases: rows,
+        is_settled: changed.is_empty() && releases.last().is_some_and(Release::is_good),
+        changed,
+        rollback_target: stack.rollback_target(),
+        rejected: rejected.map(|service| service.name.clone()).collect(),
+    }
+}
+
+fn differences(old: &Release, new: &Release) -> BTreeSet<String> {
+    let names = old.services.keys().chain(new.services.keys());
+    names
+        .filter(|name| old.services.get(*name) != new.services.get(*name))
+        .cloned()
+        .collect()
+}
+
+impl<'a> Stack<'a> {
+    fn read(state: &'a State, name: &'a str) -> Self {
+        let all = state.services.live().map(|service| &*service.value);
+        let own = all.filter(|service| service.compose_project() == Some(name));
+        let history = state.services.histories.get(name);
+        Self {
+            state,
+            name,
+            services: own.map(|service| (service.name.as_str(), service)).collect(),
+            history: history.map(|stored| History::clone(stored)).unwrap_or_default(),
+        }
+    }
+
+    fn release(&self, number: u64) -> Result<&Release, ServiceError> {
+        let missing = || {
+            error(
+                404,
+                format!("project {} has no release {number}: see compose releases", self.name),
+            )
+        };
+        self.history.get(number).ok_or_else(missing)
+    }
+
+    fn released(&self, release: &Release, service: &str) -> Option<&'a ReleasedService> {
+        let stored = self.state.services.released.get(release.services.get(service)?)?;
+        Some(&*stored.value)
+    }
+
+    fn services_of<'s>(&'s self, release: &'s Release) -> impl Iterator<Item = (&'s str, &'a ReleasedService)> {
+        release
+            .services
+            .keys()
+            .filter_map(move |name| Some((name.as_str(), self.released(release, name)?)))
+    }
+
+    /// Whether the service differs from `kept` by no more than `restart` and `scale` change.
+    fn runs(&self, service: &Service, kept: &ReleasedService) -> bool {
+        let (now, then) = (&service.current, &kept.deployment);
+        let unscaled = Settings {
+            replicas: then.settings.replicas,
+            ..now.settings.clone()
+        };
+        unscaled == then.settings
+            && now.spec.labels == then.spec.labels
+            && has_tasks_of(self.state, now, &kept.revision)
+    }
+
+    /// Like [`Self::runs`], with the same number of replicas.
+    fn equals(&self, service: &Service, kept: &ReleasedService) -> bool {
+        service.current.settings.replicas == kept.deployment.settings.replicas && self.runs(service, kept)
+    }
+
+    fn changed_since(&self, release: &Release) -> BTreeSet<String> {
+        let names = release
+            .services
+            .keys()
+            .map(String::as_str)
+            .chain(self.services.keys().copied());
+        let changed = BTreeSet::from_iter(names).into_iter().filter(|name| {
+            let now = self.services.get(*name).filter(|service| !runs_once(&service.current));
+            match (
+                now,
+                self.released(release, name).filter(|kept| !runs_once(&kept.deployment)),
+            ) {
+                (Some(service), Some(kept)) => !self.runs(service, kept),
+                (now, then) => now.is_some() || then.is_some(),
+            }
+        });
+        changed.map(str::to_owned).collect()
+    }
+
+    /// The release whose specs the services have. A failed one that has left no change behind yields to a good one.
+    fn current(&self) -> Option<&Release> {
+        let mut recorded = Vec::from_iter(self.history.releases.iter().filter(|one| !one.services.is_empty()));
+        recorded.sort_by_key(|release| release.is_good());
+        recorded
+            .into_iter()
+            .rfind(|release| self.changed_since(release).is_empty())
+    }
+
+    fn rollback_target(&self) -> Option<u64> {
+        let is_last_good = self.history.releases.last()?.is_good();
+        let target = match self.current().filter(|current| is_last_good && current.is_good()) {
+            Some(current) => self.history.good_before(current),
+            None => self.history.last_good(),
+        };
+        self.history.pending_target().or(target.map(|target| target.number))
+    }
+
+    fn is_rejected(&self, service: &Service) -> bool {
+        let (state, last) = (self.state, self.history.releases.last());
+        let is_as_recorded = |last: &Release| self.released(last, &service.name).map(|kept| self.runs(service, kept));
+        if service.current.settings.job.is_some() {
+            let rollback = last.filter(|last| last.restores.is_some() && service.updated < last.time);
+            return rollback.and_then(is_as_recorded) == Some(false);
+        }
+        // An update completes once it has no replicas left to fail.
+        if service.current.settings.replicas == Some(0) {
+            return last
+                .filter(|last| last.unsettled.contains(&service.name))
+                .and_then(is_as_recorded)
+                == Some(true);
+        }
+        let has_failed = state
+            .services
+            .status(service)
+            .is_some_and(|status| !status.failure.is_empty());
+        has_failed && is_changing_tasks(state, service)
+    }
+}
+
+/// Whether it is a job that each update runs again, such as a migration.
+fn runs_once(deployment: &Deployment) -> bool {
+    deployment.settings.job.as_ref().is_some_and(|job| job.cron.is_none())
+}
+
+/// Whether the service's spec is known to work.
+fn is_settled(state: &State, service: &Service) -> bool {
+    let status = state.services.status(service);
+    let is_known = matches!(service.change, Change::Scale | Change::Unchanged);
+    status.map_or(is_known, |status| {
+        status.phase == Phase::Completed || is_known && status.failure.is_empty()
+    })
+}
+
+/// Whether the service is in an update that is more than a restart, and has failed or not ended.
+fn is_changing_tasks(state: &State, service: &Service) -> bool {
+    let previous = service
+        .previous
+        .as_ref()
+        .and_then(|one| state.services.revision(&one.revision));
+    service.change == Change::Update
+        && !service.is_repeat
+        && !is_settled(state, service)
+        && previous.is_some_and(|previous| !has_tasks_of(state, &service.current, previous))
+}
+
+/// Whether a deployment's tasks are those of `revision`, however often they were restarted.
+fn has_tasks_of(state: &State, deployment: &Deployment, revision: &Revision) -> bool {
+    fn images(revision: &Revision) -> BTreeSet<&str> {
+        revision.all_images().map(|(image, _)| image.id.as_str()).collect()
+    }
+    fn unforced(spec: &TaskSpec) -> (Value, TaskSpec) {
+        let mut rest = spec.clone();
+        let mut template = std::mem::take(&mut rest.template).json();
+        remove(&mut template, "ForceUpdate");
+        (template, rest)
+    }
+    state.services.revision(&deployment.revision).is_some_and(|own| {
+        images(own) == images(revision)
+            && (own.spec == revision.spec || unforced(&own.spec) == unforced(&revision.spec))
+    })
+}

@@ -1,0 +1,311 @@
+//! Writes and deletes releases. The specs of a large stack exceed a transaction, so they go ahead of its history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::service::is_service_name;
+use berth_wire::labels::COMPOSE_PROJECT_LABEL;
+use berth_wire::transaction::Transaction;
+use serde::{Deserialize, Serialize};
+
+use super::{Stack, is_changing_tasks, is_settled, runs_once};
+use crate::model::{State, TransactionBuilder, budget, to_json};
+use crate::services::commands::revision_of;
+use crate::services::ownership::{needed_versions, released_versions};
+use crate::services::{
+    History, Release, ReleaseOutcome, ReleasedService, Secret, Service, ServiceError, error, guard, keys,
+};
+
+/// The releases that a stack keeps, besides one that is under way. Older ones are dropped.
+const MAX_RELEASES: usize = 5;
+/// The store allows 100 conditions and writes per transaction. Further writes go into the next one.
+const MAX_WRITES: usize = 90;
+/// Leaves space for the largest spec, escaped, in a transaction. Further specs go into the next one.
+const MAX_BATCH_BYTES: usize = 256 << 10;
+/// The encrypted data that the cluster keeps only for releases. Beyond it, a deploy drops all that it may.
+const MAX_RELEASED_DATA_BYTES: usize = 8 << 20;
+/// Enough for `user@machine`. A longer name is cut.
+const MAX_WHO_CHARS: usize = 128;
+
+/// The request that begins a release.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Beginning {
+    /// Who deploys.
+    pub who: String,
+    /// The target of a rollback.
+    pub restores: Option<u64>,
+}
+
+/// The request that ends a release.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ending {
+    /// Whether the deployed services were well.
+    pub has_succeeded: bool,
+    /// Whether the deploy was of the whole project, so that other services of the stack do not count.
+    pub is_whole: bool,
+    /// The versions at which they were well, by name.
+    pub versions: BTreeMap<String, u64>,
+}
+
+/// A transaction, with the release's number if it is the last one. Otherwise, commit it and ask again.
+pub type Step = (Transaction, Option<u64>);
+
+/// The stack's services as a release would have them.
+struct Snapshot {
+    /// Empty if the state has no space for them.
+    services: BTreeMap<String, String>,
+    /// Stores the next of those that no release has yet.
+    missing: Option<Transaction>,
+}
+
+/// Begins a release. What runs becomes a release first, unless it is one or stems from a deploy that did not succeed.
+///
+/// # Errors
+/// If the name is invalid, or the target of a rollback is unknown.
+pub fn begin(state: &State, name: &str, request: &Beginning, now: i64) -> Result<Step, ServiceError> {
+    guard::check_supported(state)?;
+    if !is_service_name(&format!("{name}_a")) {
+        return Err(error(400, format!("{name:?} is not the name of a stack")));
+    }
+    let stack = Stack::read(state, name);
+    if let Some(target) = request.restores
+        && let Some(transaction) = stack.restore_secret(stack.release(target)?, now)
+    {
+        return Ok((transaction, None));
+    }
+    let mut history = stack.history.clone();
+    if history
+        .releases
+        .last()
+        .is_none_or(|last| last.is_good() && !stack.changed_since(last).is_empty())
+        && let Some(time) = stack.services.values().map(|service| service.updated).max()
+    {
+        let Snapshot { services, missing } = stack.snapshot(None)?;
+        if let Some(transaction) = missing {
+            return Ok((transaction, None));
+        }
+        let is_well = stack
+            .services
+            .values()
+            .all(|one| runs_once(&one.current) || is_settled(state, one));
+        let outcome = if is_well {
+            ReleaseOutcome::Found
+        } else {
+            ReleaseOutcome::Partial
+        };
+        history.push(Release {
+            time,
+            outcome,
+            services,
+            ..Release::default()
+        });
+    }
+    let number = history.push(Release {
+        time: now,
+        who: request
+            .who
+            .chars()
+            .filter(|letter| !letter.is_control())
+            .take(MAX_WHO_CHARS)
+            .collect(),
+        restores: request.restores,
+        ..Release::default()
+    });
+    Ok((stack.write_history(history, MAX_RELEASES + 1), Some(number)))
+}
+
+/// Ends a release. A deploy that has only repeated the one before it leaves none, and gets that number.
+///
+/// # Errors
+/// If the release is unknown or has ended.
+pub fn finish(state: &State, name: &str, number: u64, ending: &Ending) -> Result<Step, ServiceError> {
+    let stack = Stack::read(state, name);
+    let begun = stack.release(number)?;
+    if begun.outcome != ReleaseOutcome::Unfinished {
+        return Err(error(409, format!("release {number} of project {name} has ended")));
+    }
+    let Snapshot { services, missing } = stack.snapshot(begun.restores.and_then(|target| stack.history.get(target)))?;
+    if let Some(transaction) = missing {
+        return Ok((transaction, None));
+    }
+    let unsettled = stack
+        .services
+        .values()
+        .filter(|service| is_changing_tasks(state, service));
+    let ended = Release {
+        outcome: stack.judge(ending),
+        services,
+        unsettled: unsettled.map(|service| service.name.clone()).collect(),
+        ..begun.clone()
+    };
+    let mut history = stack.history.clone();
+    let index = history.releases.partition_point(|release| release.number < number);
+    let repeated = stack.history.releases[..index].last().filter(|before| {
+        before.is_good() && ended.is_good() && ended.restores.is_none() && before.services == ended.services
+    });
+    if repeated.is_some() {
+        history.releases.remove(index);
+    } else {
+        history.releases[index] = ended;
+    }
+    Ok((
+        stack.write_history(history, MAX_RELEASES),
+        Some(repeated.map_or(number, |before| before.number)),
+    ))
+}
+
+fn unused<'a>(state: &'a State, name: &str) -> Vec<&'a String> {
+    let releases = state
+        .services
+        .histories
+        .get(name)
+        .into_iter()
+        .flat_map(|history| &history.releases);
+    let used: BTreeSet<&String> = releases.flat_map(|release| release.services.values()).collect();
+    state
+        .services
+        .released_ids(name)
+        .filter(|id| !used.contains(id))
+        .collect()
+}
+
+/// Whether a stack has specs that none of its releases refers to.
+#[must_use]
+pub fn has_unused(state: &State, name: &str) -> bool {
+    !unused(state, name).is_empty()
+}
+
+/// Deletes some of those, which frees their images and secret data.
+#[must_use]
+pub fn delete_unused(state: &State, name: &str) -> Transaction {
+    let mut writes = TransactionBuilder::default();
+    for id in unused(state, name).into_iter().take(MAX_WRITES) {
+        writes.delete(keys::releases(id));
+    }
+    guard::finish(state, &mut writes)
+}
+
+/// Deletes all releases of a stack.
+#[must_use]
+pub fn delete_all(state: &State, name: &str) -> Transaction {
+    let mut writes = TransactionBuilder::default();
+    if state.services.has_releases(name) {
+        writes.delete_directory(keys::releases(name));
+    }
+    guard::finish(state, &mut writes)
+}
+
+/// Whether old releases must make way. They leave the last quarter of the state's budget to what runs.
+fn is_short_of_space(state: &State) -> bool {
+    let services = &state.services;
+    let mut needed = needed_versions(services);
+    needed.extend(services.secrets.values().map(|secret| secret.version.as_str()));
+    let released = released_versions(services);
+    let data = released
+        .difference(&needed)
+        .filter_map(|version| services.secret_data.get(*version));
+    data.map(|data| data.len()).sum::<usize>() > MAX_RELEASED_DATA_BYTES || budget::is_nearly_full(state)
+}
+
+impl Stack<'_> {
+    fn write_history(&self, mut history: History, count: usize) -> Transaction {
+        history.trim(if is_short_of_space(self.state) { 0 } else { count });
+        guard::finish(
+            self.state,
+            TransactionBuilder::default().set(keys::history(self.name), &history),
+        )
+    }
+
+    fn judge(&self, ending: &Ending) -> ReleaseOutcome {
+        let is_well = |service: &&Service| match ending.versions.get(&service.name) {
+            Some(version) => *version == service.generation,
+            None => ending.is_whole || is_settled(self.state, service) && service.rollback_cause.is_empty(),
+        };
+        if !ending.has_succeeded {
+            ReleaseOutcome::Failed
+        } else if self.services.values().all(is_well) {
+            ReleaseOutcome::Succeeded
+        } else {
+            ReleaseOutcome::Partial
+        }
+    }
+
+    /// A rollback has the one-time jobs of its `target`, although it does not deploy them.
+    fn snapshot(&self, target: Option<&Release>) -> Result<Snapshot, ServiceError> {
+        let (state, mut services) = (self.state, BTreeMap::new());
+        if let Some(target) = target {
+            services.clone_from(&target.services);
+            services.retain(|name, _| {
+                self.released(target, name)
+                    .is_some_and(|kept| runs_once(&kept.deployment))
+            });
+        }
+        let (mut all, mut batch, mut bytes) = (TransactionBuilder::default(), TransactionBuilder::default(), 0);
+        for service in self
+            .services
+            .values()
+            .filter(|service| target.is_none() || !runs_once(&service.current))
+        {
+            let shared = self.history.releases.iter().rfind(|release| {
+                self.released(release, &service.name)
+                    .is_some_and(|kept| self.equals(service, kept))
+            });
+            let id = shared.and_then(|release| release.services.get(&service.name).cloned());
+            let id = id.unwrap_or_else(|| format!("{}/{}-{}", self.name, service.id, service.generation));
+            if !state.services.released.contains_key(&id) {
+                let kept = ReleasedService {
+                    deployment: service.current.clone(),
+                    revision: revision_of(state, service)?.clone(),
+                };
+                all.set(keys::releases(&id), &kept);
+                bytes += to_json(&kept).len();
+                if batch.operations() == 0 || batch.operations() < MAX_WRITES && bytes <= MAX_BATCH_BYTES {
+                    batch.set(keys::releases(&id), &kept);
+                }
+            }
+            services.insert(service.name.clone(), id);
+        }
+        if budget::admit(state, all.build()).is_err() {
+            return Ok(Snapshot {
+                services: BTreeMap::new(),
+                missing: None,
+            });
+        }
+        let missing = (batch.operations() > 0).then(|| guard::finish(state, &mut batch));
+        Ok(Snapshot { services, missing })
+    }
+
+    /// Gives the next of the project's own secrets and configs the release's data again, so that a deploy of the
+    /// release's files changes nothing.
+    fn restore_secret(&self, release: &Release, now: i64) -> Option<Transaction> {
+        let services = &self.state.services;
+        let files = self
+            .services_of(release)
+            .flat_map(|(_, kept)| &kept.revision.spec.files);
+        let mut files =
+            Vec::from_iter(files.filter_map(|file| Some((services.secret_data.get(&file.version)?.index, file))));
+        // After a deploy of only some services, a release may have several versions.
+        files.sort_by_key(|(index, _)| *index);
+        let newest = BTreeMap::from_iter(files.into_iter().map(|(_, file)| (&file.secret, &file.version)));
+        let (old, version) = newest.into_iter().find_map(|(id, version)| {
+            let secret = services.secrets.get(id)?;
+            let is_own = secret
+                .labels
+                .get(COMPOSE_PROJECT_LABEL)
+                .is_some_and(|project| project == self.name);
+            (is_own && secret.version != *version).then_some((secret, version))
+        })?;
+        let secret = Secret {
+            generation: old.generation + 1,
+            version: version.clone(),
+            updated: now.max(old.updated),
+            ..Secret::clone(old)
+        };
+        let mut writes = TransactionBuilder::default();
+        writes
+            .if_exists(keys::secret_data(version))
+            .set(keys::secret(&secret.id), &secret);
+        Some(guard::finish(self.state, &mut writes))
+    }
+}

@@ -1,0 +1,301 @@
+//! Returns a stack to a release. Each service gets an ordinary update, whose images and secret data are given.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::labels::DEPENDS_ON_LABEL;
+use berth_wire::transaction::Transaction;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Stack, has_tasks_of, is_settled, runs_once};
+use crate::model::{Image, State};
+use crate::services::commands::{Deploy, create_service, remove_service, revision_of, update_service};
+use crate::services::parse::{ParsedSpec, mode_name, read};
+use crate::services::writers::written_sources;
+use crate::services::{Release, ReleasedService, Service, ServiceError, TaskState, error, keys};
+
+/// What a client does for a rollback, in the order of the fields. Services have their names in the cluster.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct RollbackPlan {
+    /// What to print.
+    pub warnings: Vec<String>,
+    /// The services to remove that are in the way.
+    pub remove_first: Vec<String>,
+    /// The services to create or update, dependencies first.
+    pub services: Vec<RollbackService>,
+    /// The services to remove that the outgoing tasks may still call.
+    pub remove_last: Vec<String>,
+    /// The ID that each image name had in the release.
+    pub images: BTreeMap<String, String>,
+}
+
+/// A service that a rollback creates or updates.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RollbackService {
+    /// Its name.
+    pub name: String,
+    /// Its present version; `None` if it must be created.
+    pub version: Option<u64>,
+    /// The Compose services that come first, also through others.
+    pub depends_on: BTreeSet<String>,
+}
+
+/// Predicts the host of each slot of a service, or why it gets none.
+type Preview = fn(&State, &str) -> Vec<Result<String, String>>;
+
+/// Plans a rollback, and tries all of its writes on a copy of the state.
+///
+/// # Errors
+/// If the release is unknown, a service cannot return to it, or one of its tasks would get no host.
+pub fn plan_rollback(state: &State, name: &str, number: u64, preview: Preview) -> Result<RollbackPlan, ServiceError> {
+    let stack = Stack::read(state, name);
+    let release = stack.release(number)?;
+    if stack.services_of(release).count() < release.services.len().max(1) {
+        return Err(error(
+            409,
+            format!("the services of release {number} are not recorded: choose another"),
+        ));
+    }
+    let mut plan = RollbackPlan::default();
+    if !release.is_good() {
+        plan.warnings.push(format!(
+            "release {number} did not succeed: the services return to what it left behind"
+        ));
+    }
+    for service in stack.services.values() {
+        stack.plan_removal(release, service, &mut plan);
+    }
+    for (service, kept) in stack.services_of(release) {
+        plan.images
+            .insert(kept.revision.image.name.clone(), kept.revision.image.id.clone());
+        if !runs_once(&kept.deployment) {
+            stack.plan_update(release, service, kept, &mut plan);
+        }
+    }
+    plan.services.sort_by_key(|service| service.depends_on.len());
+    if stack.rehearse(number, &plan, preview).is_err() {
+        // Some of the added services hold a port, a name or capacity. Only those go first.
+        let added = std::mem::take(&mut plan.remove_last);
+        plan.remove_first.extend(added.iter().cloned());
+        stack.rehearse(number, &plan, preview)?;
+        for service in added {
+            plan.remove_first.retain(|other| *other != service);
+            if stack.rehearse(number, &plan, preview).is_ok() {
+                plan.remove_last.push(service);
+            } else {
+                plan.remove_first.push(service);
+            }
+        }
+    }
+    Ok(plan)
+}
+
+/// The images of the planned services that no ready host has reported, by ID.
+#[must_use]
+pub fn unreported_images(state: &State, name: &str, number: u64, plan: &RollbackPlan) -> BTreeMap<String, Image> {
+    let stack = Stack::read(state, name);
+    let kept = plan
+        .services
+        .iter()
+        .filter_map(|service| stack.released(stack.history.get(number)?, &service.name));
+    let ready = || state.hosts.keys().filter(|host| state.is_host_ready(host));
+    kept.flat_map(|kept| kept.revision.all_images())
+        .filter(|(image, _)| !ready().any(|host| state.has_image(host, &image.id)))
+        .map(|(image, _)| (image.id.clone(), image.clone()))
+        .collect()
+}
+
+/// Returns the service whose generation is `version` to a release, or creates it. `new_id` is for what is created.
+///
+/// # Errors
+/// If the service has changed, is a one-time job, would leave its data, or lacks something that it had.
+pub fn restore_service(
+    state: &State,
+    (name, number, service): (&str, u64, &str),
+    version: Option<u64>,
+    new_id: &str,
+    now: i64,
+) -> Result<Transaction, ServiceError> {
+    let stack = Stack::read(state, name);
+    let kept = stack
+        .released(stack.release(number)?, service)
+        .filter(|kept| !runs_once(&kept.deployment));
+    let kept = kept.ok_or_else(|| error(404, format!("release {number} has no service {service} to return to")))?;
+    if let Some(file) = kept.revision.spec.files.iter().find(|file| {
+        !state.services.secrets.contains_key(&file.secret) || !state.services.secret_data.contains_key(&file.version)
+    }) {
+        return Err(error(
+            409,
+            format!("its secret or config at {} has been removed", file.path),
+        ));
+    }
+    let present = stack.services.get(service).copied();
+    // Tasks that differ only by a restart keep running.
+    let mut known = present.into_iter().flat_map(Service::kept_deployments);
+    let known = known.find(|known| has_tasks_of(state, known, &kept.revision));
+    let revision = known
+        .and_then(|known| state.services.revision(&known.revision))
+        .unwrap_or(&kept.revision)
+        .clone();
+    let mut spec = kept.deployment.spec.json();
+    if let Some(Value::Object(template)) = spec.get_mut("TaskTemplate") {
+        template.insert("ForceUpdate".to_owned(), revision.spec.template.force_update.into());
+    }
+    let deploy = Deploy {
+        parsed: ParsedSpec {
+            name: service.to_owned(),
+            image: revision.image.name.clone(),
+            spec: read(spec)?,
+            settings: kept.deployment.settings.clone(),
+            task: revision.spec,
+        },
+        image: Some((revision.image, revision.image_host)),
+        other_images: revision.other_images,
+        mounted_images: revision.mounted_images,
+        revision_id: new_id.to_owned(),
+        now,
+    };
+    match version {
+        Some(version) => update_service(
+            state,
+            present.map_or(service, |present| present.id.as_str()),
+            version,
+            &deploy,
+        ),
+        None => create_service(state, new_id, &deploy),
+    }
+}
+
+impl Stack<'_> {
+    fn written_by(&self, service: &Service) -> BTreeSet<String> {
+        revision_of(self.state, service)
+            .map(|revision| written_sources(&revision.spec))
+            .unwrap_or_default()
+    }
+
+    fn plan_removal(&self, release: &Release, service: &Service, plan: &mut RollbackPlan) {
+        let (name, kept) = (service.name.clone(), self.released(release, &service.name));
+        if runs_once(&service.current) && kept.is_none_or(|kept| runs_once(&kept.deployment)) {
+            if kept.is_none_or(|kept| !self.runs(service, kept)) {
+                self.plan_later_job(service, kept.is_none(), plan);
+            }
+        } else if let Some(ReleasedService { deployment, .. }) = kept {
+            if runs_once(deployment) || mode_name(&deployment.settings) != mode_name(&service.current.settings) {
+                plan.remove_first.push(name);
+            }
+        } else {
+            // A renamed service must not write beside its former self.
+            let written = self.written_by(service);
+            let mut returning = self
+                .services_of(release)
+                .filter(|(name, _)| !self.services.contains_key(*name));
+            if returning.any(|(_, kept)| !written_sources(&kept.revision.spec).is_disjoint(&written)) {
+                plan.remove_first.push(name);
+            } else {
+                plan.remove_last.push(name);
+            }
+        }
+    }
+
+    /// Any update would run a one-time job. So a completed one stays, as the record of what ran last, and a migration
+    /// is not cut off. One that waits or has failed must get no further attempt.
+    fn plan_later_job(&self, job: &Service, is_added: bool, plan: &mut RollbackPlan) {
+        let name = job.name.clone();
+        let is_running = self.state.services.tasks_of(&job.id).any(|one| {
+            one.task.attempts == 0
+                && !one.task.is_retired()
+                && matches!(one.state(), TaskState::Starting | TaskState::Running)
+        });
+        if is_running {
+            plan.warnings.push(format!(
+                "job {name} of another release still runs, and is left to finish"
+            ));
+        } else if is_settled(self.state, job) {
+            plan.warnings.push(format!(
+                "job {name} has run for another release: what it did is not undone"
+            ));
+            plan.remove_last.extend(is_added.then_some(name));
+        } else {
+            plan.warnings.push(format!(
+                "job {name} has not completed, and is removed: what it did is not undone"
+            ));
+            plan.remove_first.push(name);
+        }
+    }
+
+    fn plan_update(&self, release: &Release, name: &str, kept: &ReleasedService, plan: &mut RollbackPlan) {
+        let present = self
+            .services
+            .get(name)
+            .filter(|service| !plan.remove_first.contains(&service.name));
+        if let Some(service) = present {
+            let is_well = is_settled(self.state, service) && service.rollback_cause.is_empty() && !service.is_stopped;
+            if is_well && self.equals(service, kept) {
+                return;
+            }
+            for source in self
+                .written_by(service)
+                .difference(&written_sources(&kept.revision.spec))
+            {
+                plan.warnings.push(format!(
+                    "service {name} no longer writes {source}, whose data stays there"
+                ));
+            }
+        }
+        let (mut depends_on, mut queue) = (BTreeSet::new(), vec![kept]);
+        while let Some(next) = queue.pop() {
+            let entries = next
+                .deployment
+                .spec
+                .labels
+                .get(DEPENDS_ON_LABEL)
+                .into_iter()
+                .flat_map(|label| label.split(','));
+            for (other, _) in entries.filter_map(|entry| entry.split_once(':')) {
+                if depends_on.insert(other.to_owned()) {
+                    queue.extend(self.released(release, &format!("{}_{other}", self.name)));
+                }
+            }
+        }
+        let version = present.map(|service| service.generation);
+        plan.services.push(RollbackService {
+            name: name.to_owned(),
+            version,
+            depends_on,
+        });
+    }
+
+    fn rehearse(&self, number: u64, plan: &RollbackPlan, preview: Preview) -> Result<(), ServiceError> {
+        let mut state = self.state.clone();
+        for service in plan
+            .remove_first
+            .iter()
+            .filter_map(|name| self.services.get(name.as_str()))
+        {
+            state.preview(&remove_service(&state, &service.id, 0)?);
+            for one in self.state.services.tasks_of(&service.id) {
+                state.apply(&keys::task_directory(&one.task.id), None, state.index + 1);
+            }
+        }
+        for RollbackService { name, version, .. } in &plan.services {
+            let refuse = |cause: String| {
+                error(
+                    409,
+                    format!("service {name} cannot return to release {number}: {cause}"),
+                )
+            };
+            let write = restore_service(
+                &state,
+                (self.name, number, name.as_str()),
+                *version,
+                &format!("new-{name}"),
+                0,
+            );
+            state.preview(&write.map_err(|error| refuse(error.message))?);
+            if let Some(problem) = preview(&state, name).into_iter().find_map(Result::err) {
+                return Err(refuse(problem));
+            }
+        }
+        Ok(())
+    }
+}

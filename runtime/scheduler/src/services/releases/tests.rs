@@ -1,0 +1,344 @@
+//! Releases in a store without a scheduler, whose deploys end as each test says.
+
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, DEPENDS_ON_LABEL};
+use berth_wire::transaction::{Transaction, Write};
+use serde_json::json;
+
+use super::*;
+use crate::model::keys::document_key;
+use crate::model::{Changes, budget, to_json};
+use crate::services::commands::tests::deploy_spec;
+use crate::services::commands::{create_service, remove_service, update_service};
+use crate::services::ownership::{Owned, image_owner, released_versions};
+use crate::services::parse::tests::{cluster, put, set, spec_with};
+use crate::services::standby::StandbyImages;
+use crate::services::{ServiceStatus, keys};
+
+struct Shop(State);
+
+impl Shop {
+    /// One good release of `web` for each image.
+    fn with(images: &[&str]) -> Self {
+        let mut shop = Self(cluster());
+        for image in images {
+            shop.up(image, true);
+        }
+        shop
+    }
+
+    fn write(&mut self, transaction: &Transaction) {
+        assert!(transaction.conditions.len() + transaction.writes.len() <= 100 && to_json(transaction).len() < 3 << 19);
+        for write in &transaction.writes {
+            match write {
+                Write::Set(set) => self.0.apply(&set.key, Some(&set.value), self.0.index + 1),
+                Write::Delete(delete) => self.0.apply(&delete.key, None, self.0.index + 1),
+            }
+        }
+    }
+
+    fn record(&mut self, next: impl Fn(&State) -> Result<Step, ServiceError>) -> u64 {
+        loop {
+            let (transaction, number) = next(&self.0).unwrap();
+            self.write(&transaction);
+            let Some(number) = number else { continue };
+            while has_unused(&self.0, "shop") {
+                self.write(&delete_unused(&self.0, "shop"));
+            }
+            return number;
+        }
+    }
+
+    fn begin(&mut self, restores: Option<u64>) -> u64 {
+        let request = Beginning {
+            who: "ann\n\u{1b}".to_owned(),
+            restores,
+        };
+        self.record(|state| begin(state, "shop", &request, 2))
+    }
+
+    fn finish(&mut self, number: u64, has_succeeded: bool) -> u64 {
+        let ending = Ending {
+            has_succeeded,
+            is_whole: true,
+            ..Ending::default()
+        };
+        self.record(|state| finish(state, "shop", number, &ending))
+    }
+
+    /// Deploys a service with further fields, by their dotted paths. The update to an image `bad…` pauses.
+    fn deploy(&mut self, name: &str, image: &str, fields: &Value) {
+        let id = format!("shop_{name}");
+        let needs = if name == "api" {
+            "job:service_started:false"
+        } else if name == "job" {
+            "web:service_started:false"
+        } else {
+            ""
+        };
+        let mut spec = spec_with(
+            "Labels",
+            json!({ COMPOSE_PROJECT_LABEL: "shop", COMPOSE_SERVICE_LABEL: name, DEPENDS_ON_LABEL: needs }),
+        );
+        spec["Name"] = json!(id);
+        for (path, value) in fields.as_object().unwrap() {
+            set(&mut spec, path, value.clone());
+        }
+        let mut deploy = deploy_spec(image, &spec);
+        deploy.revision_id = format!("r{}", self.0.index);
+        let transaction = match self.0.services.find(&id) {
+            Ok(old) => update_service(&self.0, &old.id, old.generation, &deploy),
+            Err(_) => create_service(&self.0, &id, &deploy),
+        };
+        self.write(&transaction.unwrap());
+        self.end_update(&id, image.starts_with("bad"));
+    }
+
+    fn end_update(&mut self, name: &str, has_failed: bool) {
+        let service = self.0.services.find(name).unwrap().clone();
+        let (phase, failure) = if has_failed {
+            (Phase::Paused, "it exited")
+        } else {
+            (Phase::Completed, "")
+        };
+        let status = ServiceStatus {
+            generation: service.generation,
+            phase,
+            failure: failure.to_owned(),
+            ..ServiceStatus::default()
+        };
+        put(&mut self.0, &keys::status(&service.id), &json!(status));
+    }
+
+    fn remove(&mut self, id: &str) {
+        self.write(&remove_service(&self.0, id, 1).unwrap());
+    }
+
+    fn release(&mut self, has_succeeded: bool, work: impl FnOnce(&mut Self)) -> u64 {
+        let number = self.begin(None);
+        work(self);
+        self.finish(number, has_succeeded)
+    }
+
+    fn up(&mut self, image: &str, has_succeeded: bool) -> u64 {
+        self.release(has_succeeded, |shop| shop.deploy("web", image, &json!({})))
+    }
+
+    fn plan(&self, number: u64) -> Result<RollbackPlan, ServiceError> {
+        plan_rollback(&self.0, "shop", number, |_, _| Vec::new())
+    }
+
+    /// Returns the image of `web` afterwards.
+    fn roll_back(&mut self) -> String {
+        let target = self.list().rollback_target.unwrap();
+        let (plan, number) = (self.plan(target).unwrap(), self.begin(Some(target)));
+        for RollbackService { name, version, .. } in plan.services {
+            let id = format!("r{}", self.0.index);
+            self.write(&restore_service(&self.0, ("shop", target, name.as_str()), version, &id, 3).unwrap());
+            self.end_update(&name, false);
+        }
+        self.finish(number, true);
+        let web = self.0.services.find("shop_web").unwrap();
+        self.0
+            .services
+            .revision(&web.current.revision)
+            .unwrap()
+            .image
+            .id
+            .clone()
+    }
+
+    fn list(&self) -> ReleaseList {
+        list(&self.0, "shop")
+    }
+
+    /// The current release has a star.
+    fn rows(&self) -> String {
+        let describe = |row: &ReleaseRow| {
+            format!(
+                "{} {}{}",
+                row.number,
+                row.outcome.as_str(),
+                if row.is_current { "*" } else { "" }
+            )
+        };
+        Vec::from_iter(self.list().releases.iter().map(describe)).join(", ")
+    }
+}
+
+#[test]
+fn failed_deploys_never_push_out_the_way_back() {
+    let mut shop = Shop::with(&["v1"]);
+    for attempt in 2..9 {
+        shop.up(&format!("bad{attempt}"), false);
+    }
+    assert_eq!(shop.rows(), "1 succeeded, 5 failed, 6 failed, 7 failed, 8 failed*");
+    assert_eq!(shop.list().releases[0].who, "ann");
+    shop.up("v2", true);
+    assert_eq!(shop.roll_back(), "v1");
+}
+
+#[test]
+fn each_rollback_goes_further_back() {
+    let mut shop = Shop::with(&["v1", "v2", "v3"]);
+    shop.deploy(
+        "web",
+        "v3",
+        &json!({ "TaskTemplate.ForceUpdate": 1, "Mode.Replicated.Replicas": 4 }),
+    );
+    assert_eq!(shop.roll_back(), "v2", "a restart or scale is no state to undo");
+    shop.up("v4", true);
+    assert_eq!([shop.roll_back(), shop.roll_back()], ["v2", "v1"]);
+    assert_eq!(shop.list().rollback_target, None);
+}
+
+#[test]
+fn an_interrupted_deploy_is_undone_and_an_interrupted_rollback_resumed() {
+    let mut shop = Shop::with(&["v1", "v2"]);
+    shop.begin(None);
+    shop.deploy("web", "v3", &json!({}));
+    assert_eq!(shop.rows(), "1 succeeded, 2 succeeded, 3 unfinished");
+    assert_eq!(shop.plan(3).unwrap_err().status, 409);
+    assert_eq!(shop.roll_back(), "v2");
+    shop.begin(Some(1));
+    assert_eq!(shop.roll_back(), "v1");
+}
+
+#[test]
+fn what_ran_without_a_release_becomes_one() {
+    let mut shop = Shop::with(&[]);
+    shop.deploy("web", "v1", &json!({}));
+    assert_eq!([shop.up("v2", true), shop.up("v2", true)], [2, 2]);
+    shop.deploy("web", "by-hand", &json!({}));
+    assert_eq!((shop.list().changed.len(), shop.list().rollback_target), (1, Some(2)));
+    shop.up("v3", true);
+    assert_eq!(shop.rows(), "1 found, 2 succeeded, 3 found, 4 succeeded*");
+    assert_eq!(shop.roll_back(), "by-hand");
+}
+
+#[test]
+fn a_deploy_does_not_vouch_for_the_changes_of_another() {
+    for (is_whole, verified) in [(false, "shop_api"), (true, "shop_web")] {
+        let mut shop = Shop::with(&["v1"]);
+        let number = shop.begin(None);
+        shop.deploy("api", "v1", &json!({}));
+        shop.up("bad", false);
+        let ending = Ending {
+            has_succeeded: true,
+            is_whole,
+            versions: [(verified.to_owned(), 1)].into(),
+        };
+        shop.record(|state| finish(state, "shop", number, &ending));
+        assert_eq!(shop.rows(), "1 succeeded, 2 partial, 3 failed*");
+        assert_eq!(shop.list().rollback_target, Some(1));
+    }
+}
+
+#[test]
+fn a_failed_update_is_rejected_but_a_failed_restart_is_not() {
+    let mut shop = Shop::with(&["v1"]);
+    shop.deploy("web", "v1", &json!({ "TaskTemplate.ForceUpdate": 1 }));
+    shop.end_update("shop_web", true);
+    assert!(shop.list().rejected.is_empty());
+    shop.up("bad", false);
+    assert!(shop.list().rejected.contains("shop_web"));
+    shop.deploy("web", "bad", &json!({ "Mode.Replicated.Replicas": 0 }));
+    shop.end_update("shop_web", false);
+    assert!(shop.list().rejected.contains("shop_web"));
+    shop.roll_back();
+    assert!(shop.list().rejected.is_empty());
+}
+
+#[test]
+fn a_plan_orders_services_and_leaves_out_one_time_jobs() {
+    let (job, plain) = (json!({ "Mode.ReplicatedJob": {} }), json!({}));
+    let port = json!({ "EndpointSpec.Ports": [{ "TargetPort": 80, "PublishedPort": 80 }] });
+    let mut shop = Shop::with(&[]);
+    for image in ["v1", "v2"] {
+        shop.release(true, |shop| {
+            for (name, fields) in [("web", &port), ("job", &job), ("api", &plain)] {
+                shop.deploy(name, image, fields);
+            }
+        });
+    }
+    shop.release(false, |shop| {
+        shop.remove("shop_web");
+        shop.deploy("front", "v3", &port);
+        shop.deploy("cache", "v3", &plain);
+        shop.deploy("seed", "bad", &job);
+    });
+    let plan = shop.plan(1).unwrap();
+    assert_eq!(plan.remove_first, ["shop_seed", "shop_front"]);
+    let services = Vec::from_iter(plan.services.iter().map(|one| (one.name.as_str(), one.version)));
+    assert_eq!(services, [("shop_web", None), ("shop_api", Some(2))]);
+    assert_eq!(plan.remove_last, ["shop_cache"]);
+    assert!(restore_service(&shop.0, ("shop", 1, "shop_job"), Some(2), "r", 1).is_err());
+    assert!(unreported_images(&shop.0, "shop", 1, &plan).contains_key("v1"));
+    let unplaced = plan_rollback(&shop.0, "shop", 1, |_, _| vec![Err("no host".to_owned())]);
+    assert!(unplaced.unwrap_err().message.ends_with("no host"));
+}
+
+#[test]
+fn images_stay_on_two_hosts_until_their_release_is_dropped() {
+    let mut shop = Shop::with(&["v1", "v2", "v3", "v4", "v5", "v6"]);
+    let owned = |state: &State| {
+        ["v1", "v2"].map(|id| {
+            assert_eq!(image_owner(state, id), Owned::on_host(state, "id-a").owner(id));
+            image_owner(state, id).is_some()
+        })
+    };
+    assert_eq!(owned(&shop.0), [false, true]);
+    let (key, mut standby) = (document_key("status", "id-a"), StandbyImages::default());
+    put(&mut shop.0, &key, &json!({ "inventory": { "images": {} } }));
+    let before = shop.0.clone();
+    put(
+        &mut shop.0,
+        &key,
+        &json!({ "inventory": { "images": { "v1": [], "v2": [] } } }),
+    );
+    standby.update(Changes::between(&before, &shop.0), "id-b");
+    assert!(standby.missing().map(|image| image.id.as_str()).eq(["v2"]));
+    shop.remove("shop_web");
+    assert_eq!(
+        (owned(&shop.0), shop.0.services.has_releases("shop")),
+        ([false; 2], false)
+    );
+}
+
+#[test]
+fn a_removed_secret_leaves_its_releases() {
+    let mut shop = Shop::with(&[]);
+    put(&mut shop.0, &keys::secret_data("key-1"), &json!("sealed"));
+    let secret = json!({ "TaskTemplate.ContainerSpec.Secrets": [{ "SecretName": "key", "File": { "Name": "key" } }] });
+    shop.release(true, |shop| shop.deploy("web", "v1", &secret));
+    shop.up("v2", true);
+    assert!(shop.plan(1).is_ok() && released_versions(&shop.0.services).contains("key-1"));
+    shop.0.apply(&keys::secret("id-key"), None, shop.0.index + 1);
+    assert!(released_versions(&shop.0.services).is_empty());
+    assert!(
+        shop.plan(1)
+            .unwrap_err()
+            .message
+            .ends_with("/run/secrets/key has been removed")
+    );
+}
+
+#[test]
+fn large_stacks_share_specs_and_yield_to_the_budget() {
+    let mut shop = Shop::with(&[]);
+    let large = json!({ "TaskTemplate.ContainerSpec.Env": [format!("A={}", "a".repeat(14_000))] });
+    shop.release(true, |shop| {
+        (0..60).for_each(|number| shop.deploy(&format!("s{number}"), "v1", &large))
+    });
+    for image in ["v2", "v3", "v4"] {
+        shop.up(image, true);
+    }
+    assert_eq!(shop.0.services.released.len(), 63);
+    let mut host = json!(shop.0.hosts["id-a"]);
+    host["facts"][budget::MEMORY_BUDGET_ATTRIBUTE] = json!((budget::used_bytes(&shop.0) * 5).to_string());
+    put(&mut shop.0, &document_key("hosts", "id-a"), &host);
+    shop.up("v5", true);
+    assert_eq!(shop.rows(), "4 succeeded, 5 succeeded*");
+    let before = budget::used_bytes(&shop.0);
+    shop.write(&delete_all(&shop.0, "shop"));
+    assert!(before - budget::used_bytes(&shop.0) > 60 * 14_000);
+}

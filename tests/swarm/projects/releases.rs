@@ -1,0 +1,130 @@
+//! A stack's releases: failed deploys, rollbacks, and the commands that follow them.
+
+use serde_json::Value;
+
+use super::*;
+use crate::services::updates::assert_no_lost_request;
+
+const SITE: &str = r#"
+name: blog
+secrets:
+  token: {file: ./token}
+services:
+  migrate: {build: ./web, command: grep -v unmigrated /www/index.html}
+  report:
+    image: blog-web
+    command: "true"
+    deploy: {mode: replicated-job, labels: {berth.cron: "0 0 29 2 *"}}
+  web:
+    build: ./web
+    command: [sh, -c, "grep -v crash /www/index.html && exec httpd -f -h /www"]
+    healthcheck: {test: "wget -qO- http://127.0.0.1/", interval: 500ms, retries: 100}
+    stop_signal: SIGKILL
+    ports: ["8080:80"]
+    secrets: [token]
+    depends_on:
+      migrate: {condition: service_completed_successfully}
+    deploy: {update_config: {monitor: 200ms, order: start-first}}
+"#;
+
+/// Continues [`SITE`].
+const EXTRA: &str = "  extra: {image: app, deploy: {replicas: 0}}\n";
+
+fn write_version(site: &Project, version: &str) {
+    site.write("web/index.html", version);
+    site.write("token", version);
+}
+
+#[track_caller]
+fn assert_runs(cluster: &Fixture, version: &str) {
+    let web = cluster.expect_running("blog_web", 1).remove(0);
+    assert_eq!(
+        [web.read("/www/index.html"), web.read("/run/secrets/token")],
+        [version; 2]
+    );
+}
+
+fn releases(site: &Project) -> Vec<Value> {
+    serde_json::from_str(site.compose("releases -o json").ok()).unwrap()
+}
+
+#[test]
+fn a_stack_returns_to_its_earlier_releases() {
+    let cluster = Fixture::start_berth();
+    let site = Project::new(cluster.hosts(), "site", &format!("{SITE}{EXTRA}"));
+    site.write("web/Dockerfile", "FROM app\nCOPY index.html /www/");
+    write_version(&site, "one");
+    assert_up(&site, 0, &["release 1\n"]);
+    assert_up(&site, 0, &["release 1\n"]);
+    site.compose("rollback").assert_fails("no earlier release");
+    site.write("compose.yaml", &format!("{SITE}{}", EXTRA.replace("extra", "added")));
+    write_version(&site, "two");
+    assert_prints(&site.compose("up -d --remove-orphans"), 0, &["release 2\n"]);
+
+    reject_two_releases(&cluster, &site);
+    roll_back_twice(&cluster, &site);
+
+    site.write("compose.yaml", &format!("{SITE}{EXTRA}"));
+    site.compose("restart migrate").assert_fails("rolled back");
+    write_version(&site, "one");
+    let again = assert_up(
+        &site,
+        0,
+        &["Service blog_web Unchanged", "Service blog_report Unchanged"],
+    );
+    assert!(!again.stderr.contains("Building"), "{again:?}");
+    site.compose("down --rmi local").ok();
+    assert_eq!(cluster.get("/berth/releases/blog").json()["releases"], json!([]));
+    assert_nothing_is_deployed(&cluster);
+}
+
+fn reject_two_releases(cluster: &Fixture, site: &Project) {
+    write_version(site, "unmigrated");
+    let advice = "cluster.sock compose -f compose.yaml -p blog rollback 2\n";
+    assert_prints(
+        &site.compose("-f compose.yaml up -d"),
+        1,
+        &["release 3 has failed", advice],
+    );
+    site.compose("restart web").ok();
+    assert_runs(cluster, "two");
+    assert_prints(&site.compose("run --rm -T web true"), 0, &["the dependencies stay"]);
+
+    write_version(site, "crash");
+    assert_up(site, 1, &["release 4 has failed", "rollback 2\n"]);
+    for command in ["restart", "scale web=2"] {
+        site.compose(command).assert_fails("would roll out its failed update");
+    }
+}
+
+fn roll_back_twice(cluster: &Fixture, site: &Project) {
+    let migration = cluster.inspect("blog_migrate")["Version"].clone();
+    site.write("compose.yaml", &format!("{SITE}  broken: ["));
+    assert_prints(&site.compose("rollback"), 0, &["release 5 (rollback to 2)"]);
+    assert_runs(cluster, "two");
+    for index in 0..3 {
+        cluster.docker_on(index, "image prune -af").ok();
+    }
+    cluster.expect_page(8080, "two");
+    assert_no_lost_request(cluster, &["one", "two"], || {
+        assert_prints(
+            &site.compose("-f missing.yaml -p blog rollback"),
+            0,
+            &["release 6 (rollback to 1)"],
+        );
+    });
+    assert_runs(cluster, "one");
+    assert_eq!(cluster.inspect("blog_migrate")["Version"], migration);
+    let statuses = ["extra", "added"].map(|name| cluster.get(&format!("/services/blog_{name}")).status);
+    assert_eq!(statuses, [200, 404]);
+    let outcomes = Value::from_iter(releases(site).iter().map(|row| row["outcome"].clone()));
+    assert_eq!(
+        outcomes,
+        json!(["succeeded", "failed", "failed", "succeeded", "succeeded"])
+    );
+    assert_prints(
+        &site.compose("releases"),
+        0,
+        &["@", "succeeded (current)", "rollback to 1"],
+    );
+}
