@@ -22,6 +22,7 @@ mod etcdctl_more;
 mod hosts;
 mod kubeadm;
 mod kubernetes;
+mod laptop;
 mod libkv;
 mod members;
 mod migration;

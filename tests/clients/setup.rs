@@ -3,7 +3,7 @@
 use berth_harness::is_full_run;
 
 use crate::{
-    debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, projects, python, rust_crate, services,
+    debian13, docker_py, etcdctl3, kubernetes, laptop, libkv, migration, node, projects, python, rust_crate, services,
 };
 
 #[test]
@@ -12,6 +12,7 @@ fn clients_are_installed() {
         debian13::DockerClients::debian13().docker,
         docker_py::install_latest_docker_py(),
         etcdctl3::etcdctl_3_5_path(),
+        laptop::install_images(),
         libkv::build_libkv_tests(),
         migration::etcd_3_5_dir(),
         node::install_node_etcd(),

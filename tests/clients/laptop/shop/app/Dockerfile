@@ -1,0 +1,4 @@
+FROM tools
+COPY . /www
+STOPSIGNAL SIGKILL
+CMD ["httpd", "-f", "-h", "/www"]
