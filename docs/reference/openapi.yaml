@@ -430,6 +430,68 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/paths:
+    post:
+      operationId: probePaths
+      tags: [engine]
+      x-role: admin
+      summary: Describe what this host has at the sources of bind mounts
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: '#/components/schemas/PathQueries'}}}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/PathStates'}}}}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/surveys:
+    post:
+      operationId: surveyHosts
+      tags: [engine]
+      x-role: admin
+      summary: Describe what each host has at these paths, and which constraints exclude it
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                paths: {$ref: '#/components/schemas/PathQueries'}
+                constraints: {type: array, items: {type: string}}
+      responses:
+        '200':
+          description: A host that is down or too old has no paths.
+          content:
+            application/json:
+              schema:
+                type: array
+                items:
+                  type: object
+                  required: [id, name, former_ids, is_available, unmet, paths]
+                  properties:
+                    id: {type: string}
+                    name: {type: string}
+                    former_ids: {type: array, items: {type: string}}
+                    is_available: {type: boolean}
+                    unmet: {type: array, items: {type: string}}
+                    paths: {$ref: '#/components/schemas/PathStates'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/binds/{name}:
+    post:
+      operationId: storeBinds
+      tags: [engine]
+      x-role: admin
+      summary: Replace the record of a Compose project's binds, or delete it with an empty one
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: '#/components/schemas/BindRecord'}}}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {type: object}}}}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/plans:
     post:
       operationId: planDeploy
@@ -1365,6 +1427,39 @@ components:
               depends_on: {type: array, items: {type: string}}
         remove_last: {type: array, items: {type: string}}
         images: {type: object, additionalProperties: {type: string}, description: IDs by name.}
+    PathQueries:
+      type: object
+      description: By absolute path. One with an identity gets a digest, unless it has that identity.
+      additionalProperties: {type: [string, 'null']}
+    PathStates:
+      type: object
+      description: By path. Those that take more than 10 s to read are omitted.
+      additionalProperties:
+        type: object
+        required: [kind, identity, digest, is_remote, resembles_data]
+        properties:
+          kind: {type: string, enum: [missing, empty-directory, directory, empty-file, file, special]}
+          identity: {type: string, description: Equal only for the same file on the same machine.}
+          digest: {type: string}
+          is_remote: {type: boolean, description: On a network file system.}
+          resembles_data: {type: boolean, description: A binary or private file.}
+    BindRecord:
+      type: object
+      properties:
+        copies_binds: {type: boolean}
+        binds:
+          type: array
+          items:
+            type: object
+            properties:
+              service: {type: string}
+              target: {type: string}
+              name: {type: string, description: 'The source relative to the project, or empty.'}
+              directory: {type: string}
+              source: {type: string, description: 'The host path, or the ID of the copy.'}
+              usage: {type: string, enum: [written, read, copied]}
+              hosts: {type: object, additionalProperties: {type: string}, description: Names by ID.}
+              began_empty: {type: boolean}
     Stacks:
       type: object
       required: [host_id, former_host_ids, is_cluster_socket, has_network, unsupported, services]
@@ -1373,6 +1468,9 @@ components:
         former_host_ids: {type: array, items: {type: string}}
         is_cluster_socket: {type: boolean}
         has_network: {type: boolean}
+        binds:
+          description: Only for one stack, and without quorum=true.
+          oneOf: [{$ref: '#/components/schemas/BindRecord'}, {type: 'null'}]
         unsupported: {type: string, description: 'Why the cluster cannot run stacks, or empty.'}
         services: {type: array, items: {$ref: '#/components/schemas/Service'}}
     Service:

@@ -56,6 +56,7 @@ mod logs;
 mod metrics;
 mod networks;
 mod params;
+mod paths;
 mod people;
 mod progress;
 mod prune;
@@ -187,6 +188,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["version"]) => system::version(&api),
         ("GET", ["metrics"]) => metrics::metrics(&api).await,
         ("GET", ["berth", "crashed"]) => metrics::crashed_containers(&api).await,
+        ("POST", ["berth", "paths"]) => paths::probe(request).await,
         ("GET", ["system", "df"]) => disk::usage(&api).await,
         ("POST", ["build"]) => build::build(&api, &params, request).await,
         ("POST", ["build", "prune"]) => prune::prune_build_cache(&api, &params).await,

@@ -16,6 +16,7 @@ mod erase;
 mod error;
 mod extraction;
 mod gzip;
+mod host_paths;
 mod id_map;
 mod implicit_dirs;
 mod incoming;
@@ -46,6 +47,7 @@ pub use dockerfile::{Dockerfile, DockerfileError, HereDocument, Instruction, Key
 pub use erase::erase;
 pub use error::{ArchiveError, ImageError, ImageErrorKind};
 pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};
+pub use host_paths::{path_digest, path_state};
 pub use id_map::IdMapping;
 pub use incoming::{IncomingImage, IncomingLayer};
 pub use outgoing::{OutgoingImage, OutgoingLayer};

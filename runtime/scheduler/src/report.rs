@@ -9,6 +9,7 @@ pub mod metrics;
 mod rebalance;
 mod slots;
 pub mod stacks;
+pub mod survey;
 
 pub use containers::{explain_placement, explain_placements, explain_rejection};
 pub use deploy::{plan_deploy, without_services};

@@ -9,6 +9,7 @@
 //! A task is placed once and started once. It is replaced, never moved, and restarted only without quorum.
 
 pub mod agent;
+pub mod binds;
 pub mod commands;
 mod concerns;
 pub mod constraints;

@@ -164,6 +164,10 @@ def check_services_and_volumes():
     assert send("engine", "post", "/services/create", SERVICE)[0] == 201
     [service] = call("listServices", until=lambda rows: rows and rows[0]["state"] == "running")
     call("listStacks", quorum="true")
+    call("probePaths", {"/etc/passwd": ""}, until=lambda paths: paths["/etc/passwd"]["digest"])
+    survey = {"paths": {"/etc": None}, "constraints": ["node.hostname==none", "constraint:node==none"]}
+    call("surveyHosts", survey, until=lambda hosts: all(host["paths"] and len(host["unmet"]) == 2 for host in hosts))
+    call("storeBinds", {"binds": [{"service": "db", "source": "/srv/data", "usage": "written"}]}, name="shop")
     call("getStack", name="shop", until=lambda stack: stack["services"])
     host = service["tasks"][-1]["host"]
     call("getDrain", host=host, leftovers="true")

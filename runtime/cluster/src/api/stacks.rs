@@ -7,6 +7,7 @@ use axum::extract::{Path, Query};
 use axum::routing::get;
 use berth_scheduler::Feature;
 use berth_scheduler::report::stacks;
+use berth_scheduler::services::binds::current_record;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -63,6 +64,7 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
         "is_cluster_socket": query.is_cluster_socket.0,
         "has_network": view.network.active_range().is_some(),
         "unsupported": unsupported.map(|error| error.message).unwrap_or_default(),
+        "binds": stack.filter(|_| !query.quorum.0).map(|name| current_record(&view, name)),
         "services": stacks::summaries(&view, stack),
     }))
 }

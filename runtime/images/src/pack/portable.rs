@@ -21,10 +21,10 @@ use crate::archive::{MAX_PATH_BYTES, WHITEOUT_PREFIX};
 pub const COPY_SUBPATH: &str = "content";
 
 /// Each deploy reads all content, and each edit sends all of it to the hosts. A larger tree is refused.
-const MAX_COPY_BYTES: u64 = 256 << 20;
+pub(crate) const MAX_COPY_BYTES: u64 = 256 << 20;
 
 /// Keeps a listing below 50 MB of memory. A tree with more entries is refused.
-const MAX_COPY_ENTRIES: usize = 100_000;
+pub(crate) const MAX_COPY_ENTRIES: usize = 100_000;
 
 /// Linux's limit for the links in one path. A mount point behind more is not created.
 const MAX_LINKS: usize = 40;

@@ -197,7 +197,7 @@ pub fn roll_back_service(
 /// If there is no such service.
 pub fn remove_service(state: &State, id: &str, now: i64) -> Result<Transaction, ServiceError> {
     let service = next_generation(live_service(state, id)?, Change::Remove, now);
-    let mut writes = TransactionBuilder::default();
+    let mut writes = super::binds::before_removal(state, &service);
     writes.set(keys::service(id), &service);
     if let Some(stack) = service
         .compose_project()

@@ -11,6 +11,7 @@
 //! | `tasks/ID/task` | a task's slot, host and desired state | the scheduler |
 //! | `tasks/ID/report` | its observed state | its host, which also deletes the task |
 //! | `tasks/ID/order` | the target of a `rebalance` move | the host that received the request |
+//! | `binds/PROJECT` | hosts and paths of a Compose project's binds | the host that received the request |
 //! | `secrets/ID` | a secret or config, without data | the host that received the request |
 //! | `secret-data/VERSION` | encrypted data; immutable | the host that received the request |
 //!
@@ -31,6 +32,12 @@ pub fn guard() -> String {
 #[must_use]
 pub fn service(id: &str) -> String {
     document_key("services", id)
+}
+
+/// The key of the record of a Compose project's binds.
+#[must_use]
+pub fn binds(project: &str) -> String {
+    document_key("binds", project)
 }
 
 /// The key of a revision.

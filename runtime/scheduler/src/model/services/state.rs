@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use berth_wire::binds::BindRecord;
 use imbl::OrdMap;
 
 use super::documents::{Desired, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport, TaskState};
@@ -35,6 +36,8 @@ pub struct ServiceState {
     pub histories: OrdMap<String, Stored<History>>,
     /// Their services, by IDs that begin with `STACK/`.
     pub released: OrdMap<String, Stored<ReleasedService>>,
+    /// The stored records of binds, by Compose project.
+    pub binds: OrdMap<String, Stored<BindRecord>>,
     /// Only [`State::apply`] keeps it current.
     pub(crate) index: ServiceIndex,
 }
@@ -122,6 +125,7 @@ impl ServiceState {
                 self.tasks.remove(&id);
                 self.reports.remove(&id);
             }
+            ("binds", "") => insert_or_remove(&mut self.binds, id, parse_document(value, index)),
             ("secrets", "") => insert_or_remove(&mut self.secrets, id, parse_document(value, index)),
             ("secret-data", "") => insert_or_remove(&mut self.secret_data, id, parse_document(value, index)),
             ("service-releases", "history") => insert_or_remove(&mut self.histories, id, parse_document(value, index)),

@@ -58,13 +58,20 @@ impl Options {
         })
     }
 
+    /// The host path and target of each of the `Binds`, and whether it is read-only.
+    pub(crate) fn binds(&self) -> impl Iterator<Item = (&str, &str, bool)> {
+        self.0.get("Binds").into_iter().flat_map(texts).map(|bind| {
+            let mut parts = bind.split(':');
+            let [source, target, flags] = [(); 3].map(|()| parts.next().unwrap_or_default());
+            (source, target, flags.split(',').any(|flag| flag == "ro"))
+        })
+    }
+
     /// The host paths of the `Binds` that are not read-only.
     pub(crate) fn writable_binds(&self) -> impl Iterator<Item = &str> {
-        self.0.get("Binds").into_iter().flat_map(texts).filter_map(|bind| {
-            let mut parts = bind.split(':');
-            let (source, flags) = (parts.next()?, parts.nth(1).unwrap_or_default());
-            flags.split(',').all(|flag| flag != "ro").then_some(source)
-        })
+        self.binds()
+            .filter(|(.., is_read_only)| !is_read_only)
+            .map(|(source, ..)| source)
     }
 
     pub(crate) fn has_host_users(&self) -> bool {

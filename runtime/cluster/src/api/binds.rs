@@ -1,0 +1,61 @@
+//! The routes with which `berth compose` asks all hosts for the sources of binds, and stores what it has decided.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::Path;
+use axum::routing::post;
+use berth_scheduler::report::survey::surveyed_host;
+use berth_scheduler::services::binds::store_record;
+use berth_wire::binds::{BindRecord, SurveyRequest};
+use http::Method;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::{ApiResult, InCluster, json_response, parse};
+use crate::cluster::Cluster;
+
+/// Longer than an engine takes to read the paths. A host that has not responded by then is listed without them.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(12);
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/berth/surveys", post(survey))
+        .route("/berth/binds/{name}", post(remember))
+}
+
+async fn survey(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let request: SurveyRequest = parse(&body)?;
+    let (view, paths) = (joined.store.services_view().await?, Arc::new(json!(request.paths)));
+    let mut calls = JoinSet::new();
+    for host in view.hosts.values() {
+        let mut host = surveyed_host(&view, host, &request.constraints);
+        let is_up = host.id == joined.identity.id || view.is_host_ready(&host.id);
+        let (engines, paths) = (Arc::clone(&joined.engines), Arc::clone(&paths));
+        calls.spawn(async move {
+            if is_up {
+                let response = engines
+                    .send(&host.id, (Method::POST, "/berth/paths"), &paths, SURVEY_TIMEOUT)
+                    .await;
+                host.is_available &= response.is_ok();
+                let response = response.ok().filter(|response| response.status.is_success());
+                host.paths = response.and_then(|response| response.json().ok()).unwrap_or_default();
+            }
+            host
+        });
+    }
+    let mut hosts = calls.join_all().await;
+    hosts.sort_by(|one, other| one.name.cmp(&other.name));
+    json_response(&hosts)
+}
+
+async fn remember(InCluster(joined): InCluster, Path(name): Path<String>, body: Bytes) -> ApiResult {
+    let record: BindRecord = parse(&body)?;
+    joined
+        .store
+        .commit_guarded(&|state| store_record(state, &name, &record))
+        .await?;
+    json_response(&json!({}))
+}

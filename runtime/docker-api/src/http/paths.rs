@@ -1,0 +1,49 @@
+//! Reports what this host has at the sources of bind mounts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use axum::body::Body;
+use berth_engine::{path_digest, path_state};
+use berth_wire::binds::{PathQueries, PathStates};
+use http::{Request, StatusCode};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::body::read_json;
+use super::{ApiResult, json};
+
+/// A file system may hang. After this time, the response omits the paths that have not been read.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bounds the threads that such a file system can hold. Further requests wait.
+const MAX_PROBES: usize = 8;
+
+static PROBES: Semaphore = Semaphore::const_new(MAX_PROBES);
+
+pub(super) async fn probe(request: Request<Body>) -> ApiResult {
+    let queries: PathQueries = read_json(request).await?;
+    let mut states = PathStates::new();
+    let collect = async {
+        let (permit, (sender, mut results)) = (PROBES.acquire().await, mpsc::channel(1));
+        // Unlike a blocking task, a thread that hangs does not delay the daemon's exit.
+        std::thread::spawn(move || {
+            for (path, identity) in queries.into_iter().filter(|(path, _)| path.starts_with('/')) {
+                let mut state = path_state(Path::new(&path));
+                if identity.is_some_and(|identity| identity != state.identity) {
+                    state.digest = path_digest(Path::new(&path));
+                }
+                if sender.blocking_send((path, state)).is_err() {
+                    break;
+                }
+            }
+            drop(permit);
+        });
+        while let Some((path, state)) = results.recv().await {
+            states.insert(path, state);
+        }
+    };
+    if timeout(PROBE_TIMEOUT, collect).await.is_err() {
+        tracing::warn!("reading the sources of bind mounts timed out");
+    }
+    json(StatusCode::OK, &states)
+}

@@ -1,0 +1,338 @@
+//! The record of a Compose project's binds. While a service exists, its spec and tasks override what is stored, so no
+//! rollback or manual update can make the record false. Its removal stores what they showed last.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use berth_wire::binds::{BindRecord, BindUse, RecordedBind};
+use berth_wire::cluster::HostDocument;
+use berth_wire::host_paths::holds_files;
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
+use berth_wire::transaction::Transaction;
+
+use super::constraints::meets_constraints;
+use super::parse::Options;
+use super::writers::is_data_path;
+use super::{Deployment, Service, ServiceError, error, keys};
+use crate::model::{State, TransactionBuilder, budget, to_json};
+
+/// Records outlive their projects. Beyond this number, a new one replaces one without data, or is refused.
+const MAX_RECORDS: usize = 1_000;
+/// Enough for about a thousand binds. A larger record is refused.
+const MAX_RECORD_BYTES: usize = 256 << 10;
+/// A longer project name is refused, since it is part of a key.
+const MAX_NAME_BYTES: usize = 255;
+const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
+
+fn label<'a>(deployment: &'a Deployment, name: &str) -> &'a str {
+    deployment.spec.labels.get(name).map_or("", String::as_str)
+}
+
+fn services_of<'a>(state: &'a State, project: &'a str) -> impl Iterator<Item = &'a Service> {
+    let services = state.services.live().map(|service| &*service.value);
+    services.filter(move |service| {
+        label(&service.current, COMPOSE_PROJECT_LABEL) == project
+            && service.name == format!("{project}_{}", label(&service.current, COMPOSE_SERVICE_LABEL))
+    })
+}
+
+/// What is known of a project's binds, also if a version without records has deployed it.
+#[must_use]
+pub fn current_record(state: &State, project: &str) -> BindRecord {
+    let stored = state.services.binds.get(project);
+    let mut record = stored.map(|stored| (*stored.value).clone()).unwrap_or_default();
+    for service in services_of(state, project) {
+        for mut bind in binds_of(&service.current) {
+            bind.hosts = hosts_of(state, service);
+            // Only the record still has the name of a removed host.
+            for (id, name) in bind.hosts.iter_mut().filter(|(id, _)| !state.hosts.contains_key(*id)) {
+                if let Some(recorded) = record.binds.iter().find_map(|known| known.hosts.get(id)) {
+                    name.clone_from(recorded);
+                }
+            }
+            record.observe(bind);
+        }
+    }
+    record
+}
+
+/// The host paths and copies that a spec mounts.
+fn binds_of(deployment: &Deployment) -> Vec<RecordedBind> {
+    let container = &deployment.spec.task_template.container_spec;
+    let options = Options::parse(container).unwrap_or_default();
+    let mounts = container.mounts.iter().filter_map(|mount| {
+        let options = mount.driver_options();
+        let is_bound = options
+            .get("o")
+            .is_some_and(|all| all.split(',').any(|flag| matches!(flag, "bind" | "rbind")));
+        let source = if is_bound {
+            options.get("device")?
+        } else {
+            &mount.source
+        };
+        let is_listed = mount.is_image() || source.starts_with('/');
+        is_listed.then_some((source.as_str(), mount.target.as_str(), mount.read_only))
+    });
+    let first_file = label(deployment, CONFIG_FILES_LABEL)
+        .split(',')
+        .next()
+        .unwrap_or_default();
+    let directory = Path::new(first_file)
+        .parent()
+        .and_then(Path::to_str)
+        .unwrap_or_default();
+    let all = mounts.chain(options.binds()).filter(|(source, ..)| holds_files(source));
+    let binds = all.map(|(source, target, is_read_only)| RecordedBind {
+        service: label(deployment, COMPOSE_SERVICE_LABEL).to_owned(),
+        target: target.to_owned(),
+        directory: directory.to_owned(),
+        source: source.to_owned(),
+        usage: match (source.starts_with('/'), !is_read_only && is_data_path(source)) {
+            (false, _) => BindUse::Copied,
+            (true, true) => BindUse::Written,
+            (true, false) => BindUse::Read,
+        },
+        ..RecordedBind::default()
+    });
+    binds.collect()
+}
+
+/// The host that a service is tied to, or those of its tasks, or the only one that it can have.
+fn hosts_of(state: &State, service: &Service) -> BTreeMap<String, String> {
+    let constraints = service.current.settings.constraints.iter();
+    let tied = constraints
+        .filter(|one| one.key == "node.id" && !one.is_negated)
+        .map(|one| one.value.as_str());
+    let tasks = state
+        .services
+        .tasks_of(&service.id)
+        .filter(|one| !one.task.is_retired());
+    let placed = tasks
+        .map(|one| one.task.value.data_host())
+        .filter(|host| !host.is_empty());
+    let mut ids = Vec::from_iter(tied);
+    if ids.is_empty() {
+        ids.extend(placed);
+    }
+    // While a task waits, its host may be gone, and another one may have taken the name or label.
+    if ids.is_empty()
+        && !state
+            .services
+            .binds
+            .contains_key(label(&service.current, COMPOSE_PROJECT_LABEL))
+    {
+        ids.extend(
+            state
+                .hosts
+                .keys()
+                .map(String::as_str)
+                .filter(|id| meets_constraints(state, service, id)),
+        );
+        ids.truncate(usize::from(ids.len() == 1));
+    }
+    let name = |id: &str| {
+        find_host(state, id)
+            .map_or(state.host_name(id), |host| host.name.as_str())
+            .to_owned()
+    };
+    ids.into_iter().map(|id| (id.to_owned(), name(id))).collect()
+}
+
+fn find_host<'a>(state: &'a State, id: &str) -> Option<&'a HostDocument> {
+    state
+        .hosts
+        .get(id)
+        .map(|host| &**host)
+        .or_else(|| state.successor_of(id))
+}
+
+/// Replaces a project's record, or deletes it if the new one is empty.
+///
+/// # Errors
+/// If the name is invalid, or a limit is reached.
+pub fn store_record(state: &State, project: &str, record: &BindRecord) -> Result<Transaction, ServiceError> {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if !(1..=MAX_NAME_BYTES).contains(&project.len()) || !project.bytes().all(is_valid) {
+        return Err(error(400, format!("invalid project name {project:?}")));
+    }
+    if to_json(record).len() > MAX_RECORD_BYTES {
+        let limit = MAX_RECORD_BYTES >> 10;
+        return Err(error(
+            400,
+            format!("project {project}: the record of its binds exceeds {limit} KiB"),
+        ));
+    }
+    let (records, key, mut writes) = (
+        &state.services.binds,
+        keys::binds(project),
+        TransactionBuilder::default(),
+    );
+    writes.replace(key.clone(), records.get(project), Some(record));
+    if *record == BindRecord::default() {
+        // After the write above, this also succeeds if there was no record.
+        return Ok(writes.delete(key).build());
+    }
+    if !records.contains_key(project) && records.len() >= MAX_RECORDS {
+        let has_data = |record: &BindRecord| record.binds.iter().any(|bind| bind.usage == BindUse::Written);
+        let spare = records
+            .iter()
+            .filter(|(name, old)| !has_data(old) && services_of(state, name).next().is_none());
+        let Some((name, old)) = spare.min_by_key(|(_, old)| old.index) else {
+            let oldest = records
+                .iter()
+                .min_by_key(|(_, old)| old.index)
+                .map_or("", |(name, _)| name.as_str());
+            let message = format!(
+                "a cluster remembers the binds of at most {MAX_RECORDS} projects, of which {oldest} is the oldest: \
+                 compose -p NAME down --forget-binds removes one"
+            );
+            return Err(error(400, message));
+        };
+        writes.replace(keys::binds(name), Some(old), None);
+    }
+    budget::admit(state, writes.build())
+}
+
+/// The writes with which the removal of a service begins. No limit keeps a service from being removed.
+pub(super) fn before_removal(state: &State, service: &Service) -> TransactionBuilder {
+    let project = label(&service.current, COMPOSE_PROJECT_LABEL);
+    let record = current_record(state, project);
+    let is_stored = state
+        .services
+        .binds
+        .get(project)
+        .is_some_and(|stored| *stored.value == record);
+    if is_stored || record.binds.is_empty() {
+        return TransactionBuilder::default();
+    }
+    TransactionBuilder(store_record(state, project, &record).unwrap_or_default())
+}
+
+/// Checks an earlier deployment of a Compose service, before a rollback returns to it.
+///
+/// # Errors
+/// 409 if it would use another path or host than that of its written files, or a copy instead of them.
+pub fn check_return(state: &State, deployment: &Deployment) -> Result<(), ServiceError> {
+    let record = current_record(state, label(deployment, COMPOSE_PROJECT_LABEL));
+    let settings = &deployment.settings;
+    let fits = |host: &HostDocument| settings.constraints.iter().all(|one| one.holds_on(state, host));
+    for old in binds_of(deployment) {
+        let renamed = || {
+            record
+                .binds
+                .iter()
+                .find(|now| now.target == old.target && now.usage == old.usage)
+        };
+        let now = record.find(&old.service, &old.target).or_else(renamed);
+        let Some(now) = now.filter(|now| now.usage == BindUse::Written) else {
+            continue;
+        };
+        let may_move = now.hosts.is_empty() || settings.is_stateless || settings.replicas.is_none();
+        let earlier = match old.usage {
+            BindUse::Copied => "a copy",
+            BindUse::Written | BindUse::Read if old.source != now.source => old.source.as_str(),
+            _ if may_move || now.hosts.keys().any(|id| find_host(state, id).is_some_and(fits)) => continue,
+            BindUse::Written | BindUse::Read => "another host",
+        };
+        let hosts = Vec::from_iter(now.hosts.values().map(String::as_str)).join(", ");
+        let message = format!(
+            "service {}: the data of {} is now in {} on {hosts}, and that release would use {earlier}: deploy the \
+             earlier files with compose up instead",
+            old.service, old.target, now.source
+        );
+        return Err(error(409, message));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::services::commands::remove_service;
+    use crate::services::constraints::parse_constraint;
+    use crate::services::guard::tests::Store;
+
+    fn database(source: &str, host: &str) -> Service {
+        let mut service = Service {
+            id: "s".to_owned(),
+            name: "shop_db".to_owned(),
+            ..Service::default()
+        };
+        let kind = if source.starts_with('/') { "bind" } else { "image" };
+        let spec = json!({
+            "Labels": { COMPOSE_PROJECT_LABEL: "shop", COMPOSE_SERVICE_LABEL: "db", CONFIG_FILES_LABEL: "/one/c.yaml" },
+            "TaskTemplate": { "ContainerSpec": { "Mounts": [{ "Type": kind, "Source": source, "Target": "/data" }] } },
+        });
+        service.current.spec = spec.try_into().unwrap();
+        service.current.settings.replicas = Some(1);
+        service.current.settings.constraints = vec![parse_constraint(&format!("node.id=={host}")).unwrap()];
+        service
+    }
+
+    fn deployed() -> Store {
+        let mut store = Store::default();
+        store.add_host("a");
+        store.add_host("b");
+        store.put("services/s", &database("/one/data", "a"));
+        store
+    }
+
+    #[test]
+    fn a_spec_overrides_the_record_and_its_removal_stores_it() {
+        let mut store = deployed();
+        let record = current_record(&store.state, "shop");
+        let bind = &record.binds[0];
+        assert_eq!(
+            [&bind.source, &bind.directory, &bind.hosts["a"]],
+            ["/one/data", "/one", "a"]
+        );
+        let mut stale = record.clone();
+        stale.binds[0].source = "/two/data".to_owned();
+        store.put("binds/shop", &stale);
+        assert_eq!(current_record(&store.state, "shop"), record);
+        assert!(store.write(&remove_service(&store.state, "s", 1).unwrap()));
+        assert_eq!(current_record(&store.state, "shop"), record);
+        let used = budget::used_bytes(&store.state);
+        assert!(store.write(&store_record(&store.state, "shop", &BindRecord::default()).unwrap()));
+        assert!(store.state.services.binds.is_empty() && budget::used_bytes(&store.state) < used);
+    }
+
+    #[test]
+    fn a_rollback_does_not_leave_the_data() {
+        let check = |source, host| check_return(&deployed().state, &database(source, host).current);
+        assert_eq!(check("/one/data", "a"), Ok(()));
+        for (source, host, expected) in [
+            ("/old/data", "a", "use /old/data"),
+            ("/one/data", "b", "another host"),
+            ("sha256:1", "a", "a copy"),
+        ] {
+            assert!(
+                check(source, host).unwrap_err().message.contains(expected),
+                "{expected}"
+            );
+        }
+    }
+
+    #[test]
+    fn records_are_bounded_and_only_those_without_data_give_way() {
+        let mut store = deployed();
+        let mut record = current_record(&store.state, "shop");
+        for number in 0..MAX_RECORDS {
+            store.put(&format!("binds/p{number}"), &record);
+        }
+        assert!(
+            store_record(&store.state, "new", &record)
+                .unwrap_err()
+                .message
+                .contains("p0 is the oldest")
+        );
+        store.put("binds/p7", &json!({ "copies_binds": true }));
+        assert!(store_record(&store.state, "../new", &record).is_err());
+        assert!(store.write(&store_record(&store.state, "new", &record).unwrap()));
+        assert!(!store.state.services.binds.contains_key("p7"));
+        record.binds[0].name = "x".repeat(MAX_RECORD_BYTES);
+        assert!(store_record(&store.state, "new", &record).is_err());
+    }
+}
