@@ -441,6 +441,7 @@ paths:
         content: {application/json: {schema: {$ref: '#/components/schemas/PathQueries'}}}
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/PathStates'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/surveys:
@@ -475,6 +476,7 @@ paths:
                     is_available: {type: boolean}
                     unmet: {type: array, items: {type: string}}
                     paths: {$ref: '#/components/schemas/PathStates'}
+        '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/binds/{name}:
@@ -490,6 +492,7 @@ paths:
         content: {application/json: {schema: {$ref: '#/components/schemas/BindRecord'}}}
       responses:
         '200': {description: OK, content: {application/json: {schema: {type: object}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/plans:

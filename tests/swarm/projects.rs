@@ -1,5 +1,6 @@
 //! Compose projects that `berth compose` deploys to the cluster as stacks.
 
+mod binds;
 mod causes;
 mod checkouts;
 mod commands;

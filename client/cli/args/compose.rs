@@ -215,6 +215,15 @@ pub(crate) struct ContainerCreationArgs {
     /// Number of containers of a service
     #[arg(long, value_name = "SERVICE=NUMBER")]
     pub(crate) scale: Vec<String>,
+    /// Copy the project's read-only and single-file binds even to a host that has them; a cluster remembers this
+    #[arg(long)]
+    pub(crate) copy_binds: bool,
+    /// Use live binds again wherever the host has the files
+    #[arg(long, conflicts_with = "copy_binds")]
+    pub(crate) no_copy_binds: bool,
+    /// Forget host and path of the binds at or below this source, such as ./data; their files stay behind
+    #[arg(long, value_name = "PATH")]
+    pub(crate) forget_bind: Vec<String>,
 }
 
 /// Create the containers without starting them.
@@ -239,6 +248,9 @@ pub(crate) struct DownArgs {
     /// Also remove images: all, or local for built images that the compose files do not name
     #[arg(long, value_name = "WHICH", value_parser = ["all", "local"])]
     pub(crate) rmi: Option<String>,
+    /// Make the cluster forget hosts and paths of the project's binds; their files stay
+    #[arg(long, conflicts_with = "services")]
+    pub(crate) forget_binds: bool,
     /// Remove containers of services that are no longer in the compose files
     #[arg(long)]
     pub(crate) remove_orphans: bool,

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::executor::PlanExecutor;
 use super::state::ProjectState;
-use super::{ProjectContext, stack};
+use super::{ProjectContext, binds, stack};
 use crate::args::DownArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_diagnostic;
@@ -55,7 +55,12 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .with_stop_timeout(args.timeout)
         .execute(plan)
         .await?;
-    for warning in host_path_warnings(&removed_containers(context, &state, args)) {
+    let has_record = state.stack.bind_record().is_some();
+    if has_record && args.forget_binds {
+        binds::forget(&context.client, &context.name).await?;
+    }
+    let is_remembered = has_record && state.stack.exists() && !args.forget_binds;
+    for warning in host_path_warnings(&removed_containers(context, &state, args), is_remembered) {
         print_diagnostic(&format!("warning: {warning}"));
     }
     if args.volumes && args.services.is_empty() {

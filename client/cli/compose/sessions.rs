@@ -11,7 +11,7 @@ use berth_wire::docker::{ContainerSummary, DetachKeys};
 use super::executor::PlanExecutor;
 use super::images::ImageWork;
 use super::state::ProjectState;
-use super::{ProjectContext, print_warnings, stack, up};
+use super::{ProjectContext, binds, print_warnings, stack, up};
 use crate::args::{ComposeExecArgs, ComposeRunArgs, ContainerCreationArgs, ExecArgs, GlobalFlags, RunArgs};
 use crate::docker::containers::{attach, run as plain};
 use crate::docker::proxies;
@@ -61,11 +61,14 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     };
     let executor = PlanExecutor::new(client);
     let state = prepare_run(client, project, service, args).await?;
+    let is_stack = project.kind(&state.stack, &state.plain, None) == Ok(ProjectKind::Stack);
+    let mut options = one_off_container_options(args)?;
+    let volumes = std::mem::take(&mut options.volumes);
+    let project = &binds::for_one_off(client, project, &state, is_stack, &service.name, &volumes).await?;
+    let service = &project.services[args.service()];
     executor
         .execute(project.plan_networks_and_volumes(&state.plain, args.service())?)
         .await?;
-    let options = one_off_container_options(args)?;
-    let has_own_mounts = !options.volumes.is_empty();
     let (name, mut request) = project.build_one_off_request(&state.plain, options)?;
     if state.stack.exists() {
         // A link needs a container of that name. A stack's services have the links' aliases instead.
@@ -74,7 +77,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
         }
     }
     // A constraint would make a path on the command line mean another host's.
-    if !has_own_mounts && project.kind(&state.stack, &state.plain, None) == Ok(ProjectKind::Stack) {
+    if volumes.is_empty() && is_stack {
         request
             .config
             .env

@@ -18,6 +18,7 @@ use berth_sdk::EngineClient;
 use berth_wire::cluster::ServiceState;
 use serde_json::Value;
 
+use super::binds;
 use super::executor::PlanExecutor;
 use super::images::ImageWork;
 use super::state::ProjectState;
@@ -46,7 +47,11 @@ pub(super) async fn up(
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
     work.run(client, &mut state, args.quiet_pull).await?;
+    let binds = binds::for_stack(client, project, &state, options, args).await?;
+    binds.print_warnings();
+    let project = &binds.project;
     let plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    binds.upload(client).await?;
     PlanExecutor::new(client).execute(plan.networks).await?;
     secrets::store(client, &project.name, &plan.files).await?;
     let orphans = orphans_to_remove(project, &state.stack, options.remove_orphans);
@@ -54,6 +59,7 @@ pub(super) async fn up(
     for (service, _) in plan_changes(client, &state.stack, plan.services, &orphans, false).await? {
         deploy.add(service.target, Some(service.spec));
     }
+    binds.remember(client).await?;
     let release = releases::deploy(deploy, &state.stack, orphans, options.services.is_empty(), timeout).await?;
     release.print();
     Ok(())

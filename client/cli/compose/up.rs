@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_compose::stack::ProjectKind;
-use berth_compose::{ContainerAction, Plan, Project, RecreatePolicy, UpOptions};
+use berth_compose::{ContainerAction, EngineCall, Plan, Project, RecreatePolicy, UpOptions};
 use berth_sdk::{EngineClient, LogsOptions};
 
 use super::executor::PlanExecutor;
 use super::images::ImageWork;
 use super::logs::{LogFollower, LogStyle, ServiceExit, follow_stack};
 use super::state::ProjectState;
-use super::{print_warnings, stack};
+use super::{binds, print_warnings, stack};
 use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
 use crate::docker::containers::now_unix_seconds;
 use crate::exit::{self, Failure, Outcome};
@@ -38,7 +38,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     match (choose_kind(project, &mut state, args)?, args.dry_run) {
         (ProjectKind::Stack, true) => stack::dry_run(client, project, &state, &options, &args.making).await,
         (ProjectKind::Stack, false) => up_stack(client, project, state, &options, args).await,
-        (ProjectKind::Plain(_), true) => print_plan(project, state, &options, &args.making),
+        (ProjectKind::Plain(_), true) => print_plan(client, project, state, &options, &args.making).await,
         (ProjectKind::Plain(_), false) => up_containers(client, project, state, &options, args).await,
     }
 }
@@ -141,7 +141,8 @@ async fn up_stack(
 }
 
 /// `--dry-run` for plain containers.
-fn print_plan(
+async fn print_plan(
+    client: &EngineClient,
     project: &Project,
     mut state: ProjectState,
     options: &UpOptions,
@@ -154,7 +155,9 @@ fn print_plan(
         // A build counts as a new image, so it gets an ID that no container has.
         state.plain.images.insert(service.image.clone(), "new".to_owned());
     }
-    let plan = project.plan_up(&state.plain, options)?;
+    let binds = binds::for_containers(client, project, &state, options, args).await?;
+    binds.print_warnings();
+    let plan = binds.project.plan_up(&state.plain, options)?;
     for warning in &plan.warnings {
         print_diagnostic(&format!("warning: {warning}"));
     }
@@ -271,7 +274,19 @@ pub(super) async fn bring_services_up(
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_containers(project, &selected, &state.images, args)?;
     work.run(client, &mut state, args.quiet_pull).await?;
-    executor.execute(project.plan_up(&state.plain, options)?).await
+    let binds = binds::for_containers(client, project, &state, options, args).await?;
+    binds.print_warnings();
+    let plan = binds.project.plan_up(&state.plain, options)?;
+    // Containers that stay as they are need no quorum, and show their binds themselves.
+    let creates = plan
+        .steps
+        .iter()
+        .any(|step| matches!(step.call, EngineCall::CreateContainer { .. }));
+    if creates || args.copy_binds || args.no_copy_binds {
+        binds.upload(client).await?;
+        binds.remember(client).await?;
+    }
+    executor.execute(plan).await
 }
 
 /// The selected services whose output `up` shows.

@@ -25,6 +25,18 @@ pub struct Volume {
     pub create: VolumeCreate,
 }
 
+impl Volume {
+    /// The host path of a volume with `o: bind`.
+    pub(crate) fn bound_directory(&self) -> Option<&String> {
+        let options = &self.create.driver_opts;
+        let is_bind = options
+            .get("o")?
+            .split(',')
+            .any(|flag| matches!(flag, "bind" | "rbind"));
+        options.get("device").filter(|_| is_bind)
+    }
+}
+
 /// A config or secret of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigOrSecret {

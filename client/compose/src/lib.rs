@@ -4,6 +4,7 @@
 //! This crate does no I/O: [`LoadEnvironment`] supplies files and variables, and the caller executes the plans.
 #![forbid(unsafe_code)]
 
+mod binds;
 mod context;
 mod definitions;
 mod document;
@@ -28,10 +29,11 @@ mod top_level;
 mod tree;
 mod yaml;
 
+pub use binds::{BindPlan, BindPlanner, BindRequest, Checkout, CopyRequest};
 pub use definitions::{ConfigOrSecret, ConfigOrSecretSource, Network, Volume};
 pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};
-pub use mounts::FileUpload;
+pub use mounts::{BindPin, BindReport, FileUpload};
 pub use plan::leftovers::{host_path_warnings, kept_volume_warning};
 pub use plan::{
     ContainerAction, DownOptions, EngineCall, ExistingResources, ImageRemoval, OneOffOptions, Plan, RecreatePolicy,

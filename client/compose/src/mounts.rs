@@ -49,6 +49,35 @@ pub(crate) struct DeclaredMounts {
     pub(crate) files: Vec<FileMount>,
     /// Why a plain container cannot have these mounts.
     pub(crate) plain_error: Option<ComposeError>,
+    pub(crate) decided: DecidedBinds,
+}
+
+/// What the decision on a service's binds adds to its definition.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DecidedBinds {
+    /// The ID of the host that has its files.
+    pub(crate) host: Option<String>,
+    /// If several have them, the IDs of the others that its constraints allow.
+    pub(crate) avoided_hosts: Vec<String>,
+    pub(crate) report: BindReport,
+}
+
+/// What has become of a service's binds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BindReport {
+    /// The copied sources, such as `./nginx.conf`.
+    pub copied: Vec<String>,
+    /// Why Compose constrains it to a host; empty if it does not.
+    pub pins: Vec<BindPin>,
+}
+
+/// Something that ties a service to a host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BindPin {
+    /// Such as `bind ./data` or `device /dev/dri`.
+    pub cause: String,
+    /// The change that would free the service, in the imperative.
+    pub remedy: String,
 }
 
 /// A service's mounts in Engine API form.

@@ -25,6 +25,8 @@ pub const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 pub const ONE_OFF_ID_LABEL: &str = "com.docker.compose.slug";
 /// Label: the digest of what a stack's image was built from.
 pub const BUILD_DIGEST_LABEL: &str = berth_wire::labels::COMPOSE_BUILD_LABEL;
+/// Service label: the ID of the host that has the service's paths, devices and addresses.
+pub const PROJECT_HOST_LABEL: &str = "berth.compose.host";
 /// Label: a network's name in the Compose files.
 const NETWORK_LABEL: &str = "com.docker.compose.network";
 /// Label: a volume's name in the Compose files.

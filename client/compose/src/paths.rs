@@ -24,6 +24,23 @@ pub(crate) fn clean_path(path: &Path) -> PathBuf {
     plain
 }
 
+/// The way from one absolute path to another: `.`, `./data` or `../data`.
+pub(crate) fn relative_path(from: &Path, to: &str) -> String {
+    let (from, to) = (clean_path(from), clean_path(Path::new(to)));
+    let common = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
+    let mut path: PathBuf = from.iter().skip(common).map(|_| "..").collect();
+    if path.as_os_str().is_empty() {
+        path.push(".");
+    }
+    path.extend(to.iter().skip(common));
+    path.to_string_lossy().into_owned()
+}
+
+/// Whether two paths are equal, or one is below the other.
+pub(crate) fn overlaps(one: &str, other: &str) -> bool {
+    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
+}
+
 /// Whether a volume source is a host path rather than a volume name.
 pub(crate) fn is_host_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])

@@ -8,6 +8,7 @@ mod deploy;
 mod kind;
 mod neighbours;
 mod networks;
+mod requirements;
 mod rollout;
 mod spec;
 mod status;
@@ -16,6 +17,7 @@ mod storage;
 mod tasks;
 
 pub use kind::ProjectKind;
+pub(crate) use requirements::HostRequirements;
 pub use rollout::{DeployAction, Rollout, RolloutFailure, ServiceWrite, Target};
 pub use spec::{ServicePlan, StackPlan};
 pub use status::{StackService, StackStatus, removal_order};

@@ -349,7 +349,7 @@ fn down_names_the_data_that_it_leaves_behind() {
         "Mounts": [{ "Type": "volume", "Name": anonymous }, { "Type": "bind", "Source": "/srv/db", "RW": true }],
     }))
     .unwrap();
-    let paths = berth_compose::host_path_warnings(&[&container]);
+    let paths = berth_compose::host_path_warnings(&[&container], false);
     assert!(paths.first().unwrap().contains("/srv/db stay on b"));
     for (name, owner, is_named) in [
         (anonymous.as_str(), "", true),
@@ -721,28 +721,6 @@ fn a_global_service_lets_replicas_choose_the_host_of_their_volume_first() {
     let dependent = shop("depends_on: [agent]");
     assert_eq!(poll(&mut rollout(&dependent, &[], &[]), &[]), "agent");
     assert!(stack_warnings(&dependent, &ExistingResources::default()).contains("shop_data on several hosts"));
-}
-
-#[test]
-fn the_deploy_that_ties_replicas_or_volumes_to_the_host_of_a_bind_says_so() {
-    let mut tied = service("web", 1, "running");
-    tied["labels"]["berth.compose.host"] = json!("a");
-    for (keys, warns) in [
-        ("volumes: ['./conf:/conf:ro'], scale: 3", true),
-        ("volumes: ['./conf:/conf:ro', 'data:/data']", true),
-        ("volumes: ['./conf:/conf:ro']", false),
-        ("volumes: ['data:/data'], scale: 3", false),
-    ] {
-        let warnings = |stored: &[&Value]| {
-            plan(&web_with(keys), &status(stored))
-                .unwrap()
-                .networks
-                .warnings
-                .concat()
-        };
-        assert_eq!(warnings(&[]).contains("constrains it to one host"), warns, "{keys}");
-        assert_eq!(warnings(&[&tied]), "", "{keys}");
-    }
 }
 
 #[test]

@@ -127,8 +127,11 @@ fn deploy_again_on_the_host_of_a_bind(site: &mut Site) {
     site.edit(&[(r#""data:/data""#, r#""data:/data", "./dumps:/dumps""#)]);
     site.ok(home, UP);
     site.check();
-    assert_mentions(&site.down(), &format!("stay on host{home}: run the next up there"));
-    site.ok(home, UP);
+    assert_mentions(
+        &site.down(),
+        &format!("stay on host{home}, where the next up uses them"),
+    );
+    site.ok(0, UP);
     site.check();
     site.edit(&[]);
     site.ok(0, UP);

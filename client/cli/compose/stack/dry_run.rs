@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::changes::{Change, plan_changes};
 use super::{orphans_to_remove, secrets};
 use crate::args::ContainerCreationArgs;
+use crate::compose::binds;
 use crate::compose::images::ImageWork;
 use crate::compose::state::ProjectState;
 use crate::exit::{FAILED, Failure, Outcome};
@@ -50,6 +51,9 @@ pub(in crate::compose) async fn dry_run(
     options: &UpOptions,
     args: &ContainerCreationArgs,
 ) -> Outcome {
+    let binds = binds::for_stack(client, project, state, options, args).await?;
+    binds.print_warnings();
+    let project = &binds.project;
     let mut plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
     project.check_stack_renames(&state.stack, &state.tasks, options)?;
     let selected = project.with_dependencies(&options.services, options.no_deps)?;

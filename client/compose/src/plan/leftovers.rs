@@ -88,9 +88,15 @@ pub(crate) fn slot_volume_warnings(
     warnings.collect()
 }
 
-/// For containers and tasks of a cluster that `down` has removed, with the record of their hosts.
+/// For containers and tasks of a cluster that `down` has removed. `is_remembered` says whether the next `up`
+/// finds their hosts by itself.
 #[must_use]
-pub fn host_path_warnings(removed: &[&ContainerSummary]) -> BTreeSet<String> {
+pub fn host_path_warnings(removed: &[&ContainerSummary], is_remembered: bool) -> BTreeSet<String> {
+    let advice = if is_remembered {
+        ", where the next up uses them again"
+    } else {
+        ": run the next up there to use them again, or constrain the service to that host"
+    };
     let mut warnings = BTreeSet::new();
     for container in removed {
         let (service, Some(host)) = (service_name_of(container), container.labels.get(names::HOST_LABEL)) else {
@@ -102,8 +108,7 @@ pub fn host_path_warnings(removed: &[&ContainerSummary]) -> BTreeSet<String> {
             .filter(|mount| mount.kind == "bind" && mount.rw && holds_files(&mount.source));
         warnings.extend(written.map(|mount| {
             format!(
-                "service {service}: the files that it last used in {} stay on {host}: run the next up there to use \
-                 them again, or constrain the service to that host",
+                "service {service}: the files that it last used in {} stay on {host}{advice}",
                 mount.source
             )
         }));

@@ -15,19 +15,16 @@ use super::networks::{attachments, take_ports};
 use super::rollout::{DeployAction, Target};
 use super::status::StackStatus;
 use super::storage::{
-    VolumeGroup, check_volume_options, mounts, named_volumes, needs_project_host, reads_files_of, shared_volumes,
+    VolumeGroup, check_volume_options, inherited_constraints, mounts, named_volumes, needs_project_host, shared_volumes,
 };
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Volume};
 use crate::error::{ComposeError, Result};
 use crate::interpolate::Warnings;
-use crate::names;
+use crate::names::{self, PROJECT_HOST_LABEL};
 use crate::plan::leftovers::{existing_volume_warning, slot_volume_warnings};
 use crate::plan::{ExistingResources, Plan, UpOptions};
 use crate::project::Project;
 use crate::service::{Mode, Service};
-
-/// Service label: the ID of the host that has the project's paths, devices and addresses.
-const PROJECT_HOST_LABEL: &str = "berth.compose.host";
 
 /// What the selected services of a stack need.
 #[derive(Debug, Clone)]
@@ -150,14 +147,7 @@ impl Project {
     ) -> Result<StackPlan> {
         let (project, warnings) = (&self.with_replica_counts(&options.scale)?, Warnings::default());
         let selected = project.with_dependencies(&options.services, options.no_deps)?;
-        let order = project.dependency_order(&project.services.keys().cloned().collect())?;
-        let deployments = order
-            .iter()
-            .filter_map(|name| project.services.get(name))
-            // A tool that is enabled only for `run` must not change the services whose volumes it shares.
-            .filter(|one| !one.has_profiles || selected.contains(&one.name) || status.service(&one.name).is_some())
-            .map(|service| Deployment::read(project, service, status.service(&service.name), &warnings))
-            .collect::<Result<Vec<_>>>()?;
+        let deployments = project.deployments(status, &selected, &warnings)?;
         check_file_names(project)?;
         let translator = Translator {
             project,
@@ -275,10 +265,7 @@ impl Translator<'_> {
         let group = VolumeGroup::of(self.project, deployment, self.deployments);
         let mut labels = self.service_labels(deployment, &group);
         let (constraints, host) = self.constraints(deployment, &group);
-        if host.is_some() {
-            self.warn_of_new_host_constraint(service, &group);
-        }
-        labels.extend(host.map(|host| (PROJECT_HOST_LABEL.to_owned(), host.to_owned())));
+        labels.extend(host.map(|host| (PROJECT_HOST_LABEL.to_owned(), host)));
         let mut request = self.request(deployment, image);
         let ports = take_ports(deployment, &mut request, self.warnings);
         let networks = attachments(self.project, service, &request);
@@ -302,25 +289,24 @@ impl Translator<'_> {
     }
 
     /// A service's own constraints or those that its data implies, and the project's host if that is one of them.
-    fn constraints(&self, deployment: &Deployment<'_>, group: &VolumeGroup<'_>) -> (Vec<String>, Option<&str>) {
+    fn constraints(&self, deployment: &Deployment<'_>, group: &VolumeGroup<'_>) -> (Vec<String>, Option<String>) {
+        let mut constraints = inherited_constraints(deployment, group, self.deployments);
         if deployment.chooses_hosts() {
-            return (deployment.placement.constraints.clone(), None);
+            let decided = &deployment.service.mounts.decided;
+            constraints.extend(decided.host.iter().map(|host| format!("node.id=={host}")));
+            constraints.extend(decided.avoided_hosts.iter().map(|host| format!("node.id!={host}")));
+            return (constraints, None);
         }
-        // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
-        let members = group.members.iter().copied();
-        // On a host that their writer avoids, shared paths would be empty.
-        let writers = self
-            .deployments
-            .iter()
-            .filter(|other| deployment.keeps_data() && reads_files_of(deployment, other));
-        let inherited = members.chain(writers).flat_map(|member| &member.placement.constraints);
-        let mut constraints = Vec::from_iter(inherited.cloned().collect::<BTreeSet<_>>());
         let needs_host = group
             .members
             .iter()
             .any(|member| needs_project_host(self.project, member));
-        let host = needs_host.then(|| self.project_host(deployment.service));
-        constraints.extend(host.map(|host| format!("node.id=={host}")));
+        let decided = group
+            .members
+            .iter()
+            .find_map(|member| member.service.mounts.decided.host.clone());
+        let host = needs_host.then(|| decided.unwrap_or_else(|| self.project_host(deployment.service)));
+        constraints.extend(host.iter().map(|host| format!("node.id=={host}")));
         (constraints, host)
     }
 
@@ -357,27 +343,6 @@ impl Translator<'_> {
             }
         }
         Ok(followed)
-    }
-
-    /// The files do not show the constraint to the project's host, so the deploy that adds it says what it costs.
-    fn warn_of_new_host_constraint(&self, service: &Service, group: &VolumeGroup<'_>) {
-        let stored = self.status.service(&service.name);
-        if stored.is_some_and(|stored| stored.labels.contains_key(PROJECT_HOST_LABEL)) {
-            return;
-        }
-        let effect = if !group.volumes.is_empty() {
-            "so it cannot reach volumes that are on another"
-        } else if service.scale > 1 {
-            "so all its replicas fail with that host"
-        } else {
-            return;
-        };
-        let message = format!(
-            "services.{}: a bind, device or host address constrains it to one host, {effect}; use configs for files, \
-             or choose hosts that have them in deploy.placement.constraints",
-            service.name
-        );
-        self.warnings.add(&service.location, &message);
     }
 
     fn check_mode(&self, deployment: &Deployment<'_>) -> Result<()> {
@@ -431,13 +396,15 @@ impl Translator<'_> {
         labels
     }
 
-    fn project_host(&self, service: &Service) -> &str {
-        let stored = self
+    /// The host of a service for which no bind has chosen one.
+    fn project_host(&self, service: &Service) -> String {
+        let own = self
             .status
-            .services()
-            .find_map(|stored| stored.labels.get(PROJECT_HOST_LABEL));
-        let host = stored.unwrap_or(&self.status.host_id);
-        if *host != self.status.host_id && !self.status.former_host_ids.contains(host) {
+            .service(&service.name)
+            .and_then(|stored| stored.labels.get(PROJECT_HOST_LABEL));
+        let stored = own.map(String::as_str).or(self.status.project_host());
+        let host = stored.unwrap_or(&self.status.host_id).to_owned();
+        if host != self.status.host_id && !self.status.former_host_ids.contains(&host) {
             let message = format!(
                 "services.{}: it uses the paths, devices and addresses of host {host:.12}, where the stack was first \
                  deployed, and not those of this host; to move it, first copy its files, then choose the host in \

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::binds::BindRecord;
 use berth_wire::cluster::ServiceState;
 use serde::Deserialize;
 
@@ -26,6 +27,7 @@ pub struct StackStatus {
     /// Names the hosts that are too old for a Compose stack, if there are any.
     pub(super) unsupported: String,
     pub(super) services: Vec<StackService>,
+    binds: Option<BindRecord>,
 }
 
 /// A service of the cluster.
@@ -93,6 +95,22 @@ impl StackStatus {
     /// The services that Compose has deployed.
     pub fn services(&self) -> impl Iterator<Item = &StackService> {
         self.services.iter().filter(|service| service.is_from_compose())
+    }
+
+    /// What the cluster remembers of the project's binds. `None` at a host's own socket, and from an older host.
+    #[must_use]
+    pub fn bind_record(&self) -> Option<&BindRecord> {
+        self.binds.as_ref().filter(|_| self.is_cluster_socket)
+    }
+
+    pub(crate) fn asked_host(&self) -> &str {
+        &self.host_id
+    }
+
+    /// The ID of the host to which paths, devices or addresses tie a deployed service.
+    pub(crate) fn project_host(&self) -> Option<&str> {
+        let mut hosts = self.services().map(|service| service.label(names::PROJECT_HOST_LABEL));
+        hosts.find(|host| !host.is_empty())
     }
 
     /// Whether there is a Compose stack.

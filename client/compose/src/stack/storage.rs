@@ -13,7 +13,7 @@ use super::networks::has_host_address;
 use crate::definitions::Volume;
 use crate::error::{ComposeError, Result};
 use crate::names;
-use crate::paths::clean_path;
+use crate::paths::{clean_path, overlaps};
 use crate::project::Project;
 use crate::service::Service;
 
@@ -77,25 +77,64 @@ pub(super) fn check_volume_options(
 pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>) -> bool {
     let service = deployment.service;
     let uses_host = file_binds(service).next().is_some()
-        || service.host.devices.is_some()
-        || service
-            .host
-            .port_bindings
-            .values()
-            .flatten()
-            .flatten()
-            .any(has_host_address)
+        || hardware(project, service).is_some()
         || named_volumes(project, service)
             .iter()
             .any(|volume| VolumeKind::of(&volume.create.driver_opts) == VolumeKind::HostPath);
     uses_host && !deployment.mode.is_global && !deployment.chooses_hosts()
 }
 
+/// Describes a device, disk or address of one host that a service uses.
+pub(super) fn hardware(project: &Project, service: &Service) -> Option<String> {
+    let devices = service
+        .host
+        .devices
+        .iter()
+        .flatten()
+        .map(|device| format!("device {}", device.path_on_host));
+    let bindings = service.host.port_bindings.values().flatten().flatten();
+    let addresses = bindings
+        .filter(|one| has_host_address(one))
+        .map(|one| format!("address {}", one.host_ip));
+    let disks = named_volumes(project, service).into_iter().filter(|volume| {
+        VolumeKind::of(&volume.create.driver_opts) == VolumeKind::HostPath && volume.bound_directory().is_none()
+    });
+    let disks = disks.map(|volume| format!("the disk of volume {}", volume.create.name));
+    devices.chain(addresses).chain(disks).next()
+}
+
+/// Whether a service has a volume that keeps its tasks on their hosts until a drain moves it.
+pub(super) fn has_movable_volume(project: &Project, deployment: &Deployment<'_>, image: &ImageConfig) -> bool {
+    let (all, _) = mounts(project, deployment, image);
+    let mut volumes = all
+        .iter()
+        .filter(|mount| mount.kind == "volume" && !mount.source.is_empty());
+    deployment.keeps_data() && volumes.any(|mount| VolumeKind::of(mount.driver_options()) == VolumeKind::Managed)
+}
+
+/// A service's own constraints if they choose hosts, and otherwise also those that its data implies.
+pub(super) fn inherited_constraints(
+    deployment: &Deployment<'_>,
+    group: &VolumeGroup<'_>,
+    all: &[Deployment<'_>],
+) -> Vec<String> {
+    if deployment.chooses_hosts() {
+        return deployment.placement.constraints.clone();
+    }
+    // Whichever member starts first creates the volumes, so it must choose a host that suits the others.
+    let members = group.members.iter().flat_map(|member| &member.placement.constraints);
+    // On a host that their writer avoids, shared paths would be empty.
+    let writers = all
+        .iter()
+        .filter(|other| deployment.keeps_data() && reads_files_of(deployment, other));
+    let inherited = members.chain(writers.flat_map(|writer| &writer.placement.constraints));
+    Vec::from_iter(inherited.cloned().collect::<BTreeSet<_>>())
+}
+
 /// Whether `reader` binds a host path that `writer` may fill, or one above or below it.
-pub(super) fn reads_files_of(reader: &Deployment<'_>, writer: &Deployment<'_>) -> bool {
+fn reads_files_of(reader: &Deployment<'_>, writer: &Deployment<'_>) -> bool {
     let mut written = file_binds(writer.service).filter(|mount| writer.keeps_data() && !mount.read_only);
-    let is_within = |inner: &Mount, outer: &Mount| Path::new(&inner.source).starts_with(&outer.source);
-    written.any(|one| file_binds(reader.service).any(|other| is_within(one, other) || is_within(other, one)))
+    written.any(|one| file_binds(reader.service).any(|other| overlaps(&one.source, &other.source)))
 }
 
 fn file_binds(service: &Service) -> impl Iterator<Item = &Mount> {

@@ -1,0 +1,261 @@
+//! Decides for each bind mount whether it is copied, stays live at a host and path, or is refused.
+//!
+//! ```text
+//!   files, record ──► survey of the hosts ──► a service's hosts ──► a verdict per bind ──► project, record
+//! ```
+//!
+//! The result is an ordinary [`Project`], so stacks, plain containers and `run` need no rules of their own.
+
+mod declared;
+mod hosts;
+mod record;
+mod rewrite;
+mod verdict;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use berth_wire::binds::{BindRecord, BindUse, PathKind, PathState, SurveyRequest, SurveyedHost};
+use berth_wire::docker::{ContainerSummary, ImageInspect, Mount};
+
+use crate::error::{ComposeError, Result};
+use crate::plan::UpOptions;
+use crate::project::Project;
+use crate::stack::{HostRequirements, StackStatus};
+use declared::{Bind, Origin};
+use hosts::Placement;
+use verdict::Verdict;
+
+/// The files that the client sees.
+pub trait Checkout {
+    /// What is at a path, without a digest.
+    fn state(&self, path: &str) -> PathState;
+
+    /// The digest that a host reports for the same content; empty if there is none.
+    fn digest(&self, path: &str) -> String;
+
+    /// Prepares a copy, and returns its mount with any warnings.
+    ///
+    /// # Errors
+    /// The reason why the source cannot be copied.
+    fn copy(&self, request: CopyRequest) -> std::result::Result<(Mount, Vec<String>), String>;
+}
+
+/// A bind to copy.
+#[derive(Debug, Clone)]
+pub struct CopyRequest {
+    /// The directory that no link may leave.
+    pub root: PathBuf,
+    /// The file or directory.
+    pub source: PathBuf,
+    /// The path in the container.
+    pub target: String,
+    /// The other mounts below the target, relative to it, and whether each is a file.
+    pub mount_points: BTreeMap<PathBuf, bool>,
+    /// The service's `user`.
+    pub user: Option<String>,
+}
+
+/// A command, and what exists of its project.
+#[derive(Debug, Clone, Copy)]
+pub struct BindRequest<'a> {
+    /// Whether the project runs as a stack.
+    pub is_stack: bool,
+    /// Selects the services. The others count for the choice of hosts, but nothing is said or recorded of them.
+    pub options: &'a UpOptions,
+    /// For `run`, the values of `--volume`, which the selected service gets.
+    pub one_off_volumes: Option<&'a [String]>,
+    /// `--copy-binds` or `--no-copy-binds`.
+    pub copies: Option<bool>,
+    /// The paths of `--forget-bind`.
+    pub forgotten: &'a [String],
+    /// The cluster's report, with the record.
+    pub status: &'a StackStatus,
+    /// The project's current containers.
+    pub containers: &'a [ContainerSummary],
+    /// By the names that services use.
+    pub images: &'a BTreeMap<String, ImageInspect>,
+}
+
+/// What has been decided.
+#[derive(Debug, Clone)]
+pub struct BindPlan {
+    /// The project with its copies, paths and hosts.
+    pub project: Project,
+    /// The record to store before any service changes, if it differs.
+    pub record: Option<BindRecord>,
+    /// Where a service gets something else than the files suggest.
+    pub warnings: Vec<String>,
+}
+
+/// A project's binds with what is remembered of them, before the hosts have been asked.
+#[derive(Debug)]
+pub struct BindPlanner<'a> {
+    project: Project,
+    request: BindRequest<'a>,
+    selected: BTreeSet<String>,
+    requirements: BTreeMap<String, HostRequirements>,
+    /// The record as the cluster and the containers have it.
+    observed: BindRecord,
+    /// The same, with a name for each bind.
+    record: BindRecord,
+    binds: Vec<Bind>,
+}
+
+/// Everything that the decision depends on.
+struct Decider<'a> {
+    planner: &'a BindPlanner<'a>,
+    hosts: &'a [SurveyedHost],
+    checkout: &'a dyn Checkout,
+}
+
+/// The decision on one service.
+struct Decided<'a> {
+    service: &'a str,
+    placement: Placement<'a>,
+    verdicts: Vec<(&'a Bind, Verdict)>,
+}
+
+impl<'a> BindPlanner<'a> {
+    /// Finds the binds.
+    ///
+    /// # Errors
+    /// On an unknown service, an invalid `deploy` key, or a path to forget that is not a bind's.
+    pub fn new(project: &Project, request: BindRequest<'a>) -> Result<Self> {
+        let selected = project.with_dependencies(&request.options.services, request.options.no_deps)?;
+        let requirements = if request.is_stack {
+            let scaled = project.with_replica_counts(&request.options.scale)?;
+            scaled.host_requirements(request.status, request.images, &selected)?
+        } else {
+            hosts::plain_requirements(project)
+        };
+        let mut planner = Self {
+            project: project.clone(),
+            request,
+            selected,
+            requirements,
+            observed: record::observe(&request),
+            record: BindRecord::default(),
+            binds: Vec::new(),
+        };
+        planner.find_binds();
+        planner.recall()?;
+        Ok(planner)
+    }
+
+    /// What to ask the hosts. Without paths, they need not be asked.
+    #[must_use]
+    pub fn survey(&self, checkout: &dyn Checkout) -> SurveyRequest {
+        let mut survey = SurveyRequest::default();
+        for bind in &self.binds {
+            let local = checkout.state(&bind.source);
+            let is_compared = (bind.is_read_only || local.kind == PathKind::File)
+                && local.kind != PathKind::Missing
+                && (bind.is_inside() || bind.earlier_source != bind.source)
+                && (!bind.was(BindUse::Copied) || self.request.copies == Some(false));
+            for path in [&bind.source, &bind.earlier_source] {
+                let query = survey.paths.entry(path.clone()).or_default();
+                *query = query.take().or_else(|| is_compared.then(|| local.identity.clone()));
+            }
+            let replaced = self.record.find(&bind.service, &bind.target);
+            for known in bind
+                .memory
+                .iter()
+                .chain(replaced)
+                .filter(|one| one.usage != BindUse::Copied)
+            {
+                survey.paths.entry(known.source.clone()).or_default();
+                survey.paths.entry(self.resolve(&known.name)).or_default();
+            }
+            let required = self.requirements.get(&bind.service).into_iter();
+            survey
+                .constraints
+                .extend(required.flat_map(|one| one.constraints.clone()));
+        }
+        survey
+    }
+
+    /// Decides, given the responses to [`Self::survey`]. A single engine, or a cluster that cannot be surveyed, is one
+    /// host without an ID.
+    ///
+    /// # Errors
+    /// If a selected service would start without files that it should have. The message covers all such binds.
+    pub fn decide(&self, hosts: &[SurveyedHost], checkout: &dyn Checkout) -> Result<BindPlan> {
+        let decider = Decider {
+            planner: self,
+            hosts,
+            checkout,
+        };
+        let mut decided = Vec::new();
+        for service in self.decision_order() {
+            let next = decider.decide_service(service, &decided);
+            decided.push(next);
+        }
+        let (mut warnings, mut errors) = (Vec::new(), Vec::new());
+        let selected = decided.iter().filter(|one| self.selected.contains(one.service));
+        for (bind, verdict) in selected.flat_map(|one| &one.verdicts) {
+            let describe = |text: &String| format!("service {}: {}: {text}", bind.service, bind.shown());
+            warnings.extend(verdict.warnings.iter().map(describe));
+            errors.extend(verdict.error.iter().map(describe));
+        }
+        if !errors.is_empty() {
+            return Err(ComposeError::Usage(errors.join("\n")));
+        }
+        let is_recorded = self.request.status.bind_record().is_some() && self.request.one_off_volumes.is_none();
+        Ok(BindPlan {
+            project: decider.rewrite(&decided),
+            record: Some(decider.next_record(&decided)).filter(|next| is_recorded && self.is_worth_storing(next)),
+            warnings,
+        })
+    }
+
+    /// Writers come before readers. Among them, those that have the least freedom choose their host first.
+    fn decision_order(&self) -> Vec<&str> {
+        let mut services = Vec::from_iter(self.requirements.iter());
+        services.sort_by_key(|(name, required)| {
+            let writes = self.binds_of(name).any(|bind| !bind.is_read_only);
+            let has_data = self.binds_of(name).any(|bind| bind.was(BindUse::Written));
+            (!writes, !required.chooses_hosts, !has_data)
+        });
+        services.into_iter().map(|(name, _)| name.as_str()).collect()
+    }
+
+    fn binds_of<'b>(&'b self, service: &'b str) -> impl Iterator<Item = &'b Bind> {
+        self.binds.iter().filter(move |bind| bind.service == service)
+    }
+
+    fn copies_binds(&self) -> bool {
+        self.request.copies.unwrap_or(self.record.copies_binds)
+    }
+}
+
+impl<'a> Decider<'a> {
+    /// Each kind of bind is judged on the hosts that remain possible after the kinds before it.
+    fn decide_service(&self, service: &'a str, earlier: &[Decided<'a>]) -> Decided<'a> {
+        let (planner, required) = (self.planner, &self.planner.requirements[service]);
+        let mut placement = self.place(service, earlier);
+        let judge = |binds: Vec<&'a Bind>, placement: &Placement<'a>| {
+            Vec::from_iter(binds.into_iter().map(|bind| (bind, self.judge(bind, placement))))
+        };
+        let is_stored_file = |bind: &&Bind| planner.request.is_stack && bind.origin == Origin::File;
+        let (files, mounts): (Vec<_>, Vec<_>) = planner.binds_of(service).partition(is_stored_file);
+        let (data, others): (Vec<_>, Vec<_>) = mounts.into_iter().partition(|bind| bind.may_hold_data());
+        let mut verdicts = judge(data, &placement);
+        if placement.is_narrowed && verdicts.iter().all(|(_, verdict)| verdict.copy.is_some()) {
+            placement = Placement::on(self.eligible(required));
+        }
+        verdicts.extend(judge(others, &placement));
+        if verdicts.iter().all(|(_, verdict)| verdict.copy.is_some()) {
+            placement = self.place_without_binds(required);
+        }
+        verdicts.extend(judge(files, &placement));
+        Decided {
+            service,
+            placement,
+            verdicts,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

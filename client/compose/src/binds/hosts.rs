@@ -1,0 +1,270 @@
+//! Chooses the hosts on which a service would use its binds if they stay live.
+
+use std::collections::BTreeMap;
+
+use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyedHost};
+use berth_wire::labels::SWARM_EXPRESSION_KINDS;
+
+use super::declared::Bind;
+use super::{Decided, Decider};
+use crate::names;
+use crate::paths::overlaps;
+use crate::project::Project;
+use crate::service::Service;
+use crate::stack::HostRequirements;
+
+/// Where a service may run.
+pub(super) struct Placement<'a> {
+    pub(super) hosts: Vec<&'a SurveyedHost>,
+    /// Whether the user has asked for these hosts, so that leaving another one is deliberate.
+    pub(super) is_chosen: bool,
+    /// Whether its own constraints allow more hosts, which lack its data.
+    pub(super) is_narrowed: bool,
+}
+
+impl<'a> Placement<'a> {
+    pub(super) fn on(hosts: Vec<&'a SurveyedHost>) -> Self {
+        Self {
+            hosts,
+            is_chosen: true,
+            is_narrowed: false,
+        }
+    }
+
+    pub(super) fn only_host(&self) -> Option<&'a SurveyedHost> {
+        self.hosts.first().copied().filter(|_| self.hosts.len() == 1)
+    }
+
+    pub(super) fn includes(&self, host: &SurveyedHost) -> bool {
+        self.hosts.iter().any(|own| own.id == host.id)
+    }
+}
+
+pub(super) fn has_content(kind: PathKind) -> bool {
+    matches!(kind, PathKind::File | PathKind::Directory)
+}
+
+/// `None` if the host has not said.
+pub(super) fn kind_on(host: &SurveyedHost, path: &str) -> Option<PathKind> {
+    host.paths.get(path).map(|state| state.kind)
+}
+
+/// The hard classic constraints of each service.
+pub(super) fn plain_requirements(project: &Project) -> BTreeMap<String, HostRequirements> {
+    let (prefix, label) = SWARM_EXPRESSION_KINDS[0];
+    let of = |service: &Service| {
+        let listed = service
+            .config
+            .labels
+            .get(label)
+            .and_then(|text| serde_json::from_str::<Vec<String>>(text).ok());
+        let listed = listed.into_iter().flatten().map(|rule| format!("{prefix}{rule}"));
+        let rules = service.config.env.iter().cloned().chain(listed);
+        let constraints = Vec::from_iter(rules.filter(|rule| rule.starts_with(prefix) && !rule.contains("=~")));
+        HostRequirements {
+            chooses_hosts: !constraints.is_empty(),
+            constraints,
+            ..HostRequirements::default()
+        }
+    };
+    project
+        .services
+        .iter()
+        .map(|(name, service)| (name.clone(), of(service)))
+        .collect()
+}
+
+impl<'a> Decider<'a> {
+    /// Finds a host by its ID, a former ID or its name.
+    pub(super) fn host(&self, key: &str) -> Option<&'a SurveyedHost> {
+        let mut hosts = self.hosts.iter();
+        hosts.find(|host| host.id == key || host.name == key || host.former_ids.iter().any(|id| id == key))
+    }
+
+    /// The host that the client talks to.
+    pub(super) fn asked_host(&self) -> Option<&'a SurveyedHost> {
+        self.host(self.planner.request.status.asked_host())
+            .or(self.hosts.first())
+    }
+
+    /// Those of a record's hosts that still belong to the cluster.
+    pub(super) fn hosts_of(&self, known: &RecordedBind) -> Vec<&'a SurveyedHost> {
+        known.hosts.keys().filter_map(|id| self.host(id)).collect()
+    }
+
+    pub(super) fn includes_host_of(&self, placement: &Placement<'_>, known: &RecordedBind) -> bool {
+        self.hosts_of(known).iter().any(|host| placement.includes(host))
+    }
+
+    pub(super) fn eligible(&self, required: &HostRequirements) -> Vec<&'a SurveyedHost> {
+        let fits = |host: &&SurveyedHost| required.constraints.iter().all(|text| !host.unmet.contains(text));
+        self.hosts.iter().filter(fits).collect()
+    }
+
+    /// The record of data that is this service's own, possibly under a former name. Other services may well use the
+    /// same path on other hosts.
+    pub(super) fn own_data<'b>(&self, bind: &'b Bind) -> Option<&'b RecordedBind> {
+        let known = bind.memory.as_ref().filter(|known| known.usage == BindUse::Written)?;
+        let required = &self.planner.requirements[&bind.service];
+        let is_own = known.service == bind.service || !self.planner.project.defines(&known.service);
+        (is_own && !required.is_global && !required.is_stateless && !known.hosts.is_empty()).then_some(known)
+    }
+
+    pub(super) fn place(&self, service: &str, earlier: &[Decided<'a>]) -> Placement<'a> {
+        let (request, required) = (&self.planner.request, &self.planner.requirements[service]);
+        let eligible = Placement::on(self.eligible(required));
+        let one_off = request
+            .one_off_volumes
+            .filter(|_| self.planner.selected.contains(service));
+        let asked = Placement::on(Vec::from_iter(self.asked_host()));
+        if !request.is_stack {
+            let containers = self.planner.containers_of(service);
+            let bound = containers.filter(|one| one_off.is_none() && one.mounts.iter().any(|own| own.kind == "bind"));
+            let names = Vec::from_iter(bound.filter_map(|one| one.labels.get(names::HOST_LABEL)));
+            let current = Vec::from_iter(
+                eligible
+                    .hosts
+                    .iter()
+                    .copied()
+                    .filter(|host| names.contains(&&host.name)),
+            );
+            match (current.is_empty(), required.chooses_hosts) {
+                (false, _) => Placement::on(current),
+                (true, true) => eligible,
+                (true, false) => asked,
+            }
+        } else if one_off.is_some_and(|volumes| !volumes.is_empty()) {
+            asked
+        } else if required.is_global {
+            eligible
+        } else if required.chooses_hosts {
+            self.narrow(service, eligible, self.leader(service, earlier))
+        } else {
+            self.choose(service, &eligible, self.leader(service, earlier))
+        }
+    }
+
+    /// Where a stack's one-off container runs if it binds only secrets and configs.
+    pub(super) fn place_without_binds(&self, required: &HostRequirements) -> Placement<'a> {
+        let stored = required.stored_host.as_ref().and_then(|id| self.host(id));
+        let mut hosts = Vec::from_iter(self.asked_host().into_iter().chain(stored));
+        if !required.constraints.is_empty() {
+            hosts.extend(self.eligible(required));
+        }
+        Placement::on(hosts)
+    }
+
+    /// The only host of a service that writes this one's files, or has a live bind and shares a volume with it.
+    fn leader(&self, service: &str, earlier: &[Decided<'a>]) -> Option<&'a SurveyedHost> {
+        let partners = &self.planner.requirements[service].partners;
+        let leads = |other: &Bind| {
+            let mut own = self.planner.binds_of(service);
+            partners.contains(&other.service)
+                || !other.is_read_only && own.any(|bind| overlaps(&bind.source, &other.source))
+        };
+        let is_leader = |one: &&Decided<'a>| {
+            let mut live = one.verdicts.iter().filter(|(_, verdict)| verdict.copy.is_none());
+            live.any(|(bind, _)| leads(bind))
+        };
+        earlier
+            .iter()
+            .filter(is_leader)
+            .find_map(|one| one.placement.only_host())
+    }
+
+    /// The hosts on which a service's data was last used, its own first.
+    fn data_hosts(&self, service: &str) -> Vec<&'a SurveyedHost> {
+        let binds = || self.planner.binds_of(service).filter(|bind| bind.may_hold_data());
+        let own = binds().filter_map(|bind| self.own_data(bind));
+        let all = own.chain(binds().filter_map(|bind| bind.memory.as_ref()));
+        all.flat_map(|known| self.hosts_of(known)).collect()
+    }
+
+    /// The one host of a service whose constraints choose none.
+    fn choose(&self, service: &str, eligible: &Placement<'a>, leader: Option<&'a SurveyedHost>) -> Placement<'a> {
+        let (planner, required) = (self.planner, &self.planner.requirements[service]);
+        let starts_afresh = planner.binds_of(service).any(|bind| bind.is_forgotten) && required.hardware.is_none();
+        let stored = required
+            .stored_host
+            .as_deref()
+            .or(planner.request.status.project_host());
+        let stored = stored.filter(|_| !starts_afresh).and_then(|id| self.host(id));
+        let preferred = leader
+            .into_iter()
+            .chain(self.data_hosts(service))
+            .chain(stored)
+            .chain(self.asked_host());
+        // No other host has its devices and addresses.
+        let others = eligible
+            .hosts
+            .iter()
+            .copied()
+            .filter(|host| host.is_available && required.hardware.is_none());
+        let host = preferred.chain(others).find(|host| eligible.includes(host));
+        Placement {
+            hosts: Vec::from_iter(host),
+            is_chosen: leader.is_some() || eligible.hosts.len() < self.hosts.len(),
+            is_narrowed: false,
+        }
+    }
+
+    /// Keeps a service with its data, if several hosts meet its constraints.
+    fn narrow(&self, service: &str, eligible: Placement<'a>, leader: Option<&'a SurveyedHost>) -> Placement<'a> {
+        let required = &self.planner.requirements[service];
+        let binds = self.planner.binds_of(service).filter(|bind| bind.may_hold_data());
+        let binds = Vec::from_iter(binds.filter(|bind| !is_remote(&eligible, &bind.earlier_source)));
+        if binds.is_empty() || required.is_stateless {
+            return eligible;
+        }
+        let select = |test: &dyn Fn(&SurveyedHost) -> bool| -> Vec<&'a SurveyedHost> {
+            eligible.hosts.iter().copied().filter(|host| test(host)).collect()
+        };
+        let having = |test: fn(Option<PathKind>) -> bool| {
+            select(&|host| binds.iter().any(|bind| test(kind_on(host, &bind.earlier_source))))
+        };
+        let used = Placement::on(self.data_hosts(service));
+        let (last, leader) = (
+            select(&|host| used.includes(host)),
+            leader.filter(|host| eligible.includes(host)),
+        );
+        let is_only_copy = last.len() == 1 && having(|kind| kind != Some(PathKind::Missing)).len() == 1;
+        let hosts = if leader.is_some() && binds.iter().all(|bind| bind.is_read_only) {
+            Vec::from_iter(leader)
+        } else if required.replicas <= 1 && !required.has_volume {
+            let (filled, free) = (
+                having(|kind| kind.is_some_and(has_content)),
+                select(&|host| host.is_available),
+            );
+            let asked = self.asked_host().filter(|host| host.is_available);
+            let mut preferred = used
+                .hosts
+                .iter()
+                .copied()
+                .chain(leader)
+                .chain(filled)
+                .chain(asked)
+                .chain(free);
+            Vec::from_iter(preferred.find(|host| eligible.includes(host)))
+        } else if is_only_copy && !required.has_volume
+            // Once they run, a volume holds them, and a drain may move them to a host that has the files too.
+            || !self.planner.is_deployed(service) && last.len() >= required.replicas as usize
+        {
+            last
+        } else {
+            Vec::new()
+        };
+        if hosts.is_empty() || hosts.len() == eligible.hosts.len() {
+            return eligible;
+        }
+        Placement {
+            is_narrowed: true,
+            ..Placement::on(hosts)
+        }
+    }
+}
+
+/// Whether the hosts may share the path through a network file system.
+pub(super) fn is_remote(placement: &Placement<'_>, path: &str) -> bool {
+    let mut states = placement.hosts.iter().filter_map(|host| host.paths.get(path));
+    states.any(|state| state.is_remote)
+}

@@ -1,0 +1,228 @@
+//! Relates the binds of this checkout to those that were deployed, and computes the next record.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use berth_wire::binds::{BindRecord, BindUse, PathKind, RecordedBind};
+use berth_wire::docker::ContainerSummary;
+use berth_wire::host_paths::holds_files;
+
+use super::declared::{Bind, Origin, is_inside, is_written};
+use super::verdict::Verdict;
+use super::{BindPlanner, BindRequest, Decided, Decider};
+use crate::error::{ComposeError, Result};
+use crate::names;
+use crate::paths::{clean_path, overlaps, relative_path};
+use crate::plan::{is_one_off, service_name_of};
+
+/// Of the binds that no service has any more, a record keeps this many. The oldest are forgotten.
+const MAX_FORMER_BINDS: usize = 100;
+
+/// The cluster's record, which covers services. Containers show the rest, and name their hosts in place of IDs.
+pub(super) fn observe(request: &BindRequest<'_>) -> BindRecord {
+    let stored = request.status.bind_record();
+    let mut record = stored.cloned().unwrap_or_default();
+    if stored.is_some() && request.is_stack {
+        return record;
+    }
+    for container in request.containers.iter().filter(|container| !is_one_off(container)) {
+        let host = container.labels.get(names::HOST_LABEL).filter(|_| stored.is_some());
+        for mount in &container.mounts {
+            let usage = match mount.kind.as_str() {
+                "image" => BindUse::Copied,
+                "bind" if !holds_files(&mount.source) => continue,
+                "bind" if is_written(&mount.source, !mount.rw) => BindUse::Written,
+                "bind" => BindUse::Read,
+                _ => continue,
+            };
+            record.observe(RecordedBind {
+                service: service_name_of(container).to_owned(),
+                target: mount.destination.clone(),
+                directory: container
+                    .labels
+                    .get(names::WORKING_DIR_LABEL)
+                    .cloned()
+                    .unwrap_or_default(),
+                source: mount.source.clone(),
+                usage,
+                hosts: host.into_iter().map(|name| (name.clone(), name.clone())).collect(),
+                ..RecordedBind::default()
+            });
+        }
+    }
+    record
+}
+
+impl BindPlanner<'_> {
+    /// Completes `record` and `binds` from each other.
+    pub(super) fn recall(&mut self) -> Result<()> {
+        let mut record = self.observed.clone();
+        for known in record.binds.iter_mut().filter(|known| known.name.is_empty()) {
+            known.name = self.infer_name(known);
+        }
+        self.record = record;
+        let mut binds = self.binds.clone();
+        for bind in &mut binds {
+            bind.writer = self.writer_of(bind);
+            bind.is_forgotten = self.selected.contains(&bind.service) && self.forgets(&bind.name);
+            if let Some((known, source)) = self.memory_of(bind) {
+                (bind.memory, bind.earlier_source) = (Some(known.clone()), source);
+            }
+        }
+        self.binds = binds;
+        let recorded = self.record.binds.iter().map(|known| &known.name);
+        let names = Vec::from_iter(self.binds.iter().map(|bind| &bind.name).chain(recorded));
+        let mut forgotten = self.request.forgotten.iter();
+        match forgotten.find(|path| !names.iter().any(|name| self.is_within(name, path))) {
+            Some(path) => Err(ComposeError::Usage(format!(
+                "--forget-bind {path}: the project has no such bind"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The entries that a removed service leaves behind can wait for the next change.
+    pub(super) fn is_worth_storing(&self, next: &BindRecord) -> bool {
+        next.copies_binds != self.observed.copies_binds
+            || next.binds.iter().any(|bind| !self.observed.binds.contains(bind))
+            || !self.request.forgotten.is_empty()
+    }
+
+    fn is_within(&self, inner: &str, outer: &str) -> bool {
+        Path::new(&self.resolve(inner)).starts_with(self.resolve(outer))
+    }
+
+    fn forgets(&self, name: &str) -> bool {
+        self.request.forgotten.iter().any(|path| self.is_within(name, path))
+    }
+
+    pub(super) fn containers_of<'b>(&'b self, service: &'b str) -> impl Iterator<Item = &'b ContainerSummary> {
+        let all = self.request.containers.iter();
+        all.filter(move |container| service_name_of(container) == service && !is_one_off(container))
+    }
+
+    pub(super) fn is_deployed(&self, service: &str) -> bool {
+        self.request.status.service(service).is_some() || self.containers_of(service).next().is_some()
+    }
+
+    /// Names a bind that is known only from a spec or container, whose directory may be that of another deploy.
+    fn infer_name(&self, known: &RecordedBind) -> String {
+        let mut at_target = self.binds.iter().filter(|bind| bind.target == known.target);
+        if known.usage == BindUse::Copied {
+            let own = at_target.find(|bind| bind.service == known.service);
+            return own.map(|bind| bind.name.clone()).unwrap_or_default();
+        }
+        let here = relative_path(&self.project.directory, &known.source);
+        let there = match known.directory.as_str() {
+            "" => here.clone(),
+            directory => relative_path(Path::new(directory), &known.source),
+        };
+        let is_declared = |name: &&String| self.binds.iter().any(|bind| bind.name == **name);
+        let fits = |bind: &&Bind| match bind.name.strip_prefix("./") {
+            Some(rest) => Path::new(&known.source).ends_with(rest),
+            None => bind.is_inside() && bind.service == known.service,
+        };
+        let by_suffix = at_target.find(fits).filter(|_| !is_inside(&there) && !is_inside(&here));
+        let name = [&there, &here]
+            .into_iter()
+            .find(is_declared)
+            .or(by_suffix.map(|bind| &bind.name));
+        name.unwrap_or(if is_inside(&here) { &here } else { &there }).clone()
+    }
+
+    /// The record that says most about a bind's files, and the source that follows from it.
+    fn memory_of(&self, bind: &Bind) -> Option<(&RecordedBind, String)> {
+        if bind.is_forgotten || bind.origin == Origin::CommandLine {
+            return None;
+        }
+        let related = self.record.binds.iter().rev().filter_map(|known| {
+            let is_own = known.service == bind.service && known.target == bind.target;
+            let is_exact = known.name == bind.name || known.source == bind.source;
+            let is_copy = known.usage == BindUse::Copied;
+            let (here, may_nest) = (self.resolve(&known.name), bind.is_writable() && !is_copy);
+            let is_nested = may_nest && bind.is_inside() && is_inside(&known.name) && overlaps(&here, &bind.source);
+            let source = if is_nested && self.forgets(&known.name) {
+                bind.source.clone()
+            } else if is_exact && !is_copy {
+                known.source.clone()
+            } else if is_nested {
+                let path = Path::new(&known.source).join(relative_path(Path::new(&here), &bind.source));
+                clean_path(&path).to_string_lossy().into_owned()
+            } else if is_exact || may_nest && overlaps(&known.source, &bind.source) {
+                bind.source.clone()
+            } else {
+                return None;
+            };
+            let stays_copied = is_own && is_copy && bind.writer.is_none();
+            Some(((!stays_copied, known.usage, !is_exact, !is_own), known, source))
+        });
+        related
+            .min_by_key(|(rank, ..)| *rank)
+            .map(|(_, known, source)| (known, source))
+    }
+}
+
+impl Decider<'_> {
+    pub(super) fn next_record(&self, decided: &[Decided<'_>]) -> BindRecord {
+        let planner = self.planner;
+        let mut record = planner.record.clone();
+        record.copies_binds = planner.copies_binds();
+        let mut written = Vec::new();
+        for one in decided.iter().filter(|one| planner.selected.contains(one.service)) {
+            for (bind, verdict) in &one.verdicts {
+                let entry = self.entry(bind, verdict, one);
+                written.extend((entry.usage == BindUse::Written).then(|| entry.name.clone()));
+                record.set(entry);
+            }
+        }
+        let mut former = 0;
+        record.binds.reverse();
+        record.binds.retain(|known| {
+            let is_selected = planner.selected.contains(&known.service);
+            let is_declared = planner.binds_of(&known.service).any(|bind| bind.target == known.target);
+            if is_selected && is_declared || !is_selected && planner.is_deployed(&known.service) {
+                return true;
+            }
+            let is_useful = (is_declared || known.usage == BindUse::Written)
+                && !written.contains(&known.name)
+                && !planner.forgets(&known.name);
+            former += usize::from(is_useful);
+            is_useful && former <= MAX_FORMER_BINDS
+        });
+        record.binds.reverse();
+        record
+    }
+
+    /// Keeps what still holds of the last entry, so that an unchanged deploy from anywhere writes nothing.
+    fn entry(&self, bind: &Bind, verdict: &Verdict, service: &Decided<'_>) -> RecordedBind {
+        let source = verdict.copy.as_ref().map_or(&verdict.source, |mount| &mount.source);
+        let mut known = self
+            .planner
+            .record
+            .find(&bind.service, &bind.target)
+            .into_iter()
+            .chain(&bind.memory);
+        let last = known.find(|known| known.source == *source && !bind.is_forgotten);
+        let hosts = match (&service.placement.hosts[..], last) {
+            _ if verdict.copy.is_some() => BTreeMap::new(),
+            (_, Some(last)) if self.includes_host_of(&service.placement, last) => last.hosts.clone(),
+            ([host], _) => BTreeMap::from([(host.id.clone(), host.name.clone())]),
+            _ => last.map(|last| last.hosts.clone()).unwrap_or_default(),
+        };
+        let mut states = service.placement.hosts.iter().filter_map(|host| host.paths.get(source));
+        let is_empty = verdict.usage == BindUse::Written && states.any(|state| state.kind == PathKind::EmptyFile);
+        RecordedBind {
+            service: bind.service.clone(),
+            target: bind.target.clone(),
+            name: last
+                .filter(|_| !bind.is_inside())
+                .map_or(&bind.name, |last| &last.name)
+                .clone(),
+            directory: last.map_or_else(|| self.planner.resolve("."), |last| last.directory.clone()),
+            source: source.clone(),
+            usage: verdict.usage,
+            hosts,
+            began_empty: is_empty || last.is_some_and(|last| last.began_empty),
+        }
+    }
+}

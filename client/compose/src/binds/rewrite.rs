@@ -1,0 +1,181 @@
+//! Writes the decisions into the project's services.
+
+use std::path::{Path, PathBuf};
+
+use berth_wire::binds::PathKind;
+use berth_wire::docker::Mount;
+
+use super::declared::{Bind, Origin, split_bind};
+use super::verdict::Verdict;
+use super::{CopyRequest, Decided, Decider};
+use crate::mounts::{BindPin, BindReport, DecidedBinds};
+use crate::paths::clean_path;
+use crate::project::Project;
+use crate::service::Service;
+
+impl Project {
+    /// What was copied for a service and what ties it to a host, in the project of a [`super::BindPlan`].
+    #[must_use]
+    pub fn bind_report(&self, service: &str) -> BindReport {
+        let service = self.services.get(service);
+        service
+            .map(|service| service.mounts.decided.report.clone())
+            .unwrap_or_default()
+    }
+}
+
+impl Decided<'_> {
+    fn pins(&self, suffix: &str) -> Vec<BindPin> {
+        let live = self.verdicts.iter().filter(|(_, verdict)| verdict.copy.is_none());
+        let pins = live.map(|(bind, verdict)| BindPin {
+            cause: format!("bind {}{suffix}", bind.shown()),
+            remedy: verdict.remedy.clone(),
+        });
+        pins.collect()
+    }
+}
+
+impl Decider<'_> {
+    pub(super) fn rewrite(&self, decided: &[Decided<'_>]) -> Project {
+        let mut project = self.planner.project.clone();
+        for one in decided {
+            let Some(service) = project.services.get_mut(one.service) else {
+                continue;
+            };
+            service.mounts.decided = self.outcome(one, decided);
+            for (bind, verdict) in &one.verdicts {
+                if let Origin::Volume(key) = &bind.origin {
+                    if let Some(volume) = project.volumes.get_mut(key).filter(|_| verdict.source != bind.source) {
+                        volume
+                            .create
+                            .driver_opts
+                            .insert("device".to_owned(), verdict.source.clone());
+                    }
+                } else {
+                    replace_bind(service, bind, verdict);
+                }
+            }
+        }
+        project
+    }
+
+    fn outcome(&self, one: &Decided<'_>, all: &[Decided<'_>]) -> DecidedBinds {
+        let (requirements, placement) = (&self.planner.requirements, &one.placement);
+        let is_tied = |service: &str| !requirements[service].chooses_hosts && !requirements[service].is_global;
+        let (required, mut outcome) = (&requirements[one.service], DecidedBinds::default());
+        let copied = one.verdicts.iter().filter(|(_, verdict)| verdict.copy.is_some());
+        outcome.report.copied = copied.map(|(bind, _)| bind.shown().to_owned()).collect();
+        if !is_tied(one.service) && !placement.is_narrowed {
+            return outcome;
+        }
+        let partners = all
+            .iter()
+            .filter(|other| required.partners.contains(other.service) && is_tied(other.service));
+        let partners = partners.map(|other| (other, format!(" of {}", other.service)));
+        for (member, suffix) in std::iter::once((one, String::new())).chain(partners) {
+            outcome.report.pins.extend(member.pins(&suffix));
+            outcome
+                .report
+                .pins
+                .extend(requirements[member.service].hardware.iter().map(|hardware| BindPin {
+                    cause: format!("{hardware}{suffix}"),
+                    remedy: "choose the hosts that have it in deploy.placement.constraints".to_owned(),
+                }));
+        }
+        let is_live = one
+            .verdicts
+            .iter()
+            .any(|(bind, verdict)| verdict.copy.is_none() && bind.origin != Origin::File);
+        if let Some(host) = placement.only_host().filter(|host| is_live && !host.id.is_empty()) {
+            // A former ID still selects the host, and keeps the spec unchanged.
+            let stored = required.stored_host.as_ref().filter(|id| host.former_ids.contains(id));
+            outcome.host = Some(stored.unwrap_or(&host.id).clone());
+        } else if placement.is_narrowed {
+            let others = self
+                .eligible(required)
+                .into_iter()
+                .filter(|host| !placement.includes(host));
+            outcome.avoided_hosts = others.map(|host| host.id.clone()).collect();
+        }
+        outcome
+    }
+
+    /// A copy is read-only, so it must bring the mount points of everything that is mounted below it.
+    pub(super) fn copy_request(&self, bind: &Bind) -> CopyRequest {
+        let project = &self.planner.project;
+        let service = &project.services[&bind.service];
+        let is_file = |source: &str| {
+            let remote = self
+                .hosts
+                .iter()
+                .filter_map(|host| host.paths.get(source))
+                .map(|state| state.kind);
+            let mut kinds = std::iter::once(self.checkout.state(source).kind).chain(remote);
+            let kind = kinds.find(|kind| *kind != PathKind::Missing);
+            matches!(kind, Some(PathKind::File | PathKind::EmptyFile | PathKind::Special))
+        };
+        let image = self.planner.request.images.get(&service.image);
+        let directories = image.into_iter().flat_map(|image| image.config.volumes.keys());
+        let mut targets = Vec::from_iter(
+            directories
+                .chain(service.host.tmpfs.keys())
+                .map(|path| (path.as_str(), "")),
+        );
+        let mounts = service.mounts.volumes.iter();
+        targets.extend(mounts.map(|(mount, _)| (mount.target.as_str(), mount.source.as_str())));
+        let binds = service.host.binds.iter().flatten().filter_map(|text| split_bind(text));
+        targets.extend(binds.map(|(source, target, _)| (target, source)));
+        let mount_point = |target: &str| -> Option<PathBuf> {
+            let path = clean_path(&Path::new("/").join(target));
+            let rest = path.strip_prefix(&bind.target).ok()?;
+            (rest != Path::new("")).then(|| rest.to_owned())
+        };
+        let files = service
+            .mounts
+            .files
+            .iter()
+            .filter_map(|file| Some((mount_point(&file.target)?, true)));
+        let points = targets
+            .into_iter()
+            .filter_map(|(target, source)| Some((mount_point(target)?, source.starts_with('/') && is_file(source))));
+        // As in a stack, the file of a secret or config may be anywhere.
+        let is_anywhere = bind.origin == Origin::File && is_file(&bind.source);
+        CopyRequest {
+            root: if is_anywhere {
+                PathBuf::from("/")
+            } else {
+                project.directory.clone()
+            },
+            source: PathBuf::from(&bind.source),
+            target: bind.target.clone(),
+            mount_points: points.chain(files).collect(),
+            user: Some(service.config.user.clone()).filter(|user| !user.is_empty()),
+        }
+    }
+}
+
+/// Changes a bind in the form for stacks, and in that for plain containers.
+fn replace_bind(service: &mut Service, bind: &Bind, verdict: &Verdict) {
+    let host = &mut service.host;
+    let declared = service.mounts.volumes.iter_mut().map(|(mount, _)| mount);
+    for mount in declared.chain(host.mounts.iter_mut().flatten()) {
+        if mount.source == bind.source && mount.target == bind.target {
+            let live = Mount {
+                source: verdict.source.clone(),
+                ..mount.clone()
+            };
+            *mount = verdict.copy.clone().unwrap_or(live);
+        }
+    }
+    let mut binds = host.binds.take().unwrap_or_default();
+    let is_it = |(source, target, _): (&str, &str, bool)| source == bind.source && target == bind.target;
+    if let Some(index) = binds.iter().position(|text| split_bind(text).is_some_and(is_it)) {
+        if let Some(copy) = &verdict.copy {
+            binds.remove(index);
+            host.mounts.get_or_insert_default().push(copy.clone());
+        } else {
+            binds[index].replace_range(..bind.source.len(), &verdict.source);
+        }
+    }
+    host.binds = Some(binds).filter(|binds| !binds.is_empty());
+}

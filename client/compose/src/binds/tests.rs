@@ -1,0 +1,247 @@
+//! Runs the scenarios of `tests.txt`, which also describes their format.
+
+use std::io;
+use std::path::Path;
+
+use berth_wire::docker::service::ServiceSpec;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{ExistingResources, LoadEnvironment, LoadOptions, names};
+
+#[derive(Default)]
+struct World {
+    /// The content by `MACHINE:PATH`.
+    files: BTreeMap<String, String>,
+    yaml: String,
+    client: String,
+    /// The hosts that are `silent`, `removed` or `rejoined`.
+    fates: BTreeMap<String, String>,
+    record: BindRecord,
+    services: Vec<Value>,
+}
+
+impl LoadEnvironment for World {
+    fn variable(&self, _name: &str) -> Option<String> {
+        None
+    }
+
+    fn read(&self, path: &Path) -> io::Result<String> {
+        let text = path.ends_with("compose.yaml").then(|| self.yaml.clone());
+        text.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+}
+
+impl Checkout for World {
+    fn state(&self, path: &str) -> PathState {
+        self.state_on(&self.client, path, false)
+    }
+
+    fn digest(&self, path: &str) -> String {
+        self.state_on(&self.client, path, true).digest
+    }
+
+    fn copy(&self, request: CopyRequest) -> std::result::Result<(Mount, Vec<String>), String> {
+        let content = self.digest(&request.source.to_string_lossy());
+        if content == "huge" {
+            return Err("it is too large".to_owned());
+        }
+        let points = request
+            .mount_points
+            .iter()
+            .map(|(path, is_file)| format!("{}={is_file}", path.display()));
+        Ok((
+            Mount::image(&format!("copy-of-{content}"), "", &request.target),
+            points.collect(),
+        ))
+    }
+}
+
+impl World {
+    fn state_on(&self, machine: &str, path: &str, with_digest: bool) -> PathState {
+        let identity = format!("{machine}:{path}");
+        let Some(content) = self.files.get(&identity).filter(|content| !content.is_empty()) else {
+            return PathState::default();
+        };
+        PathState {
+            kind: match content.trim_end_matches(char::is_numeric) {
+                "hollow" => PathKind::EmptyDirectory,
+                "blank" => PathKind::EmptyFile,
+                "text" | "binary" => PathKind::File,
+                _ => PathKind::Directory,
+            },
+            identity,
+            digest: if with_digest { content.clone() } else { String::new() },
+            is_remote: content == "nfs",
+            resembles_data: content == "binary",
+        }
+    }
+
+    fn host(&self, name: &str, survey: &SurveyRequest) -> Option<SurveyedHost> {
+        let fate = self.fates.get(name).map_or("", String::as_str);
+        let is_unmet = |text: &&String| text.ends_with(name) == text.contains("!=");
+        let paths = survey.paths.iter().filter(|_| fate != "silent");
+        (fate != "removed").then(|| SurveyedHost {
+            id: if fate == "rejoined" {
+                "new".to_owned()
+            } else {
+                name.to_uppercase()
+            },
+            name: name.to_owned(),
+            former_ids: Vec::from_iter((fate == "rejoined").then(|| name.to_uppercase())),
+            is_available: fate != "silent",
+            unmet: survey.constraints.iter().filter(is_unmet).cloned().collect(),
+            paths: paths
+                .map(|(path, query)| (path.clone(), self.state_on(name, path, query.is_some())))
+                .collect(),
+        })
+    }
+
+    fn command(&mut self, verb: &str, arguments: &[&str]) -> Result<String> {
+        let (client, directory) = arguments[0].split_once(':').unwrap();
+        self.client = client.to_owned();
+        let load = LoadOptions {
+            current_dir: directory.into(),
+            name: Some("p".to_owned()),
+            ..LoadOptions::default()
+        };
+        let project = Project::load(&load, &*self)?;
+        let asked = client.replace('l', "a").to_uppercase();
+        let status =
+            json!({ "host_id": asked, "is_cluster_socket": true, "services": self.services, "binds": self.record });
+        let status: StackStatus = serde_json::from_value(status).unwrap();
+        let values = |prefix: &str| {
+            Vec::from_iter(
+                arguments
+                    .iter()
+                    .filter_map(|one| Some(one.strip_prefix(prefix)?.to_owned())),
+            )
+        };
+        let (forgotten, volumes, images) = (values("forget="), values("v="), BTreeMap::new());
+        let options = UpOptions {
+            services: values("only="),
+            ..UpOptions::default()
+        };
+        let request = BindRequest {
+            is_stack: verb != "plain",
+            options: &options,
+            one_off_volumes: (verb == "run").then_some(&volumes[..]),
+            copies: values("copy=").first().map(|value| value == "yes"),
+            forgotten: &forgotten,
+            status: &status,
+            containers: &[],
+            images: &images,
+        };
+        let planner = BindPlanner::new(&project, request)?;
+        let survey = planner.survey(&*self);
+        let hosts = Vec::from_iter(["a", "b", "c"].into_iter().filter_map(|name| self.host(name, &survey)));
+        let plan = planner.decide(&hosts, &*self)?;
+        let mut output = Vec::from_iter(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
+        if let Some(record) = plan.record {
+            self.record = record;
+            output.push("recorded".to_owned());
+        }
+        for (name, service) in &plan.project.services {
+            let mounts = service.host.mounts.iter().flatten().map(|mount| mount.source.clone());
+            let sources = Vec::from_iter(service.host.binds.iter().flatten().cloned().chain(mounts));
+            output.extend((verb != "up").then(|| format!("[{name} {}]", sources.join(" "))));
+            let pins = plan.project.bind_report(name).pins.into_iter();
+            output.extend(pins.map(|pin| format!("{name} has {}: {}", pin.cause, pin.remedy)));
+        }
+        if verb == "up" {
+            self.services.clear();
+            for service in plan
+                .project
+                .plan_stack(&status, &ExistingResources::default(), &images, &options)?
+                .services
+            {
+                output.push(self.deploy(serde_json::from_value(service.spec).unwrap()));
+            }
+        }
+        Ok(output.join("\n"))
+    }
+
+    fn deploy(&mut self, spec: ServiceSpec) -> String {
+        let mode = if spec.mode.global.is_some() {
+            "global"
+        } else {
+            "replicated"
+        };
+        self.services
+            .push(json!({ "name": spec.name, "labels": spec.labels, "mode": mode }));
+        let (mut parts, template) = (vec![spec.labels[names::SERVICE_LABEL].clone()], spec.task_template);
+        let mounts = template.container_spec.mounts.iter();
+        parts.extend(mounts.map(|mount| mount.driver_options().get("device").unwrap_or(&mount.source).clone()));
+        parts.extend(
+            template
+                .placement
+                .constraints
+                .iter()
+                .filter_map(|one| Some(one.strip_prefix("node.id")?.to_owned())),
+        );
+        format!("[{}]", parts.join(" "))
+    }
+
+    fn define(&mut self, services: &str) {
+        let service = |text: &str| {
+            let mut service = json!({ "image": "app", "deploy": {} });
+            let (name, rest) = text.trim().split_once(' ').unwrap();
+            let (volumes, keys): (Vec<_>, Vec<_>) = rest.split(' ').partition(|one| one.contains('/'));
+            service["volumes"] = json!(volumes);
+            for key in keys {
+                match key {
+                    "global" => service["deploy"]["mode"] = json!(key),
+                    "twice" => service["scale"] = json!(2),
+                    "inactive" => service["profiles"] = json!([key]),
+                    "secret" => service["secrets"] = json!(["key"]),
+                    _ => service["deploy"]["placement"] = json!({ "constraints": [format!("node.hostname{key}")] }),
+                }
+            }
+            (name.to_owned(), service)
+        };
+        let services: Value = services.split(';').map(service).collect();
+        let bound = json!({ "driver": "local", "driver_opts": { "o": "bind", "device": "./disk" } });
+        let (volumes, secrets) = (
+            json!({ "named": {}, "bound": bound }),
+            json!({ "key": { "file": "/key" } }),
+        );
+        self.yaml = format!(
+            "{:#}",
+            json!({ "services": services, "volumes": volumes, "secrets": secrets })
+        );
+    }
+}
+
+#[test]
+fn scenarios() {
+    let (mut world, mut failures) = (World::default(), Vec::new());
+    for (line, number) in include_str!("tests.txt").lines().zip(1..) {
+        let (step, expected) = line.split_once(" -> ").unwrap_or((line, ""));
+        let (verb, rest) = step.split_once(' ').unwrap_or((step, ""));
+        let arguments = Vec::from_iter(rest.split(' '));
+        let pairs = arguments.iter().filter_map(|one| one.split_once('='));
+        let pairs = pairs.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        match verb {
+            "" | "#" => world = World::default(),
+            "files" => world.files.extend(pairs),
+            "hosts" => world.fates.extend(pairs),
+            "define" => world.define(rest),
+            "down" => world.services.clear(),
+            "unnamed" => {
+                for bind in &mut world.record.binds {
+                    (bind.name, bind.directory) = (String::new(), rest.to_owned());
+                }
+            }
+            _ => {
+                let output = world
+                    .command(verb, &arguments)
+                    .unwrap_or_else(|error| format!("error: {error}"));
+                let holds = |one: &str| output.contains(one.trim_start_matches('!')) != one.starts_with('!');
+                if expected.is_empty() || !expected.split(" & ").all(holds) {
+                    failures.push(format!("line {number}: {line}\n{output}"));
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}

@@ -1,0 +1,452 @@
+//! The rules for one bind, given the hosts of its service.
+
+use std::path::Path;
+
+use berth_wire::binds::{BindUse, PathKind, PathState, RecordedBind, SurveyedHost};
+use berth_wire::docker::Mount;
+use berth_wire::host_paths::docker_data_subpath;
+
+use super::Decider;
+use super::declared::{Bind, Origin};
+use super::hosts::{Placement, has_content, is_remote, kind_on};
+
+/// What becomes of a bind.
+#[derive(Default)]
+pub(super) struct Verdict {
+    /// The mount that replaces it.
+    pub(super) copy: Option<Mount>,
+    /// Otherwise its host path.
+    pub(super) source: String,
+    pub(super) usage: BindUse,
+    /// The change after which it would tie the service to no host.
+    pub(super) remedy: String,
+    pub(super) warnings: Vec<String>,
+    /// Why the service must not be deployed.
+    pub(super) error: Option<String>,
+}
+
+/// Why a bind cannot be copied.
+struct Obstacle {
+    reason: String,
+    /// The change that would remove it.
+    advice: String,
+}
+
+struct Case<'a> {
+    decider: &'a Decider<'a>,
+    bind: &'a Bind,
+    placement: &'a Placement<'a>,
+    /// What the client has at the source.
+    local: PathState,
+}
+
+fn names(hosts: &[&SurveyedHost]) -> String {
+    Vec::from_iter(hosts.iter().map(|host| host.name.as_str())).join(", ")
+}
+
+/// Such as `/srv/shop/data on a`.
+fn location(known: &RecordedBind) -> String {
+    match Vec::from_iter(known.hosts.values().map(String::as_str))
+        .join(", ")
+        .as_str()
+    {
+        "" => known.source.clone(),
+        hosts => format!("{} on {hosts}", known.source),
+    }
+}
+
+impl Decider<'_> {
+    pub(super) fn judge(&self, bind: &Bind, placement: &Placement<'_>) -> Verdict {
+        let local = self.checkout.state(&bind.source);
+        Case {
+            decider: self,
+            bind,
+            placement,
+            local,
+        }
+        .judge()
+    }
+}
+
+impl Case<'_> {
+    fn judge(&self) -> Verdict {
+        let (bind, planner) = (self.bind, self.decider.planner);
+        let was_copied = bind.was(BindUse::Copied) && planner.request.copies != Some(false);
+        let is_changed = !was_copied && self.may_be_changed_on_host();
+        let is_data = bind.is_writable() || is_changed;
+        let stays = if is_data {
+            self.data_stays()
+        } else {
+            self.earlier_source_will_do()
+        };
+        let is_written = !bind.is_read_only || is_changed && stays && bind.writer.is_none();
+        let mut verdict = Verdict {
+            source: if stays { &bind.earlier_source } else { &bind.source }.clone(),
+            usage: if is_written { BindUse::Written } else { BindUse::Read },
+            ..Verdict::default()
+        };
+        let lacking = self.hosts_where(|host| self.lacks(host, &verdict.source));
+        let mut obstacle = self.obstacle(was_copied, is_changed);
+        if obstacle.is_none() && (was_copied || planner.copies_binds() || !lacking.is_empty()) {
+            match self.copy() {
+                Ok(copied) => return copied,
+                Err(reason) => {
+                    let advice = "bind only the project's own files that it needs, or build them into the image".into();
+                    obstacle = Some(Obstacle { reason, advice });
+                }
+            }
+        }
+        verdict.remedy = match &obstacle {
+            None => "pass --copy-binds".to_owned(),
+            Some(Obstacle { advice, .. }) if planner.copies_binds() => advice.clone(),
+            Some(Obstacle { advice, .. }) => format!("pass --copy-binds, and {advice}"),
+        };
+        if let Some(obstacle) = &obstacle {
+            let is_expected = planner.request.copies == Some(true) && (bind.is_read_only || self.is_file());
+            if was_copied && self.local.kind == PathKind::Missing {
+                let advice = "restore it, or use the host's path with";
+                verdict.error = Some(format!(
+                    "it was copied, and this checkout lacks it: {advice} {}",
+                    self.flag()
+                ));
+                return verdict;
+            } else if was_copied || is_expected && bind.is_inside() {
+                verdict
+                    .warnings
+                    .push(format!("it is not copied, since {}", obstacle.reason));
+            }
+            self.check_lacking(&lacking, obstacle, &mut verdict);
+        }
+        if is_data {
+            self.check_hosts(&mut verdict);
+            self.check_former_source(&mut verdict);
+        }
+        verdict.warnings.extend(self.describe_source(&verdict.source, is_data));
+        verdict
+    }
+
+    fn flag(&self) -> String {
+        format!("up --forget-bind {}", self.bind.shown())
+    }
+
+    fn is_file(&self) -> bool {
+        matches!(self.local.kind, PathKind::File | PathKind::EmptyFile)
+    }
+
+    fn hosts_where(&self, test: impl Fn(&SurveyedHost) -> bool) -> Vec<&SurveyedHost> {
+        self.placement.hosts.iter().copied().filter(|host| test(host)).collect()
+    }
+
+    /// What a record's hosts have at a path. One that is down or removed may have anything.
+    fn recorded_kinds(&self, known: &RecordedBind, path: &str) -> Vec<Option<PathKind>> {
+        if known.hosts.is_empty() {
+            return self.placement.hosts.iter().map(|host| kind_on(host, path)).collect();
+        }
+        known
+            .hosts
+            .keys()
+            .map(|id| kind_on(self.decider.host(id)?, path))
+            .collect()
+    }
+
+    fn may_have_files(&self, known: &RecordedBind) -> bool {
+        let kinds = self.recorded_kinds(known, &known.source);
+        known.source.contains("{{") || kinds.into_iter().any(|kind| kind.is_none_or(has_content))
+    }
+
+    fn is_same(&self, state: &PathState) -> bool {
+        !state.identity.is_empty() && state.identity == self.local.identity
+    }
+
+    fn is_equal(&self, state: &PathState) -> bool {
+        self.is_same(state)
+            || !state.digest.is_empty() && state.digest == self.decider.checkout.digest(&self.bind.source)
+    }
+
+    /// Whether the service would get an empty directory on this host, where it would get something else here.
+    fn lacks(&self, host: &SurveyedHost, path: &str) -> bool {
+        // The engine decides what these stand for.
+        if path.contains("{{") || docker_data_subpath(Path::new(path)).is_some() {
+            return false;
+        }
+        let Some(state) = host.paths.get(path) else {
+            // A host that is down is not trusted with a path that it has never mounted.
+            return !host.is_available && self.bind.earlier_source != path;
+        };
+        let is_hollow = state.kind == PathKind::EmptyDirectory && self.local.kind != PathKind::EmptyDirectory;
+        (state.kind == PathKind::Missing || is_hollow) && !self.is_same(state)
+    }
+
+    /// Whether a copy could replace or freeze something that a service has written.
+    fn may_be_changed_on_host(&self) -> bool {
+        let (bind, path) = (self.bind, &self.bind.earlier_source);
+        let known = bind.memory.as_ref().filter(|known| known.usage == BindUse::Written);
+        if bind.is_read_only && known.is_none() {
+            return false;
+        }
+        let began_empty = known.is_some_and(|known| known.began_empty);
+        let recorded = known.map(|known| self.decider.hosts_of(known)).unwrap_or_default();
+        let states = recorded
+            .iter()
+            .chain(&self.placement.hosts)
+            .filter_map(|host| host.paths.get(path));
+        let mut filled = states.filter(|state| has_content(state.kind));
+        filled.any(|state| !bind.is_read_only && (began_empty || state.resembles_data) || !self.is_equal(state))
+            || known.is_some_and(|known| self.recorded_kinds(known, path).contains(&None))
+    }
+
+    /// Whether data stays in the checkout that has it. All binds that follow one record get the same result.
+    fn data_stays(&self) -> bool {
+        let Some(known) = self
+            .bind
+            .memory
+            .as_ref()
+            .filter(|_| self.bind.earlier_source != self.bind.source)
+        else {
+            return true;
+        };
+        let here = self.decider.planner.resolve(&known.name);
+        let mut kinds = self.recorded_kinds(known, &here).into_iter();
+        let is_filled = kinds.any(|kind| has_content(kind.unwrap_or_else(|| self.decider.checkout.state(&here).kind)));
+        if self.decider.planner.request.is_stack {
+            // The project's directory may have been renamed.
+            let mut old = self.recorded_kinds(known, &known.source).into_iter();
+            !is_filled || old.any(|kind| kind != Some(PathKind::Missing))
+        } else {
+            // As with Docker, a second working copy brings its own source code.
+            !is_filled && self.may_have_files(known)
+        }
+    }
+
+    /// Whether a read-only bind gains nothing by changing to this checkout's path.
+    fn earlier_source_will_do(&self) -> bool {
+        let bind = self.bind;
+        let will_do = |host: &&SurveyedHost| {
+            let is_absent = !has_content(self.local.kind) && !kind_on(host, &bind.source).is_some_and(has_content);
+            host.paths.get(&bind.earlier_source).is_some_and(|state| {
+                is_absent && !self.is_file() && has_content(state.kind)
+                    || self.decider.planner.is_deployed(&bind.service) && self.is_equal(state)
+            })
+        };
+        bind.earlier_source == bind.source || self.placement.hosts.iter().all(will_do)
+    }
+
+    fn obstacle(&self, was_copied: bool, is_changed: bool) -> Option<Obstacle> {
+        const IF_READ: &str = "add :ro if the service only reads it";
+        let (bind, kind) = (self.bind, self.local.kind);
+        let of = |reason: &str, advice: &str| {
+            Some(Obstacle {
+                reason: reason.to_owned(),
+                advice: advice.to_owned(),
+            })
+        };
+        let for_data = format!("{IF_READ} (data belongs in a named volume)");
+        if matches!(bind.origin, Origin::Volume(_)) {
+            of(
+                "it is the device of a volume",
+                "bind it directly with :ro if the service only reads it",
+            )
+        } else if !bind.is_inside() && bind.origin != Origin::File {
+            of(
+                "it is outside the project",
+                "move it into the project with :ro if the service only reads it",
+            )
+        } else if !bind.is_read_only && !self.is_file() {
+            of("it is a writable directory", &for_data)
+        } else if let Some(writer) = &bind.writer {
+            let reason = format!("service {writer} can write it through another mount");
+            of(&reason, "add :ro to all its mounts if no service writes it")
+        } else if matches!(kind, PathKind::Missing | PathKind::Special) {
+            of("this checkout has no file or directory there", "add it to the project")
+        } else if is_changed {
+            let first = if bind.is_read_only {
+                String::new()
+            } else {
+                format!("{IF_READ}, and ")
+            };
+            of(
+                "a service may have written the host's",
+                &format!("{first}replace the host's with {}", self.flag()),
+            )
+        } else if !bind.is_read_only && kind == PathKind::EmptyFile && !was_copied {
+            of(
+                "it is an empty writable file, which the service probably fills",
+                &for_data,
+            )
+        } else {
+            None
+        }
+    }
+
+    fn copy(&self) -> Result<Verdict, String> {
+        let (bind, decider) = (self.bind, self.decider);
+        let (mount, mut warnings) = if decider.planner.selected.contains(&bind.service) {
+            decider.checkout.copy(decider.copy_request(bind))?
+        } else {
+            (Mount::image("", "", &bind.target), Vec::new())
+        };
+        if !bind.is_read_only {
+            let advice = "add :ro to confirm that, or keep the file in a named volume if the service writes it";
+            warnings.push(format!("it is copied, and the copy is read-only: {advice}"));
+        }
+        if self.local.kind == PathKind::EmptyDirectory {
+            warnings.push("it has no files in this checkout, so its copy is empty".to_owned());
+        }
+        Ok(Verdict {
+            copy: Some(mount),
+            usage: BindUse::Copied,
+            warnings,
+            ..Verdict::default()
+        })
+    }
+
+    /// For a bind that is not copied, although these hosts lack it.
+    fn check_lacking(&self, lacking: &[&SurveyedHost], obstacle: &Obstacle, verdict: &mut Verdict) {
+        if lacking.is_empty() {
+            return;
+        }
+        let (bind, path, hosts) = (self.bind, &verdict.source, names(lacking));
+        let has_files = has_content(self.local.kind) || self.is_file();
+        if has_files && !self.may_start_empty(lacking, path) {
+            let Obstacle { reason, advice } = obstacle;
+            verdict.error = Some(format!(
+                "the service would get an empty directory on {hosts}, and it cannot be copied, since {reason}: \
+                 {advice}, or put it at {path} there yourself"
+            ));
+        } else if has_files || !bind.is_writable() {
+            let warning = format!("there are no files at {path} on {hosts}, so the service gets an empty directory");
+            verdict.warnings.push(warning);
+        }
+    }
+
+    /// Whether the client's files are probably not meant for the service: they are those of its own machine, or of a
+    /// local run beside data that the hosts already keep.
+    fn may_start_empty(&self, lacking: &[&SurveyedHost], path: &str) -> bool {
+        let (bind, is_directory) = (self.bind, self.local.kind == PathKind::Directory);
+        let is_prepared = lacking
+            .iter()
+            .all(|host| kind_on(host, path) == Some(PathKind::EmptyDirectory));
+        let known = bind
+            .memory
+            .as_ref()
+            .filter(|known| known.usage == BindUse::Written && known.source == path);
+        let is_established = known.is_some_and(|known| {
+            let stored = self.decider.planner.observed.find(&known.service, &known.target);
+            stored.is_some_and(|stored| !stored.name.is_empty()) || self.may_have_files(known)
+        });
+        let is_on_other_hosts = lacking.len() < self.placement.hosts.len();
+        is_directory && bind.is_writable() && (is_established || !bind.is_inside() && is_prepared)
+            || !bind.is_inside() && is_on_other_hosts
+    }
+
+    /// Lets data change hosts only if the user has chosen a host that has it.
+    fn check_hosts(&self, verdict: &mut Verdict) {
+        let (decider, placement, path) = (self.decider, self.placement, &verdict.source);
+        let known = self
+            .bind
+            .memory
+            .as_ref()
+            .filter(|known| known.usage == BindUse::Written);
+        let Some(known) = known.filter(|known| !known.hosts.is_empty() && self.may_have_files(known)) else {
+            return;
+        };
+        let (recorded, old) = (Placement::on(decider.hosts_of(known)), location(known));
+        let is_empty = |kind: PathKind| !has_content(kind) && !path.contains("{{");
+        let empty = self.hosts_where(|host| !recorded.includes(host) && kind_on(host, path).is_some_and(is_empty));
+        let (is_own, hosts) = (decider.own_data(self.bind).is_some(), names(&placement.hosts));
+        if !is_own || placement.hosts.is_empty() || decider.includes_host_of(placement, known) {
+            let is_held = decider.planner.requirements[&self.bind.service].has_volume;
+            if !empty.is_empty() && (is_own && !is_held || self.bind.is_read_only) && !is_remote(placement, path) {
+                let empty = names(&empty);
+                verdict.warnings.push(format!(
+                    "its files are in {old}, and on {empty} it would start without them"
+                ));
+            }
+        } else if empty.is_empty() && placement.is_chosen {
+            verdict.warnings.push(format!(
+                "it now uses the files on {hosts}, and no longer those in {old}"
+            ));
+        } else {
+            let gone = if recorded.hosts.is_empty() {
+                ", which has left the cluster"
+            } else {
+                ""
+            };
+            verdict.error = Some(format!(
+                "its data is in {old}{gone}, but the service would run on {hosts}: constrain it to a host that has \
+                 the data at that path, copying it first if need be, or start without it by {}",
+                self.flag()
+            ));
+        }
+    }
+
+    /// For a mount point whose source has changed. From another directory, a variable or `~` may be the only cause.
+    fn check_former_source(&self, verdict: &mut Verdict) {
+        let (bind, planner, path) = (self.bind, self.decider.planner, &verdict.source);
+        let former = planner.record.find(&bind.service, &bind.target);
+        let Some(former) = former.filter(|one| one.usage == BindUse::Written && bind.origin != Origin::CommandLine)
+        else {
+            return;
+        };
+        let has_left = bind.is_forgotten && !self.decider.includes_host_of(self.placement, former);
+        if former.source == *path && !has_left || !self.may_have_files(former) {
+            return;
+        }
+        let is_empty = self
+            .hosts_where(|host| kind_on(host, path).is_none_or(has_content))
+            .is_empty();
+        let (old, hosts) = (location(former), names(&self.placement.hosts));
+        if is_empty && !bind.is_forgotten && former.directory != planner.resolve(".") {
+            verdict.error = Some(format!(
+                "the data of {} is in {old}, and {path} is empty: name that path, move the data, or start without it \
+                 by {}",
+                bind.target,
+                self.flag()
+            ));
+        } else {
+            verdict.warnings.push(format!(
+                "it now uses {path} on {hosts}, and its former files stay in {old}"
+            ));
+        }
+    }
+
+    /// Says so if a live bind is not what the client sees.
+    fn describe_source(&self, path: &str, is_data: bool) -> Option<String> {
+        let (bind, hosts) = (self.bind, names(&self.placement.hosts));
+        if path != bind.source {
+            let why = match (is_data, has_content(self.local.kind)) {
+                (true, true) => "where its data is, and not this checkout's files",
+                (true, false) => "where its data is",
+                (false, true) => "which has the same content",
+                (false, false) => "since this checkout has no files there",
+            };
+            return Some(format!(
+                "it still uses {path} on {hosts}, {why}; {} changes to this checkout",
+                self.flag()
+            ));
+        }
+        let silent = self.hosts_where(|host| !host.id.is_empty() && !host.paths.contains_key(path));
+        if !silent.is_empty() && bind.memory.is_none() {
+            return Some(format!(
+                "cannot check {path} on {}, where it may be empty",
+                names(&silent)
+            ));
+        }
+        let is_other = |state: &PathState| has_content(state.kind) && !self.is_same(state);
+        let others = self.hosts_where(|host| host.paths.get(path).is_some_and(is_other));
+        let mut states = others.iter().filter_map(|host| host.paths.get(path));
+        let differs = states.any(|state| !state.digest.is_empty() && !self.is_equal(state));
+        let detail = if differs { ", whose content differs" } else { "" };
+        let advice = if is_data || !has_content(self.local.kind) {
+            ""
+        } else {
+            "; --copy-binds deploys this one"
+        };
+        (bind.is_inside() && !others.is_empty()).then(|| {
+            format!(
+                "it uses {path} on {}, and not this machine's{detail}{advice}",
+                names(&others)
+            )
+        })
+    }
+}

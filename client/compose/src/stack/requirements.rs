@@ -1,0 +1,84 @@
+//! What a stack's services demand of their hosts, apart from the files of their binds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::ImageInspect;
+
+use super::deploy::Deployment;
+use super::status::StackStatus;
+use super::storage::{VolumeGroup, hardware, has_movable_volume, inherited_constraints};
+use crate::error::Result;
+use crate::interpolate::Warnings;
+use crate::names;
+use crate::project::Project;
+
+/// What the decision on a service's binds needs to know of its placement.
+#[derive(Debug, Default)]
+pub(crate) struct HostRequirements {
+    /// Its own, or those of the services whose data it shares.
+    pub(crate) constraints: Vec<String>,
+    pub(crate) chooses_hosts: bool,
+    pub(crate) is_global: bool,
+    pub(crate) is_stateless: bool,
+    pub(crate) replicas: u32,
+    /// Whether the scheduler keeps its tasks with a volume.
+    pub(crate) has_volume: bool,
+    /// The other services that volumes keep on its host.
+    pub(crate) partners: BTreeSet<String>,
+    /// Describes a device or address that it needs.
+    pub(crate) hardware: Option<String>,
+    /// The ID of the host to which its last deploy tied it.
+    pub(crate) stored_host: Option<String>,
+}
+
+impl Project {
+    /// The services that count for a deploy of `selected`, dependencies first.
+    pub(super) fn deployments(
+        &self,
+        status: &StackStatus,
+        selected: &BTreeSet<String>,
+        warnings: &Warnings,
+    ) -> Result<Vec<Deployment<'_>>> {
+        let order = self.dependency_order(&self.services.keys().cloned().collect())?;
+        order
+            .iter()
+            .filter_map(|name| self.services.get(name))
+            // A tool that is enabled only for `run` must not change the services whose volumes it shares.
+            .filter(|one| !one.has_profiles || selected.contains(&one.name) || status.service(&one.name).is_some())
+            .map(|service| Deployment::read(self, service, status.service(&service.name), warnings))
+            .collect()
+    }
+
+    pub(crate) fn host_requirements(
+        &self,
+        status: &StackStatus,
+        images: &BTreeMap<String, ImageInspect>,
+        selected: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, HostRequirements>> {
+        let deployments = self.deployments(status, selected, &Warnings::default())?;
+        let mut all = BTreeMap::new();
+        for deployment in &deployments {
+            let (service, group) = (deployment.service, VolumeGroup::of(self, deployment, &deployments));
+            let image = images.get(&service.image).map(|image| image.config.clone());
+            let stored = status.service(&service.name);
+            let required = HostRequirements {
+                constraints: inherited_constraints(deployment, &group, &deployments),
+                chooses_hosts: deployment.chooses_hosts(),
+                is_global: deployment.mode.is_global,
+                is_stateless: deployment.is_stateless(),
+                replicas: service.scale,
+                has_volume: has_movable_volume(self, deployment, &image.unwrap_or_default()),
+                partners: group
+                    .members
+                    .iter()
+                    .skip(1)
+                    .map(|member| member.service.name.clone())
+                    .collect(),
+                hardware: hardware(self, service),
+                stored_host: stored.and_then(|stored| stored.labels.get(names::PROJECT_HOST_LABEL).cloned()),
+            };
+            all.insert(service.name.clone(), required);
+        }
+        Ok(all)
+    }
+}
