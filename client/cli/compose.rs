@@ -15,6 +15,7 @@ mod pack;
 mod sessions;
 mod stack;
 pub(crate) mod state;
+mod summary;
 mod up;
 
 use berth_compose::stack::ProjectKind;

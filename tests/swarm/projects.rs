@@ -4,6 +4,7 @@ mod binds;
 mod causes;
 mod checkouts;
 mod commands;
+mod forecast;
 mod kinds;
 mod releases;
 mod shop;

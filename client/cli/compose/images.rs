@@ -302,13 +302,22 @@ impl<'a> ImageWork<'a> {
         }
         // The cluster would pull a missing image, and the spec would lack the image's volumes.
         for Service { name, image, .. } in services() {
-            if !images.contains_key(image) && !work.builds(image) && work.pulls.iter().all(|one| one.image != *image) {
+            if !images.contains_key(image) && !work.provides(image) {
                 return Err(Failure::usage(format!(
                     "service {name}: no host has the image {image}, and its pull policy is never"
                 )));
             }
         }
         Ok(work)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pulls.is_empty() && self.builds.is_empty()
+    }
+
+    /// Whether the work builds or pulls this image.
+    pub(super) fn provides(&self, image: &str) -> bool {
+        self.builds(image) || self.pulls.iter().any(|service| service.image == image)
     }
 
     pub(super) fn builds(&self, image: &str) -> bool {
@@ -332,7 +341,7 @@ impl<'a> ImageWork<'a> {
         state: &mut ProjectState,
         quiet_pull: bool,
     ) -> Result<(), Failure> {
-        if self.pulls.is_empty() && self.builds.is_empty() {
+        if self.is_empty() {
             return Ok(());
         }
         pull_all(client, self.pulls, quiet_pull).await?;

@@ -156,7 +156,7 @@ async fn prepare_run(
     }
     let creation = ContainerCreationArgs::default();
     if is_stack {
-        stack::up(client, project, state, &options, &creation, None).await?;
+        stack::up(client, project, state, &options, &creation, None, false).await?;
     } else {
         up::bring_services_up(&PlanExecutor::new(client), client, project, state, &options, &creation).await?;
     }

@@ -2,6 +2,7 @@
 
 mod changes;
 mod dry_run;
+mod feasibility;
 pub(super) mod releases;
 mod removal;
 mod rollback;
@@ -18,21 +19,23 @@ use berth_sdk::EngineClient;
 use berth_wire::cluster::ServiceState;
 use serde_json::Value;
 
-use super::binds;
 use super::executor::PlanExecutor;
 use super::images::ImageWork;
 use super::state::ProjectState;
+use super::{binds, summary};
 use crate::args::ContainerCreationArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_diagnostic;
-use changes::{plan_changes, stored_spec};
+use changes::{plan_changes, read_changes, stored_spec};
 pub(super) use dry_run::dry_run;
+use feasibility::Proposal;
 pub(super) use removal::down;
 pub(super) use rollback::rollback;
 use rollout::Deploy;
 pub(super) use stopping::{start, stop};
 
-/// Deploys the selected services and waits until they are well. No service changes unless all specs are valid.
+/// Deploys the selected services and waits until they are well. Nothing changes unless all specs are valid and
+/// their tasks can get hosts.
 pub(super) async fn up(
     client: &EngineClient,
     project: &Project,
@@ -40,29 +43,57 @@ pub(super) async fn up(
     options: &UpOptions,
     args: &ContainerCreationArgs,
     timeout: Option<Duration>,
+    prints_summary: bool,
 ) -> Result<(), Failure> {
     // An error in the files should not wait for a build.
     project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
     project.check_stack_renames(&state.stack, &state.tasks, options)?;
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
-    work.run(client, &mut state, args.quiet_pull).await?;
+    if !work.is_empty() {
+        let project = &binds::for_stack(client, project, &state, options, args).await?.project;
+        let plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+        Proposal::new(project, &state, &plan, options)
+            .check(client, Some(&work))
+            .await?;
+        work.run(client, &mut state, args.quiet_pull).await?;
+    }
     let binds = binds::for_stack(client, project, &state, options, args).await?;
     binds.print_warnings();
     let project = &binds.project;
     let plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    let proposal = Proposal::new(project, &state, &plan, options);
+    let (mut verdict, request) = (proposal.check(client, None).await?, proposal.request());
+
     binds.upload(client).await?;
     PlanExecutor::new(client).execute(plan.networks).await?;
     secrets::store(client, &project.name, &plan.files).await?;
+    if verdict.forecast.is_some() && !plan.files.is_empty() {
+        // New data updates the services that mount it.
+        verdict.forecast = summary::fetch_forecast(client, &project.name, &request).await?;
+    }
     let orphans = orphans_to_remove(project, &state.stack, options.remove_orphans);
+    let changes = match &verdict.forecast {
+        Some(forecast) => read_changes(client, plan.services, forecast),
+        None => plan_changes(client, &state.stack, plan.services, &orphans, false).await?,
+    };
     let mut deploy = Deploy::new(client, &project.name);
-    for (service, _) in plan_changes(client, &state.stack, plan.services, &orphans, false).await? {
-        deploy.add(service.target, Some(service.spec));
+    for (service, _) in changes {
+        if !verdict.stuck.contains_key(&service.target.name) {
+            deploy.add(service.target, Some(service.spec));
+        }
     }
     binds.remember(client).await?;
-    let release = releases::deploy(deploy, &state.stack, orphans, options.services.is_empty(), timeout).await?;
+    let is_settled = deploy.changes_nothing(&state.stack) && state.stack.services().all(StackService::is_well);
+    let is_whole = options.services.is_empty() && verdict.stuck.is_empty();
+    let release = releases::deploy(deploy, &state.stack, orphans, is_whole, timeout).await?;
+    match &verdict.forecast {
+        _ if !prints_summary => {}
+        Some(forecast) if is_settled => summary::print(client, forecast, Some(project), &state.images).await,
+        Some(_) | None => summary::print_current(client, &project.name, Some(project), &state.images).await,
+    }
     release.print();
-    Ok(())
+    verdict.report_stuck()
 }
 
 /// The services that no file defines if `removes` is set. Otherwise it warns about them.

@@ -11,7 +11,7 @@ use super::executor::PlanExecutor;
 use super::images::ImageWork;
 use super::logs::{LogFollower, LogStyle, ServiceExit, follow_stack};
 use super::state::ProjectState;
-use super::{binds, print_warnings, stack};
+use super::{binds, print_warnings, stack, summary};
 use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
 use crate::docker::containers::now_unix_seconds;
 use crate::exit::{self, Failure, Outcome};
@@ -125,7 +125,7 @@ async fn up_stack(
         .wait_timeout
         .filter(|seconds| *seconds > 0)
         .map(Duration::from_secs);
-    stack::up(client, project, state, options, &args.making, timeout).await?;
+    stack::up(client, project, state, options, &args.making, timeout, true).await?;
     let services = attached_services(project, options)?;
     if args.detach || args.wait || services.is_empty() {
         return Ok(0);
@@ -176,13 +176,17 @@ async fn up_containers(
 ) -> Outcome {
     let started_at = now_unix_seconds();
     let executor = PlanExecutor::new(client).with_stop_timeout(args.timeout);
+    let is_in_cluster = state.stack.is_cluster_socket;
     let converging = bring_services_up(&executor, client, project, state, options, &args.making);
-    match args.wait_timeout {
+    let deployed = match args.wait_timeout {
         None => converging.await?,
         Some(seconds) => {
             let result = tokio::time::timeout(Duration::from_secs(seconds), converging).await;
-            result.map_err(|_| Failure::usage(format!("not all services are ready after {seconds} s")))??;
+            result.map_err(|_| Failure::usage(format!("not all services are ready after {seconds} s")))??
         }
+    };
+    if is_in_cluster && !args.no_start {
+        summary::print_current(client, &project.name, Some(&deployed), &BTreeMap::new()).await;
     }
     if args.detach || args.no_start || args.wait {
         return Ok(0);
@@ -262,7 +266,7 @@ fn build_up_options(services: &[String], args: &ContainerCreationArgs) -> Result
     })
 }
 
-/// Pulls or builds the images, then executes the `up` plan.
+/// Pulls or builds the images, then executes the `up` plan. Returns the project with its decided binds.
 pub(super) async fn bring_services_up(
     executor: &PlanExecutor,
     client: &EngineClient,
@@ -270,7 +274,7 @@ pub(super) async fn bring_services_up(
     mut state: ProjectState,
     options: &UpOptions,
     args: &ContainerCreationArgs,
-) -> Result<(), Failure> {
+) -> Result<Project, Failure> {
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_containers(project, &selected, &state.images, args)?;
     work.run(client, &mut state, args.quiet_pull).await?;
@@ -286,7 +290,8 @@ pub(super) async fn bring_services_up(
         binds.upload(client).await?;
         binds.remember(client).await?;
     }
-    executor.execute(plan).await
+    executor.execute(plan).await?;
+    Ok(binds.project)
 }
 
 /// The selected services whose output `up` shows.

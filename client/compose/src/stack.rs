@@ -14,6 +14,7 @@ mod spec;
 mod status;
 mod stopping;
 mod storage;
+mod summary;
 mod tasks;
 
 pub use kind::ProjectKind;
@@ -22,4 +23,5 @@ pub use rollout::{DeployAction, Rollout, RolloutFailure, ServiceWrite, Target};
 pub use spec::{ServicePlan, StackPlan};
 pub use status::{StackService, StackStatus, removal_order};
 pub use stopping::Transition;
+pub use summary::Summary;
 pub use tasks::{PENDING_STATE, is_task};

@@ -161,6 +161,10 @@ def check_containers():
 
 def check_services_and_volumes():
     call("planDeploy", SERVICE, hosts="true")
+    member = SERVICE | {"Labels": {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}}
+    [planned] = call("forecastProject", {"services": [{"name": "db", "spec": member}]}, name="shop",
+                     until=lambda forecast: forecast["services"][0]["hosts"])["services"]
+    assert planned["losses"][0]["obstacles"][0] == {"kind": "volume", "subject": "data"}
     assert send("engine", "post", "/services/create", SERVICE)[0] == 201
     [service] = call("listServices", until=lambda rows: rows and rows[0]["state"] == "running")
     call("listStacks", quorum="true")

@@ -6,9 +6,10 @@ use anyhow::Context as _;
 use berth_compose::Volume;
 use berth_compose::stack::{DeployAction, ServicePlan, StackService, StackStatus};
 use berth_sdk::{EngineClient, SdkError};
+use berth_wire::forecast::{Forecast, SpecChange};
 use berth_wire::reasons::ApiError;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use crate::docker::proxies;
@@ -42,7 +43,39 @@ struct Planner {
     permits: Semaphore,
 }
 
-/// Completes each service with its action and its stored `ForceUpdate`. Fails if the cluster would refuse any of them.
+pub(super) fn action_of(change: &SpecChange) -> DeployAction {
+    serde_json::from_value(json!(change.action)).unwrap_or_default()
+}
+
+/// Completes each service of the forecast's request with its action and its stored `ForceUpdate`.
+pub(super) fn read_changes(
+    client: &EngineClient,
+    services: Vec<ServicePlan>,
+    forecast: &Forecast,
+) -> Vec<(ServicePlan, Change)> {
+    let mut planned = Vec::new();
+    for (mut service, change) in services.into_iter().zip(&forecast.changes) {
+        if change.force_update > 0
+            && let Some(Value::Object(template)) = service.spec.get_mut("TaskTemplate")
+        {
+            template.insert("ForceUpdate".to_owned(), change.force_update.into());
+        }
+        let outcome = forecast.service(&service.target.name).into_iter();
+        let change = Change {
+            action: action_of(change),
+            changes: change.changes.clone(),
+            hosts: outcome.clone().flat_map(|one| one.hosts.clone()).collect(),
+            problems: outcome.flat_map(|one| one.problems.clone()).collect(),
+            warnings: change.warnings.clone(),
+        };
+        service.set_action(change.action);
+        planned.push((service, change));
+    }
+    print_warnings(client, &planned);
+    planned
+}
+
+/// Like [`read_changes`], for a daemon that plans each service alone. Fails if it would refuse any of them.
 pub(super) async fn plan_changes(
     client: &EngineClient,
     stack: &StackStatus,
@@ -70,6 +103,16 @@ pub(super) async fn plan_changes(
     for call in calls {
         planned.push(call.await?.map_err(|error| Failure::new(FAILED, error))?);
     }
+    print_warnings(client, &planned);
+    Ok(planned)
+}
+
+fn print_warnings(client: &EngineClient, planned: &[(ServicePlan, Change)]) {
+    for (service, change) in planned.iter().filter(|(_, change)| change.action == DeployAction::None) {
+        for warning in &change.warnings {
+            print_diagnostic(&format!("warning: service {}: {warning}", service.target.name));
+        }
+    }
     // In a spec, they would replace all tasks whenever somebody with other proxies deploys.
     let creates = planned.iter().any(|(_, change)| change.action == DeployAction::Create);
     if creates && !proxies::variables(client).is_empty() {
@@ -77,7 +120,6 @@ pub(super) async fn plan_changes(
             "warning: the tasks of a stack do not get the proxies of Docker's config.json: set them in `environment`",
         );
     }
-    Ok(planned)
 }
 
 pub(super) async fn stored_spec(client: &EngineClient, id: &str) -> Result<Value, SdkError> {
@@ -104,23 +146,8 @@ impl Planner {
             },
             Err(error) => return Err(error.into()),
         };
-        if let Some(stored) = stored.as_ref().filter(|_| change.action == DeployAction::None) {
-            for warning in &change.warnings {
-                print_diagnostic(&format!("warning: service {}: {warning}", stored.compose_name()));
-            }
-        }
-        anyhow::ensure!(
-            stored.is_some() || change.action == DeployAction::Create,
-            "another project or client has created a service named {}",
-            service.spec["Name"]
-        );
+        check_service(&self.client, service, stored.as_ref(), change.action).await?;
         service.set_action(change.action);
-        let is_well = stored.as_ref().is_some_and(StackService::is_well);
-        if change.action != DeployAction::None || service.target.is_forced || !is_well {
-            for volume in &service.volumes {
-                self.check_volume(volume).await?;
-            }
-        }
         Ok(change)
     }
 
@@ -132,18 +159,38 @@ impl Planner {
             Some(ApiError::NoCluster(_)) | None => false,
         }
     }
+}
 
-    /// Unlike a listing, an inspection fails if the volume's host is down.
-    async fn check_volume(&self, volume: &Volume) -> anyhow::Result<()> {
-        let name = &volume.create.name;
-        match self.client.inspect_volume(name).await {
-            Err(error) if error.engine_status() != Some(404) => {
-                Err(anyhow::Error::from(error).context("cannot deploy it (up --no-deps SERVICE deploys another alone)"))
-            }
-            Err(_) if volume.external => Err(anyhow::anyhow!(
-                "the volume {name:?} is external and does not exist: create it with berth volume create {name}"
-            )),
-            Ok(_) | Err(_) => Ok(()),
+/// Checks what the cluster's plan leaves out: that the name is the project's, and that the volumes can be reached.
+pub(super) async fn check_service(
+    client: &EngineClient,
+    service: &ServicePlan,
+    stored: Option<&StackService>,
+    action: DeployAction,
+) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        stored.is_some() || action == DeployAction::Create,
+        "another project or client has created a service named {}",
+        service.spec["Name"]
+    );
+    if action != DeployAction::None || service.target.is_forced || !stored.is_some_and(StackService::is_well) {
+        for volume in &service.volumes {
+            check_volume(client, volume).await?;
         }
+    }
+    Ok(())
+}
+
+/// Unlike a listing, an inspection fails if the volume's host is down.
+async fn check_volume(client: &EngineClient, volume: &Volume) -> anyhow::Result<()> {
+    let name = &volume.create.name;
+    match client.inspect_volume(name).await {
+        Err(error) if error.engine_status() != Some(404) => {
+            Err(anyhow::Error::from(error).context("cannot deploy it (up --no-deps SERVICE deploys another alone)"))
+        }
+        Err(_) if volume.external => Err(anyhow::anyhow!(
+            "the volume {name:?} is external and does not exist: create it with berth volume create {name}"
+        )),
+        Ok(_) | Err(_) => Ok(()),
     }
 }

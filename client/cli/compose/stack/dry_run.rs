@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, Target};
+use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, Summary, Target};
 use berth_compose::{EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::ServiceState;
+use berth_wire::forecast::Forecast;
 use serde_json::Value;
 
-use super::changes::{Change, plan_changes};
+use super::changes::{Change, plan_changes, read_changes};
+use super::feasibility::Proposal;
 use super::{orphans_to_remove, secrets};
 use crate::args::ContainerCreationArgs;
-use crate::compose::binds;
 use crate::compose::images::ImageWork;
 use crate::compose::state::ProjectState;
+use crate::compose::{binds, summary};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{print_diagnostic, print_line};
 
@@ -59,15 +61,21 @@ pub(in crate::compose) async fn dry_run(
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
     work.print()?;
+    let forecast = ask(client, project, &Proposal::new(project, state, &plan, options), &work).await?;
     let mut hidden = leave_out_missing(client, &project.name, &mut plan).await?;
     let orphans = orphans_to_remove(project, &state.stack, options.remove_orphans);
     for orphan in &orphans {
         print_line(&format!("remove {}", orphan.name))?;
     }
     let (mut updated, mut code) = (BTreeSet::new(), 0);
-    for (ServicePlan { target, .. }, mut change) in
-        plan_changes(client, &state.stack, plan.services, &orphans, true).await?
-    {
+    let changes = match &forecast {
+        Some(forecast) => read_changes(client, plan.services, forecast),
+        None => plan_changes(client, &state.stack, plan.services, &orphans, true).await?,
+    };
+    let wording = forecast
+        .as_ref()
+        .map(|forecast| Summary::new(forecast, Some(project), &state.images));
+    for (ServicePlan { target, .. }, mut change) in changes {
         let name = &target.name;
         let mut more = hidden.remove(name).unwrap_or_default();
         let restarts = target
@@ -84,7 +92,10 @@ pub(in crate::compose) async fn dry_run(
         let verb = verb(&target, &more);
         change.changes.extend(more.into_iter().map(str::to_owned));
         print_line(&describe(verb, &format!("{}_{name}", project.name), &change))?;
-        for problem in &change.problems {
+        if !change.problems.is_empty() {
+            let problem = wording
+                .as_ref()
+                .map_or_else(|| change.problems.join("\n  "), |one| one.shortage(name));
             print_diagnostic(&format!("service {name}: {problem}"));
             code = FAILED;
         }
@@ -92,10 +103,39 @@ pub(in crate::compose) async fn dry_run(
             updated.insert(target.name);
         }
     }
+    if let Some(forecast) = forecast.as_ref().filter(|_| code == 0) {
+        summary::print(client, forecast, Some(project), &state.images).await;
+        if !work.is_empty() {
+            print_diagnostic("note: an image that is yet to be built or pulled may add a VOLUME or a health check");
+        }
+    }
     Ok(code)
 }
 
-/// Prints the networks, secrets and configs to create, and takes them out of the specs, which would be refused.
+/// The forecast for a deploy in which each build yields a new image.
+async fn ask(
+    client: &EngineClient,
+    project: &Project,
+    proposal: &Proposal<'_>,
+    work: &ImageWork<'_>,
+) -> Result<Option<Forecast>, Failure> {
+    let mut request = proposal.request();
+    for service in &mut request.services {
+        service.is_forced |= work.builds(&project.services[&service.name].image);
+    }
+    let Some(mut forecast) = summary::fetch_forecast(client, &project.name, &request).await? else {
+        return Ok(None);
+    };
+    proposal.check_services(client, &forecast).await?;
+    for service in &mut forecast.services {
+        // Hosts fetch an image only once it is deployed.
+        service.image_source.clear();
+    }
+    Ok(Some(forecast))
+}
+
+/// Prints the networks, secrets and configs to create, and takes them out of the specs, which `/berth/plans` would
+/// refuse.
 async fn leave_out_missing(
     client: &EngineClient,
     project: &str,

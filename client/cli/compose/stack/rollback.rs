@@ -11,6 +11,7 @@ use super::releases::{self, OpenRelease};
 use super::removal::remove_services;
 use super::rollout::Deploy;
 use crate::compose::state::confirmed_stack_status;
+use crate::compose::summary;
 use crate::docker::containers::files::split_name_and_tag;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{eprint_line, print_diagnostic};
@@ -38,6 +39,7 @@ pub(in crate::compose) async fn rollback(client: &EngineClient, project: &str, n
             ));
         }
     }
+    summary::print_current(client, project, None, &BTreeMap::new()).await;
     released.print();
     Ok(0)
 }

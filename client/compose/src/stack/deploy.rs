@@ -6,7 +6,7 @@ use berth_wire::docker::service::{
     ENDPOINT_MODES, FAILURE_ACTIONS, Placement, Preference, Reservations, RestartConfig, ServiceMode, Spread,
     UPDATE_ORDERS, UpdateConfig,
 };
-use berth_wire::docker::{Empty, ImageConfig};
+use berth_wire::docker::{Empty, HealthConfig, ImageConfig};
 use berth_wire::size;
 
 use super::status::StackService;
@@ -100,10 +100,7 @@ impl<'a> Deployment<'a> {
         let Service {
             config, host, deploy, ..
         } = self.service;
-        let mut checks = config.healthcheck.iter().chain(&image.healthcheck);
-        let has_check = checks
-            .find_map(|check| check.test.first())
-            .is_some_and(|kind| kind != "NONE");
+        let has_check = has_health_check(config.healthcheck.as_ref(), image);
         let is_server = deploy.node.is_some() || !host.port_bindings.is_empty() || has_check;
         let condition = match host.restart_policy.name.as_str() {
             "no" => "none",
@@ -119,6 +116,14 @@ impl<'a> Deployment<'a> {
             ..self.restart
         }
     }
+}
+
+/// A service's `own` test replaces or disables that of its image.
+pub(super) fn has_health_check(own: Option<&HealthConfig>, image: &ImageConfig) -> bool {
+    let mut checks = own.into_iter().chain(&image.healthcheck);
+    checks
+        .find_map(|check| check.test.first())
+        .is_some_and(|kind| kind != "NONE")
 }
 
 fn mode_of(project: &Project, service: &Service, stored: Option<&StackService>) -> Mode {

@@ -17,6 +17,9 @@ use crate::paths::{clean_path, overlaps};
 use crate::project::Project;
 use crate::service::Service;
 
+/// Ends the name of the volume that each slot gets for an anonymous one.
+pub(super) const SLOT_TEMPLATE: &str = "{{.Task.Slot}}";
+
 /// Services that must run on one host, because local volumes connect them.
 #[derive(Debug)]
 pub(super) struct VolumeGroup<'a> {
@@ -202,7 +205,7 @@ fn slot_volume(project: &Project, service: &Service, target: &str) -> VolumeCrea
     let mut labels = names::volume_labels(&project.name, &key);
     labels.insert(names::SERVICE_LABEL.to_owned(), service.name.clone());
     VolumeCreate {
-        name: [project.name.as_str(), key.as_str(), "{{.Task.Slot}}"].join("_"),
+        name: [project.name.as_str(), key.as_str(), SLOT_TEMPLATE].join("_"),
         labels,
         ..VolumeCreate::default()
     }

@@ -1,0 +1,197 @@
+//! Has the cluster plan a whole deploy, and refuses what it could never finish.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, StackService, Summary};
+use berth_compose::{Condition, EngineCall, Project, UpOptions};
+use berth_sdk::EngineClient;
+use berth_wire::forecast::{Forecast, ForecastRequest, ObstacleKind, PlannedService, ServiceForecast, Workload};
+
+use super::changes::{action_of, check_service};
+use crate::compose::images::ImageWork;
+use crate::compose::state::ProjectState;
+use crate::compose::summary::fetch_forecast;
+use crate::exit::{FAILED, Failure};
+use crate::terminal::print_diagnostic;
+
+/// Hosts report a freed port or a removed volume with a short delay, so a shortage counts only if it lasts this long.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The obstacles that no other image would remove.
+const INDEPENDENT_OF_IMAGE: [ObstacleKind; 5] = [
+    ObstacleKind::Constraint,
+    ObstacleKind::Ports,
+    ObstacleKind::Capacity,
+    ObstacleKind::MaxReplicas,
+    ObstacleKind::Availability,
+];
+
+/// A deploy that has changed nothing yet.
+pub(super) struct Proposal<'a> {
+    project: &'a Project,
+    state: &'a ProjectState,
+    plan: &'a StackPlan,
+    options: &'a UpOptions,
+}
+
+/// What the cluster says of a [`Proposal`].
+#[derive(Default)]
+pub(super) struct Verdict {
+    /// `None` if the daemon is too old.
+    pub(super) forecast: Option<Forecast>,
+    /// The unchanged services that get no host, each with its message. The others are deployed without them.
+    pub(super) stuck: BTreeMap<String, String>,
+    /// Why the deploy must not begin.
+    errors: Vec<String>,
+}
+
+impl Verdict {
+    /// Fails if a service was left out, since the stack is then not what the files say.
+    pub(super) fn report_stuck(&self) -> Result<(), Failure> {
+        if self.stuck.is_empty() {
+            return Ok(());
+        }
+        for message in self.stuck.values() {
+            print_diagnostic(message);
+        }
+        let names = Vec::from_iter(self.stuck.keys().map(String::as_str)).join(", ");
+        Err(Failure::usage(format!(
+            "the other services are deployed, but these still wait for a host: {names}"
+        )))
+    }
+}
+
+impl<'a> Proposal<'a> {
+    /// `project` has its binds decided.
+    pub(super) fn new(
+        project: &'a Project,
+        state: &'a ProjectState,
+        plan: &'a StackPlan,
+        options: &'a UpOptions,
+    ) -> Self {
+        Self {
+            project,
+            state,
+            plan,
+            options,
+        }
+    }
+
+    pub(super) fn request(&self) -> ForecastRequest {
+        let planned = |ServicePlan { target, spec, .. }: &ServicePlan| PlannedService {
+            name: target.name.clone(),
+            spec: spec.clone(),
+            after: target.depends_on.keys().chain(&target.follows).cloned().collect(),
+            is_forced: target.is_forced,
+        };
+        let is_removed = |one: &&StackService| self.options.remove_orphans && !self.project.defines(one.compose_name());
+        let files = |section: &str| {
+            let files = self.plan.files.iter().filter(|file| file.section == section);
+            Vec::from_iter(files.map(|file| file.name.clone()))
+        };
+        let mut networks = Vec::new();
+        for step in &self.plan.networks.steps {
+            if let EngineCall::CreateNetwork(network) = &step.call {
+                networks.push(network.name.clone());
+            }
+        }
+        ForecastRequest {
+            services: self.plan.services.iter().map(planned).collect(),
+            without: self
+                .state
+                .stack
+                .services()
+                .filter(is_removed)
+                .map(|one| one.id.clone())
+                .collect(),
+            networks,
+            secrets: files("secrets"),
+            configs: files("configs"),
+        }
+    }
+
+    /// Fails if the deploy is impossible, whatever images the `pending` work yields.
+    pub(super) async fn check(
+        &self,
+        client: &EngineClient,
+        pending: Option<&ImageWork<'_>>,
+    ) -> Result<Verdict, Failure> {
+        let (name, request) = (&self.project.name, self.request());
+        let mut verdict = self.judge(fetch_forecast(client, name, &request).await?, pending);
+        if !verdict.errors.is_empty() || !verdict.stuck.is_empty() {
+            tokio::time::sleep(CONFIRM_INTERVAL).await;
+            verdict = self.judge(fetch_forecast(client, name, &request).await?, pending);
+        }
+        if verdict.errors.is_empty() {
+            if let Some(forecast) = &verdict.forecast {
+                self.check_services(client, forecast).await?;
+            }
+            return Ok(verdict);
+        }
+        for message in verdict.stuck.values().chain(&verdict.errors) {
+            print_diagnostic(message);
+        }
+        Err(Failure::usage("no service was changed".to_owned()))
+    }
+
+    /// Checks the names and volumes of the services for which the forecast has found no obstacle.
+    pub(super) async fn check_services(&self, client: &EngineClient, forecast: &Forecast) -> Result<(), Failure> {
+        for (service, change) in self.plan.services.iter().zip(&forecast.changes) {
+            let (name, stack) = (&service.target.name, &self.state.stack);
+            if stack.service(name).is_none() || forecast.service(name).is_none_or(|one| one.obstacles.is_empty()) {
+                let result = check_service(client, service, stack.service(name), action_of(change)).await;
+                result.map_err(|error| Failure::new(FAILED, error.context(format!("service {name}"))))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&self, forecast: Option<Forecast>, pending: Option<&ImageWork<'_>>) -> Verdict {
+        let (Some(forecast), mut verdict) = (forecast, Verdict::default()) else {
+            return Verdict::default();
+        };
+        let summary = Summary::new(&forecast, Some(self.project), &self.state.images);
+        for (ServicePlan { target, .. }, change) in self.plan.services.iter().zip(&forecast.changes) {
+            let (name, is_changed) = (
+                &target.name,
+                target.is_forced || action_of(change) != DeployAction::None,
+            );
+            let awaits_image = pending.is_some_and(|work| work.provides(&self.project.services[name].image));
+            if forecast
+                .service(name)
+                .is_some_and(|service| is_impossible(service, awaits_image))
+            {
+                let message = format!("service {name}: {}", summary.shortage(name));
+                if is_changed {
+                    verdict.errors.push(message);
+                } else if !self.state.stack.service(name).is_some_and(StackService::is_well) {
+                    verdict.stuck.insert(name.clone(), message);
+                }
+            }
+            for (other, dependency) in &target.depends_on {
+                let is_unmet = match dependency.condition {
+                    Condition::Started => false,
+                    Condition::Healthy => forecast.service(other).is_some_and(|one| one.hosts.is_empty()),
+                    Condition::Completed => true,
+                };
+                if is_changed && dependency.required && is_unmet && verdict.stuck.contains_key(other) {
+                    let condition = dependency.condition.name();
+                    verdict.errors.push(format!(
+                        "service {name}: it depends on {other} with {condition}: up --no-deps {name} deploys it anyway"
+                    ));
+                }
+            }
+        }
+        verdict.forecast = Some(forecast);
+        verdict
+    }
+}
+
+/// A schedule is deployed without a host, since its next run may find one.
+fn is_impossible(service: &ServiceForecast, awaits_image: bool) -> bool {
+    let mut kinds = service.obstacles.iter().map(|obstacle| obstacle.kind);
+    service.workload != Workload::Scheduled
+        && !service.obstacles.is_empty()
+        && (!awaits_image || kinds.all(|kind| INDEPENDENT_OF_IMAGE.contains(&kind)))
+}

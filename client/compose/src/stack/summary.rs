@@ -1,0 +1,272 @@
+//! Describes the cluster's forecast in terms of the Compose files: the summary of `up`, and why it cannot deploy.
+
+mod causes;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::service::ServiceSpec;
+use berth_wire::docker::{ImageConfig, ImageInspect};
+use berth_wire::forecast::{Forecast, ServiceForecast, Workload};
+use serde::Deserialize as _;
+
+use super::deploy::has_health_check;
+use crate::mounts::BindReport;
+use crate::project::Project;
+use causes::Causes;
+
+/// Keeps a line readable. Further hosts and copied binds are only counted.
+const MAX_LISTED: usize = 6;
+
+/// A forecast, with what the files and images add to it.
+#[derive(Debug)]
+pub struct Summary<'a> {
+    host_count: usize,
+    rows: Vec<Row<'a>>,
+}
+
+#[derive(Debug)]
+struct Row<'a> {
+    service: &'a ServiceForecast,
+    spec: ServiceSpec,
+    image: Option<&'a ImageConfig>,
+    binds: BindReport,
+}
+
+impl<'a> Summary<'a> {
+    /// Without the `project` that has the decided binds, they are described by the paths in the specs.
+    #[must_use]
+    pub fn new(forecast: &'a Forecast, project: Option<&Project>, images: &'a BTreeMap<String, ImageInspect>) -> Self {
+        let row = |service: &'a ServiceForecast| Row {
+            service,
+            spec: ServiceSpec::deserialize(&service.spec).unwrap_or_default(),
+            image: images
+                .values()
+                .find(|image| image.id == service.image)
+                .map(|image| &image.config),
+            binds: project
+                .map(|project| project.bind_report(&service.name))
+                .unwrap_or_default(),
+        };
+        let mut rows: Vec<_> = forecast.services.iter().map(row).collect();
+        rows.sort_by_key(|row| (row.service.workload == Workload::Job, Reverse(row.service.desired)));
+        Self {
+            host_count: forecast.host_count,
+            rows,
+        }
+    }
+
+    /// Why a service does not get hosts for all its slots, and what would help. Empty if it does.
+    #[must_use]
+    pub fn shortage(&self, name: &str) -> String {
+        let Some(row) = self.rows.iter().find(|row| row.service.name == name) else {
+            return String::new();
+        };
+        let (service, causes) = (row.service, Causes::of(self, row, &row.service.obstacles));
+        let mut lines = Vec::from_iter(service.problems.iter().take(MAX_LISTED).cloned());
+        if !causes.remedies.is_empty() {
+            let (placed, desired) = (service.hosts.len(), service.desired.max(1));
+            lines.push(format!(
+                "{placed} of {desired} replicas can run: {}",
+                causes.reasons.join(", ")
+            ));
+            lines.push(format!("to free it: {}", causes.remedies.join("; ")));
+        }
+        lines.join("\n  ")
+    }
+
+    /// A line for each service, with its advice below it, and then what concerns several.
+    #[must_use]
+    pub fn lines(&self) -> Vec<String> {
+        let cells: Vec<_> = self.rows.iter().map(Row::cells).collect();
+        let [first, second, third] = [0, 1, 2].map(|at| cells.iter().map(|row| row[at].len()).max().unwrap_or(0));
+        let mut lines = Vec::new();
+        for (row, [name, count, hosts]) in self.rows.iter().zip(&cells) {
+            let (mut notes, remedies) = self.losses(row);
+            notes.extend(row.notes(self.host_count));
+            let line = format!(
+                "  {name:first$}  {count:second$}  {hosts:third$}   {}",
+                notes.join("; ")
+            );
+            lines.push(line.trim_end().to_owned());
+            for (index, remedy) in remedies.iter().enumerate() {
+                let lead = if index == 0 { "to free it" } else { "and" };
+                lines.push(format!("  {:first$}  {lead:>10}: {remedy}", ""));
+            }
+        }
+        let unchecked = self.rows.iter().filter(|row| row.lacks_health_check());
+        let unchecked = Vec::from_iter(unchecked.map(|row| row.service.name.as_str())).join(", ");
+        if !unchecked.is_empty() {
+            lines.push(format!(
+                "no health check in {unchecked}: a replica that is starting or hangs gets requests; add a healthcheck"
+            ));
+        }
+        if self.host_count == 1 && !lines.is_empty() {
+            lines.push("everything stops with the cluster's only host: berth join adds hosts".to_owned());
+        }
+        lines
+    }
+
+    /// A clause for each effect that a host's loss can have, worst first, and the changes that prevent them all.
+    fn losses(&self, row: &Row<'_>) -> (Vec<String>, Vec<String>) {
+        let (service, mut obstacles) = (row.service, BTreeSet::new());
+        let mut effects: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for loss in service.losses.iter().filter(|_| self.host_count > 1) {
+            let reasons = if service.workload == Workload::Global && loss.remaining > 0 {
+                "one replica per host".to_owned()
+            } else {
+                obstacles.extend(loss.obstacles.iter().cloned());
+                Causes::of(self, row, &loss.obstacles).reasons.join(", ")
+            };
+            effects.entry((loss.remaining, reasons)).or_default().push(&loss.host);
+        }
+        let clauses = effects.iter().map(|((remaining, reasons), hosts)| {
+            let hosts = listed(hosts, " or ");
+            match remaining {
+                0 => format!("stops if {hosts} is lost: {reasons}"),
+                _ => format!("drops to {remaining}/{} if {hosts} is lost: {reasons}", service.desired),
+            }
+        });
+        (clauses.collect(), Causes::of(self, row, &obstacles).remedies)
+    }
+}
+
+impl Row<'_> {
+    /// Its name, replicas and hosts.
+    fn cells(&self) -> [String; 3] {
+        let service = self.service;
+        let count = match service.workload {
+            Workload::Job => "job".to_owned(),
+            Workload::Scheduled => "cron".to_owned(),
+            Workload::Replicated | Workload::Global | Workload::Containers => {
+                format!("{}/{}", service.hosts.len(), service.desired)
+            }
+        };
+        let hosts = Vec::from_iter(BTreeSet::from_iter(service.hosts.iter().map(String::as_str)));
+        let hosts = if hosts.is_empty() {
+            String::new()
+        } else {
+            format!("on {}", listed(&hosts, ", "))
+        };
+        [service.name.clone(), count, hosts]
+    }
+
+    fn notes(&self, host_count: usize) -> Vec<String> {
+        let mut notes = Vec::from_iter(self.service.problems.first().cloned());
+        let mut copied = Vec::from_iter(self.binds.copied.iter().map(String::as_str));
+        if copied.is_empty() {
+            let mounts = self.spec.task_template.container_spec.mounts.iter();
+            copied.extend(
+                mounts
+                    .filter(|mount| mount.is_image())
+                    .map(|mount| mount.target.as_str()),
+            );
+        }
+        if !copied.is_empty() {
+            notes.push(format!("{} copied", listed(&copied, ", ")));
+        }
+        let source = &self.service.image_source;
+        if !source.is_empty() && host_count > 1 {
+            notes.push(format!("needs {source} until a second host has fetched its image"));
+        }
+        notes
+    }
+
+    fn lacks_health_check(&self) -> bool {
+        let own = self.spec.task_template.container_spec.healthcheck.as_ref();
+        self.service.workload == Workload::Replicated
+            && self.service.desired > 1
+            && self.image.is_some_and(|image| !has_health_check(own, image))
+    }
+}
+
+/// `last` comes before the last item.
+fn listed(items: &[&str], last: &str) -> String {
+    match items {
+        [] => String::new(),
+        [only] => (*only).to_owned(),
+        [most @ .., end] if items.len() <= MAX_LISTED => format!("{}{last}{end}", most.join(", ")),
+        _ => format!(
+            "{}{last}{} more",
+            items[..MAX_LISTED - 1].join(", "),
+            items.len() + 1 - MAX_LISTED
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const SLOT_VOLUME: &str = "shop_db_1f_{{.Task.Slot}}";
+
+    /// A service that mounts each volume at `/vN`, and whose replicas stay with them.
+    fn service(name: &str, hosts: &[&str], volumes: &[&str]) -> Value {
+        let mount = |(number, name)| json!({ "Type": "volume", "Source": name, "Target": format!("/v{number}") });
+        let obstacles = Vec::from_iter(volumes.iter().map(|name| json!({ "kind": "volume", "subject": name })));
+        let loss = |host| json!({ "host": host, "remaining": hosts.len() - 1, "obstacles": obstacles });
+        let mounts = Vec::from_iter(volumes.iter().enumerate().map(mount));
+        json!({
+            "name": name, "image": "1", "desired": hosts.len(), "hosts": hosts,
+            "spec": { "TaskTemplate": { "ContainerSpec": { "Mounts": mounts } } },
+            "losses": Vec::from_iter(hosts.iter().filter(|_| !volumes.is_empty()).map(loss)),
+        })
+    }
+
+    fn render(host_count: usize, config: &Value, services: &[Value]) -> Vec<String> {
+        let forecast = serde_json::from_value(json!({ "host_count": host_count, "services": services })).unwrap();
+        let images = serde_json::from_value(json!({ "app": { "Id": "1", "Config": config } })).unwrap();
+        Summary::new(&forecast, None, &images).lines()
+    }
+
+    #[test]
+    fn names_hosts_losses_and_missing_health_checks() {
+        let services = [
+            service("db", &["b"], &["shop_data"]),
+            service("web", &["c", "a", "b"], &[]),
+        ];
+        let lines = render(3, &json!({ "Healthcheck": { "Test": ["CMD", "true"] } }), &services);
+        let expected = [
+            "  web  3/3  on a, b, c",
+            "  db   1/1  on b         stops if b is lost: volume shop_data",
+            "       to free it: move its data to a volume on network storage (driver_opts)",
+        ];
+        assert_eq!(lines, expected);
+        assert!(render(3, &json!({}), &services)[3].starts_with("no health check in web: "));
+        let alone = render(1, &json!({}), &services[..1]);
+        assert!(
+            alone[0].ends_with("on b") && alone[1].contains("only host"),
+            "{alone:?}"
+        );
+    }
+
+    #[test]
+    fn stateless_is_advised_only_for_disposable_data() {
+        let image = json!({ "Volumes": { "/v0/": {} } });
+        let lines = render(3, &image, &[service("db", &["a", "b"], &[SLOT_VOLUME])]);
+        assert!(
+            lines[0].ends_with("drops to 1/2 if a or b is lost: the image's VOLUME /v0"),
+            "{lines:?}"
+        );
+        assert!(
+            lines[1].contains("only if its data is disposable, set berth.stateless"),
+            "{lines:?}"
+        );
+
+        let services = [
+            service("db", &["a"], &["data", SLOT_VOLUME]),
+            service("dump", &["a"], &["data"]),
+        ];
+        let lines = render(3, &image, &services);
+        assert!(
+            lines[0].ends_with("volume data (shared with dump), anonymous volume /v1"),
+            "{lines:?}"
+        );
+        assert!(
+            !lines.concat().contains("stateless"),
+            "it would also leave the named volume: {lines:?}"
+        );
+    }
+}

@@ -1,0 +1,170 @@
+//! Traces the scheduler's obstacles back to the lines of the files, and names the change that removes each.
+
+use std::collections::BTreeSet;
+
+use berth_wire::docker::Mount;
+use berth_wire::forecast::{Obstacle, ObstacleKind};
+use berth_wire::host_paths::holds_files;
+use berth_wire::reasons::Pin;
+
+use super::{Row, Summary};
+use crate::names::PROJECT_HOST_LABEL;
+use crate::stack::storage::SLOT_TEMPLATE;
+
+const NETWORK_STORAGE: &str = "move its data to a volume on network storage (driver_opts)";
+
+/// Each text appears once. Only all the remedies together help.
+#[derive(Debug, Default)]
+pub(super) struct Causes {
+    pub(super) reasons: Vec<String>,
+    pub(super) remedies: Vec<String>,
+}
+
+impl Causes {
+    pub(super) fn of(summary: &Summary<'_>, row: &Row<'_>, obstacles: &BTreeSet<Obstacle>) -> Self {
+        let mut causes = Self::default();
+        for Obstacle { kind, subject } in obstacles {
+            match kind {
+                ObstacleKind::Volume => causes.add_volume(summary, row, subject),
+                ObstacleKind::Constraint => causes.add_constraint(row, subject),
+                ObstacleKind::Pin => causes.add_container_pin(row, subject),
+                ObstacleKind::Ports => causes.add(
+                    &format!("each replica needs a host with {subject}"),
+                    "publish the port without a host address or mode: host",
+                ),
+                ObstacleKind::Capacity => causes.add(
+                    &format!("too few hosts have {subject}"),
+                    "lower deploy.resources.reservations, or add a host",
+                ),
+                ObstacleKind::MaxReplicas => causes.add(
+                    &format!("max_replicas_per_node {subject}"),
+                    "raise max_replicas_per_node, or add a host",
+                ),
+                ObstacleKind::Availability => {
+                    causes.add("no active host is left", "set a drained or paused host to active");
+                }
+                ObstacleKind::RestartPolicy => causes.add("no restart policy", "set restart: unless-stopped"),
+                ObstacleKind::Image => causes.add(
+                    &format!("no other host can fetch the image {subject}"),
+                    "check the disks of the other hosts, and their connections to that one",
+                ),
+                ObstacleKind::Quorum => causes.add(
+                    "the store then has no majority",
+                    if summary.host_count < 3 {
+                        "add a third host with berth join"
+                    } else {
+                        "get all members running (berth hosts)"
+                    },
+                ),
+                ObstacleKind::Other => causes.add(subject, ""),
+            }
+        }
+        causes
+    }
+
+    fn add(&mut self, reason: &str, remedy: &str) {
+        for (list, text) in [(&mut self.reasons, reason), (&mut self.remedies, remedy)] {
+            if !text.is_empty() && list.iter().all(|known| known != text) {
+                list.push(text.to_owned());
+            }
+        }
+    }
+
+    fn add_volume(&mut self, summary: &Summary<'_>, row: &Row<'_>, name: &str) {
+        let is_of_slot = |mount: &Mount| mount.source.ends_with(SLOT_TEMPLATE);
+        let Some(mount) = row
+            .mounts("volume")
+            .find(|mount| mount.source == name && is_of_slot(mount))
+        else {
+            let users = summary
+                .rows
+                .iter()
+                .filter(|other| other.mounts("volume").any(|one| one.source == name));
+            let others = users
+                .map(|other| other.service.name.as_str())
+                .filter(|other| *other != row.service.name);
+            let reason = match Vec::from_iter(others).join(", ").as_str() {
+                "" => format!("volume {name}"),
+                others => format!("volume {name} (shared with {others})"),
+            };
+            return self.add(&reason, NETWORK_STORAGE);
+        };
+        let path = &mount.target;
+        let mut declared = row.image.iter().flat_map(|image| image.volumes.keys());
+        let is_of_image = declared.any(|own| own.trim_matches('/') == path.trim_matches('/'));
+        let origin = if is_of_image {
+            "the image's VOLUME"
+        } else {
+            "anonymous volume"
+        };
+        // The label would let the service leave its named volumes too.
+        let remedy = if row.mounts("volume").all(is_of_slot) {
+            "only if its data is disposable, set berth.stateless=true in deploy.labels".to_owned()
+        } else {
+            format!("only if {path} is disposable, mount a tmpfs there")
+        };
+        self.add(
+            &format!("{origin} {path}"),
+            &format!("{remedy}; else use network storage"),
+        );
+    }
+
+    /// The files do not show the constraints on host IDs that Compose adds for binds, devices and addresses.
+    fn add_constraint(&mut self, row: &Row<'_>, constraint: &str) {
+        let key = constraint.split(['=', '!']).next();
+        let binds = row.mounts("bind").map(|mount| mount.source.as_str());
+        let binds = Vec::from_iter(binds.filter(|path| holds_files(path))).join(", ");
+        if key == Some("node.id") && !row.binds.pins.is_empty() {
+            self.add_bind_pins(row);
+        } else if key == Some("node.id") && row.spec.labels.contains_key(PROJECT_HOST_LABEL) {
+            let reason = if binds.is_empty() {
+                "a path, device or address of that host".to_owned()
+            } else {
+                format!("bind {binds}")
+            };
+            self.add(&reason, "see compose up --dry-run");
+        } else {
+            let files = if binds.is_empty() {
+                binds
+            } else {
+                format!(" that has {binds}")
+            };
+            let remedy = format!("make deploy.placement.constraints match a further host{files}");
+            self.add(&format!("constraint {constraint}"), &remedy);
+        }
+    }
+
+    /// A host reports only the first thing that ties a plain container.
+    fn add_container_pin(&mut self, row: &Row<'_>, pin: &str) {
+        self.add_bind_pins(row);
+        if matches!(Pin::parse(pin), Some(Pin::Volume(_))) {
+            self.add(pin, NETWORK_STORAGE);
+            self.add(
+                "",
+                "make the project a stack: run compose down, and set deploy.replicas",
+            );
+        } else if row.binds.pins.is_empty() {
+            self.add(pin, &format!("do without {pin}"));
+        }
+    }
+
+    fn add_bind_pins(&mut self, row: &Row<'_>) {
+        let pins = &row.binds.pins;
+        for pin in pins {
+            let alike = pins.iter().filter(|other| other.remedy == pin.remedy);
+            let alike = Vec::from_iter(alike.map(|other| other.cause.as_str()));
+            if alike.len() == pins.len() {
+                self.add(&pin.cause, &pin.remedy);
+            } else {
+                self.add(&pin.cause, &format!("for {}, {}", alike.join(", "), pin.remedy));
+            }
+        }
+    }
+}
+
+impl Row<'_> {
+    fn mounts(&self, kind: &'static str) -> impl Iterator<Item = &Mount> {
+        let mounts = self.spec.task_template.container_spec.mounts.iter();
+        mounts.filter(move |mount| mount.kind == kind)
+    }
+}
