@@ -137,7 +137,8 @@ pub fn forecast_project(
         let mut after = state.clone();
         after.preview(&step.transaction(state)?);
         let (action, fields) = describe_change(state, &after, &step.id)?;
-        queued.push((step, action != "none" || step.is_forced));
+        let is_stopped = live_service(state, &step.id).is_ok_and(|service| service.is_stopped);
+        queued.push((step, action != "none" || is_stopped || step.is_forced));
         changes.push(SpecChange {
             action: action.to_owned(),
             changes: fields,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_wire::forecast::{Obstacle, ObstacleKind};
+use berth_wire::reasons::Pin;
 
 use super::round::SchedulingRound;
 use super::services::SlotOutcome;
@@ -91,7 +92,10 @@ impl Simulation {
         }
         let tasks = state.services.tasks_on(host).filter(|one| !one.task.is_retired());
         let ids: BTreeSet<&String> = tasks.map(|one| &one.task.service).collect();
-        let services = ids.into_iter().filter_map(|id| state.services.all.get(id));
+        let services = ids
+            .into_iter()
+            .filter_map(|id| state.services.all.get(id))
+            .filter(|service| !service.is_stopped);
         let (scheduled, others): (Vec<_>, Vec<_>) = services.partition(|service| cron_of(service).is_some());
         for service in others {
             reaction
@@ -139,6 +143,8 @@ fn stopped_members(after: &State, group: &ColocationGroup<'_>, lost: &str) -> Ve
             return None;
         }
         let mut obstacles = BTreeSet::from_iter(group.pin_reason().map(|pin| ObstacleKind::Pin.of(pin)));
+        let volumes = member.request.named_volumes().map(|name| Pin::Volume(name).to_string());
+        obstacles.extend(volumes.map(|pin| ObstacleKind::Pin.of(pin)));
         if !restarted.contains(member.id) {
             obstacles.insert(ObstacleKind::RestartPolicy.of(""));
         } else if obstacles.is_empty() {

@@ -44,7 +44,9 @@ pub(super) fn describe_project(
         let Some(name) = label(COMPOSE_SERVICE_LABEL).filter(|_| is_member) else {
             continue;
         };
-        let slots = if cron_of(service).is_some() {
+        let slots = if service.is_stopped {
+            vec![SlotOutcome::Pending("stopped".to_owned(), BTreeSet::new()); simulation.observe(service).len()]
+        } else if cron_of(service).is_some() {
             let (slots, _) = simulation.deploy(service, NEXT_RUN);
             simulation.end_passing_tasks();
             slots

@@ -300,3 +300,16 @@ fn sixty_services_in_a_chain_spread_over_fifty_hosts() {
     );
     assert!(services.iter().all(|one| one.hosts.len() == 5 && one.losses.is_empty()));
 }
+
+#[test]
+fn a_stopped_service_runs_only_if_it_is_deployed() {
+    let mut shop = Shop::new();
+    let steps = [shop.step("db", |spec| mount(spec, "data"))];
+    shop.send(&steps);
+    let mut stopped = Service::clone(&shop.0.cluster.state.services.all["db"]);
+    stopped.is_stopped = true;
+    shop.0.cluster.put_json(&crate::services::keys::service("db"), &stopped);
+    shop.0.settle();
+    assert_eq!(shop.forecast(&[]).services[0].hosts, [""; 0]);
+    assert_eq!(losses(&shop.forecast(&steps).services[0]), ["a 0 [Volume]"]);
+}
