@@ -236,9 +236,9 @@ pub fn check_return(state: &State, deployment: &Deployment) -> Result<(), Servic
         };
         let hosts = Vec::from_iter(now.hosts.values().map(String::as_str)).join(", ");
         let message = format!(
-            "service {}: the data of {} is now in {} on {hosts}, and that release would use {earlier}: deploy the \
+            "the data of {} is now in {} on {hosts}, and that release would use {earlier}: deploy the \
              earlier files with compose up instead",
-            old.service, old.target, now.source
+            old.target, now.source
         );
         return Err(error(409, message));
     }

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{Stack, has_tasks_of, is_settled, runs_once};
 use crate::model::{Image, State};
+use crate::services::binds::check_return;
 use crate::services::commands::{Deploy, create_service, remove_service, revision_of, update_service};
 use crate::services::parse::{ParsedSpec, mode_name, read};
 use crate::services::writers::written_sources;
@@ -129,6 +130,7 @@ pub fn restore_service(
             format!("its secret or config at {} has been removed", file.path),
         ));
     }
+    check_return(state, &kept.deployment)?;
     let present = stack.services.get(service).copied();
     // Tasks that differ only by a restart keep running.
     let mut known = present.into_iter().flat_map(Service::kept_deployments);

@@ -342,3 +342,14 @@ fn large_stacks_share_specs_and_yield_to_the_budget() {
     shop.write(&delete_all(&shop.0, "shop"));
     assert!(before - budget::used_bytes(&shop.0) > 60 * 14_000);
 }
+
+#[test]
+fn a_rollback_does_not_return_to_a_former_data_path() {
+    let mut shop = Shop::with(&[]);
+    for source in ["/srv/old", "/srv/new"] {
+        let mounts = json!([{ "Type": "bind", "Source": source, "Target": "/data" }]);
+        let fields = json!({ "TaskTemplate.ContainerSpec.Mounts": mounts });
+        shop.release(true, |shop| shop.deploy("web", "v1", &fields));
+    }
+    assert!(shop.plan(1).unwrap_err().message.contains("would use /srv/old"));
+}
