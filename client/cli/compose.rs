@@ -54,7 +54,7 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
 async fn run_with_engine(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
     let client = engine_client(global)?;
     let load_options = load_options(&args)?;
-    stack::releases::remember_flags(global, &load_options);
+    stack::releases::remember_flags(&load_options);
     let name = || load_options.project_name(&LocalEnvironment);
     match args.command {
         ComposeCommand::Releases => stack::releases::list(global, &client, &name()?).await,

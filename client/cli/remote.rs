@@ -12,9 +12,9 @@ use std::sync::OnceLock;
 use berth_cluster::grants::{DOCKER_PORT, KEYS_PORT};
 use berth_sdk::{ClientTls, Endpoint, EngineClient, EtcdClient};
 
-use crate::args::{Command, ComposeCommand, DockerCommand, GlobalFlags};
+use crate::args::{Command, ComposeCommand, DockerCommand, GlobalFlags, LOCAL_SOCKET};
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::print_diagnostic;
+use crate::terminal::{print_diagnostic, shell_line};
 use multiplex::Api;
 use ssh::SshUrl;
 
@@ -30,7 +30,8 @@ const NO_STORE: &str = "this context leads only to the Docker API. For the store
 
 static CLUSTER_COMMAND: OnceLock<String> = OnceLock::new();
 
-/// The start of a printed command that reaches the same cluster as this one.
+/// The start of a printed command that reaches the same cluster as this one. It names the host even if a variable did,
+/// since that may have been set for one command only.
 pub(crate) fn cluster_command() -> &'static str {
     CLUSTER_COMMAND.get().map_or("berth -H cluster", String::as_str)
 }
@@ -248,10 +249,9 @@ fn prepare(global: &GlobalFlags, subject: Subject) -> Result<Option<SshUrl>, Fai
         ));
     }
     let (flag, value) = context_name(global).map_or(("-H", global.host.as_str()), |name| ("--context", name));
-    let named = format!("{flag} {}", quote(value));
-    let is_own_socket = value.starts_with("unix://") || value.starts_with('/');
-    if is_typed(global) && !is_own_socket {
-        CLUSTER_COMMAND.get_or_init(|| format!("berth {named}"));
+    let named = shell_line(&[flag, value]);
+    if !["unix:///run/docker.sock", "unix:///var/run/docker.sock", LOCAL_SOCKET].contains(&value) {
+        CLUSTER_COMMAND.get_or_init(|| shell_line(&[vec!["berth", flag, value], tls_arguments(global)].concat()));
     }
     if subject == Subject::Store && !store_follows_engine(global) {
         if global.host_typed && global.endpoints_default && engine_client(global).is_ok_and(|client| is_remote(&client))
@@ -284,6 +284,20 @@ fn prepare(global: &GlobalFlags, subject: Subject) -> Result<Option<SshUrl>, Fai
     }
 }
 
-fn quote(text: &str) -> String {
-    shlex::try_quote(text).unwrap_or_default().into_owned()
+/// The flags that belong to a typed `tcp://` address.
+fn tls_arguments(global: &GlobalFlags) -> Vec<&str> {
+    let tls = &global.tls;
+    if !(global.host_typed && global.host.starts_with("tcp://") && tls.tlsverify) {
+        return Vec::new();
+    }
+    let files = [
+        ("--tlscertpath", &tls.tlscertpath),
+        ("--tlscacert", &tls.tlscacert),
+        ("--tlscert", &tls.tlscert),
+        ("--tlskey", &tls.tlskey),
+    ];
+    let flags = files
+        .into_iter()
+        .filter_map(|(flag, path)| Some([flag, path.as_deref()?.to_str()?]));
+    std::iter::once("--tlsverify").chain(flags.flatten()).collect()
 }

@@ -28,8 +28,8 @@ use crate::terminal::{eprint_line, print, print_diagnostic, print_line, shell_li
 /// Keeps a row of the table on one line. Further services are only counted.
 const MAX_LISTED_SERVICES: usize = 4;
 
-/// How the command line has reached the cluster and selected the project, for the commands that are printed.
-static TYPED: OnceLock<(String, LoadOptions)> = OnceLock::new();
+/// How the command line has selected the project, for the commands that are printed.
+static TYPED: OnceLock<LoadOptions> = OnceLock::new();
 
 /// The last line of a deploy that has succeeded, if it has a release.
 #[derive(Debug, Default)]
@@ -336,27 +336,9 @@ fn user_at_machine() -> String {
     format!("{user}@{}", gethostname().unwrap_or_default().to_string_lossy())
 }
 
-/// Keeps the flags that a printed `rollback` must repeat. It names the host even if a variable did, since that may have
-/// been set for one command only.
-pub(in crate::compose) fn remember_flags(global: &GlobalFlags, options: &LoadOptions) {
-    let (mut arguments, tls) = (vec!["berth", "-H", global.host.as_str()], &global.tls);
-    if global.host_typed && global.host.starts_with("tcp://") {
-        arguments.extend(tls.tlsverify.then_some("--tlsverify"));
-        for (flag, path) in [
-            ("--tlscertpath", &tls.tlscertpath),
-            ("--tlscacert", &tls.tlscacert),
-            ("--tlscert", &tls.tlscert),
-            ("--tlskey", &tls.tlskey),
-        ] {
-            arguments.extend(flag_for_each(flag, path.as_slice()));
-        }
-    }
-    let connection = if global.docker_context.is_some() {
-        cluster_command().to_owned()
-    } else {
-        shell_line(&arguments)
-    };
-    TYPED.get_or_init(|| (connection, options.clone()));
+/// Keeps the flags that a printed `rollback` must repeat.
+pub(in crate::compose) fn remember_flags(options: &LoadOptions) {
+    TYPED.get_or_init(|| options.clone());
 }
 
 fn flag_for_each<'a>(flag: &'a str, paths: &'a [PathBuf]) -> impl Iterator<Item = &'a str> {
@@ -368,7 +350,7 @@ fn flag_for_each<'a>(flag: &'a str, paths: &'a [PathBuf]) -> impl Iterator<Item 
 
 /// This command line, up to its subcommand.
 fn compose_command(project: &str) -> String {
-    let (connection, typed) = TYPED.get().cloned().unwrap_or_default();
+    let typed = TYPED.get().cloned().unwrap_or_default();
     let mut arguments = vec!["compose"];
     arguments.extend(flag_for_each("-f", &typed.files));
     arguments.extend(flag_for_each("--project-directory", typed.directory.as_slice()));
@@ -378,5 +360,5 @@ fn compose_command(project: &str) -> String {
     if typed.name.is_some() || reads_input || !typed.current_dir.ends_with(project) {
         arguments.extend(["-p", project]);
     }
-    format!("{connection} {}", shell_line(&arguments))
+    format!("{} {}", cluster_command(), shell_line(&arguments))
 }
