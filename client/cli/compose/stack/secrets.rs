@@ -19,6 +19,9 @@ use crate::progress::Progress;
 /// More than the cluster accepts. A longer file is cut here, and then refused with the cluster's limit.
 const MAX_READ_BYTES: u64 = 1 << 20;
 
+/// How many files share a round trip. Further ones wait.
+const MAX_CONCURRENT_UPDATES: usize = 16;
+
 /// The route of each kind, and its title in the progress display.
 const SECTIONS: [(&str, &str); 2] = [("secrets", "Secret"), ("configs", "Config")];
 
@@ -42,22 +45,31 @@ pub(super) async fn versions(
 
 /// Sends each file's data. The cluster makes a new version, which only `up` rolls out, only if it differs.
 pub(super) async fn store(client: &EngineClient, project: &str, files: &[ConfigOrSecret]) -> Result<(), Failure> {
-    for (section, _) in SECTIONS {
-        let mut files = files.iter().filter(|file| file.section == section).peekable();
-        if files.peek().is_none() {
-            continue;
+    let [(secrets, _), (configs, _)] = SECTIONS;
+    let list = async |section: &'static str| {
+        if files.iter().any(|file| file.section == section) {
+            versions(client, project, section).await
+        } else {
+            Ok(BTreeMap::new())
         }
-        let stored = versions(client, project, section).await?;
-        for file in files {
-            let path = match stored.get(&file.name) {
-                Some(version) => format!("/{section}/{}/update?version={version}", file.name),
-                None => format!("/{section}/create"),
-            };
+    };
+    let listed = tokio::try_join!(list(secrets), list(configs))?;
+    for batch in files.chunks(MAX_CONCURRENT_UPDATES) {
+        let mut updates = Vec::new();
+        for file in batch {
+            let (section, client) = (file.section, client.clone());
+            let stored = if section == secrets { &listed.0 } else { &listed.1 };
             let spec = json!({ "Name": file.name, "Labels": file.labels, "Data": STANDARD.encode(read(file)?) });
-            client
-                .post_value(&path, &spec)
-                .await
-                .map_err(|error| failure(file, error.into()))?;
+            if let Some(version) = stored.get(&file.name) {
+                let path = format!("/{section}/{}/update?version={version}", file.name);
+                updates.push((file, tokio::spawn(async move { client.post_value(&path, &spec).await })));
+            } else {
+                let created = client.post_value(&format!("/{section}/create"), &spec).await;
+                created.map_err(|error| failure(file, error.into()))?;
+            }
+        }
+        for (file, update) in updates {
+            update.await?.map_err(|error| failure(file, error.into()))?;
         }
     }
     Ok(())
