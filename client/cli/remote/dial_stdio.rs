@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, Stdin, copy, s
 use tokio::net::{TcpStream, UnixStream};
 
 use super::engine_client;
-use super::multiplex::{ACCEPTANCE, Api, Multiplexer, OFFER, Stream};
+use super::multiplex::{ACCEPTANCE, Api, Multiplexer, OFFER, Stream, hangup};
 use crate::args::GlobalFlags;
 use crate::exit::{FAILED, Failure, Outcome};
 
@@ -47,7 +47,11 @@ pub(crate) async fn run(global: &GlobalFlags) -> Outcome {
         drop(copy(&mut input, &mut writer).await);
         drop(writer.shutdown().await);
     });
-    let copied = copy(&mut reader, &mut output).await;
+    let copied = tokio::select! {
+        copied = copy(&mut reader, &mut output) => copied,
+        // A followed log may never have the next line, whose write would fail.
+        () = hangup(io::stdout()) => Ok(0),
+    };
     copied.and(output.flush().await)?;
     Ok(0)
 }

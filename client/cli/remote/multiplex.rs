@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -216,9 +217,8 @@ impl Stream {
                 multiplexer.send(id, Kind::Data, &buffer[..count]);
             }
             multiplexer.send(id, Kind::End, &[]);
-            while !has_hung_up(reader.as_ref()) {
-                tokio::time::sleep(HANGUP_POLL_INTERVAL).await;
-            }
+            let socket: &UnixStream = reader.as_ref();
+            hangup(socket).await;
         };
         let receiving = async {
             // Errors are ignored, because a socket that reads no more may still have output.
@@ -249,10 +249,12 @@ fn length_of(payload: &[u8]) -> u32 {
     u32::try_from(payload.len()).unwrap_or(u32::MAX)
 }
 
-/// Whether both directions of a socket are closed.
-fn has_hung_up(socket: &UnixStream) -> bool {
-    let mut sockets = [PollFd::new(socket, PollFlags::empty())];
-    poll(&mut sockets, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
+/// Waits until both directions of a socket are closed, or a pipe has no reader.
+pub(super) async fn hangup(file: impl AsFd) {
+    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
+    while poll(&mut [PollFd::new(&file, PollFlags::empty())], Some(&now)) != Ok(1) {
+        tokio::time::sleep(HANGUP_POLL_INTERVAL).await;
+    }
 }
 
 #[cfg(test)]
@@ -312,9 +314,7 @@ mod tests {
         let (client, mut accepted) = session();
         let (near, far) = (connect(&client, 1), accepted.recv().await.unwrap());
         drop(near);
-        while !has_hung_up(&far) {
-            tokio::task::yield_now().await;
-        }
+        hangup(&far).await;
         let error = client.open(2, Api::Store).opened().await.unwrap_err();
         assert_eq!(error.to_string(), "no store");
         assert!(client.inboxes().is_empty());
