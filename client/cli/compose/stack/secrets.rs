@@ -19,8 +19,8 @@ use crate::progress::Progress;
 /// More than the cluster accepts. A longer file is cut here, and then refused with the cluster's limit.
 const MAX_READ_BYTES: u64 = 1 << 20;
 
-/// How many files share a round trip. Further ones wait.
-const MAX_CONCURRENT_UPDATES: usize = 16;
+/// How many files share a round trip. Further ones wait, since the writes of changed files conflict and are repeated.
+const MAX_CONCURRENT_UPDATES: usize = 8;
 
 /// The route of each kind, and its title in the progress display.
 const SECTIONS: [(&str, &str); 2] = [("secrets", "Secret"), ("configs", "Config")];
@@ -61,7 +61,7 @@ pub(super) async fn store(client: &EngineClient, project: &str, files: &[ConfigO
             let stored = if section == secrets { &listed.0 } else { &listed.1 };
             let spec = json!({ "Name": file.name, "Labels": file.labels, "Data": STANDARD.encode(read(file)?) });
             if let Some(version) = stored.get(&file.name) {
-                let path = format!("/{section}/{}/update?version={version}", file.name);
+                let path = format!("/{section}/{}/update?version={version}&if-changed=1", file.name);
                 updates.push((file, tokio::spawn(async move { client.post_value(&path, &spec).await })));
             } else {
                 let created = client.post_value(&format!("/{section}/create"), &spec).await;

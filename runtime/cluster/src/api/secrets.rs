@@ -204,6 +204,9 @@ async fn create(
 
 #[derive(Debug, Deserialize)]
 struct UpdateQuery {
+    /// Without it, even an update that changes nothing is written, and advances the version as in Docker.
+    #[serde(default, rename = "if-changed")]
+    if_changed: BoolQueryParam,
     version: u64,
 }
 
@@ -228,6 +231,9 @@ async fn update(
     }
     // `docker stack deploy` sends the data each time, and a new version would replace the tasks.
     let is_new = !data.is_empty() && !has_data(&joined, &view, old, &data).await?;
+    if query.if_changed.0 && !is_new && spec.name == old.name && spec.labels == old.labels {
+        return Ok(StatusCode::OK);
+    }
     let secret = Secret {
         name: spec.name,
         labels: spec.labels,
