@@ -1,6 +1,6 @@
 //! Drains a retired task: it keeps serving until no client is sent to it any more, and its connections have closed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because each batch of an update waits for its drains.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// traefik's Docker provider applies at most one change in 2 s, and sends requests until then.
+const TRAEFIK_DRAIN: Duration = Duration::from_secs(3);
 
 /// The number of LISTEN in `/proc/net/tcp`.
 const LISTEN_STATE: &str = "0A";
@@ -55,6 +57,9 @@ pub(super) async fn drain(agent: &AgentState, id: &str) {
     let has_own_network = revision.is_some_and(|revision| revision.spec.network_mode != "host");
     let settings = &service.current.settings;
     let [min, max] = [settings.min_drain_ms, settings.max_drain_ms].map(Duration::from_millis);
+    let is_routed =
+        revision.is_some_and(|revision| is_routed_by_traefik(&revision.spec.template.container_spec.labels));
+    let min = if is_routed { min.max(TRAEFIK_DRAIN) } else { min };
     if task.is_retired() {
         wait_until_withdrawn(agent, task, report).await;
     }
@@ -66,6 +71,13 @@ pub(super) async fn drain(agent: &AgentState, id: &str) {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+fn is_routed_by_traefik(labels: &BTreeMap<String, String>) -> bool {
+    let is_enabled = labels
+        .get("traefik.enable")
+        .is_none_or(|value| !value.eq_ignore_ascii_case("false"));
+    is_enabled && labels.keys().any(|name| name.starts_with("traefik."))
 }
 
 /// A drain can take minutes, in which the container may exit or the service be removed.
@@ -135,6 +147,20 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+
+    #[test]
+    fn only_containers_with_a_route_wait_for_traefik() {
+        for (name, value, expected) in [
+            ("traefik.enable", "true", true),
+            ("traefik.enable", "False", false),
+            ("tier", "web", false),
+        ] {
+            assert_eq!(
+                is_routed_by_traefik(&[(name.to_owned(), value.to_owned())].into()),
+                expected
+            );
+        }
+    }
 
     #[test]
     fn only_open_inbound_connections_delay_a_stop() {
