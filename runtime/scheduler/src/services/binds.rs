@@ -22,6 +22,7 @@ const MAX_RECORDS: usize = 1_000;
 const MAX_RECORD_BYTES: usize = 256 << 10;
 /// A longer project name is refused, since it is part of a key.
 const MAX_NAME_BYTES: usize = 255;
+const RETURN_ADVICE: &str = "deploy the earlier files with compose up instead";
 const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 
 fn label<'a>(deployment: &'a Deployment, name: &str) -> &'a str {
@@ -208,22 +209,43 @@ pub(super) fn before_removal(state: &State, service: &Service) -> TransactionBui
     TransactionBuilder(store_record(state, project, &record).unwrap_or_default())
 }
 
+/// A writable bind of `one` at whose target `other` has a volume that is not bound to a path.
+fn replaced_by_volume(one: &Deployment, other: &Deployment) -> Option<RecordedBind> {
+    let (mounts, bound) = (&other.spec.task_template.container_spec.mounts, binds_of(other));
+    binds_of(one).into_iter().find(|bind| {
+        bind.usage == BindUse::Written
+            && mounts
+                .iter()
+                .any(|mount| mount.kind == "volume" && mount.target == bind.target)
+            && bound.iter().all(|own| own.target != bind.target)
+    })
+}
+
 /// Checks an earlier deployment of a Compose service, before a rollback returns to it.
 ///
 /// # Errors
-/// 409 if it would use another path or host than that of its written files, or a copy instead of them.
+/// 409 if it would use another path or host than that of its written files, or a copy or volume instead of them.
 pub fn check_return(state: &State, deployment: &Deployment) -> Result<(), ServiceError> {
-    let record = current_record(state, label(deployment, COMPOSE_PROJECT_LABEL));
+    let project = label(deployment, COMPOSE_PROJECT_LABEL);
+    if let Some(service) = services_of(state, project).find(|service| service.name == deployment.spec.name)
+        && let Some(bind) =
+            replaced_by_volume(deployment, &service.current).or(replaced_by_volume(&service.current, deployment))
+    {
+        let RecordedBind { source, target, .. } = bind;
+        let message = format!("the data of {target} has since moved between {source} and a volume: {RETURN_ADVICE}");
+        return Err(error(409, message));
+    }
+    let record = current_record(state, project);
     let settings = &deployment.settings;
     let fits = |host: &HostDocument| settings.constraints.iter().all(|one| one.holds_on(state, host));
     for old in binds_of(deployment) {
-        let renamed = || {
-            record
-                .binds
-                .iter()
-                .find(|now| now.target == old.target && now.usage == old.usage)
-        };
-        let now = record.find(&old.service, &old.target).or_else(renamed);
+        // The service may have been renamed.
+        let at_target = record
+            .binds
+            .iter()
+            .filter(|now| now.target == old.target && now.usage == old.usage);
+        let renamed = at_target.min_by_key(|now| now.source != old.source);
+        let now = record.find(&old.service, &old.target).or(renamed);
         let Some(now) = now.filter(|now| now.usage == BindUse::Written) else {
             continue;
         };
@@ -236,8 +258,7 @@ pub fn check_return(state: &State, deployment: &Deployment) -> Result<(), Servic
         };
         let hosts = Vec::from_iter(now.hosts.values().map(String::as_str)).join(", ");
         let message = format!(
-            "the data of {} is now in {} on {hosts}, and that release would use {earlier}: deploy the \
-             earlier files with compose up instead",
+            "the data of {} is now in {} on {hosts}, and that release would use {earlier}: {RETURN_ADVICE}",
             old.target, now.source
         );
         return Err(error(409, message));
@@ -260,8 +281,15 @@ mod tests {
             name: "shop_db".to_owned(),
             ..Service::default()
         };
-        let kind = if source.starts_with('/') { "bind" } else { "image" };
+        let kind = if source.starts_with('/') {
+            "bind"
+        } else if source.contains(':') {
+            "image"
+        } else {
+            "volume"
+        };
         let spec = json!({
+            "Name": "shop_db",
             "Labels": { COMPOSE_PROJECT_LABEL: "shop", COMPOSE_SERVICE_LABEL: "db", CONFIG_FILES_LABEL: "/one/c.yaml" },
             "TaskTemplate": { "ContainerSpec": { "Mounts": [{ "Type": kind, "Source": source, "Target": "/data" }] } },
         });
@@ -307,6 +335,7 @@ mod tests {
             ("/old/data", "a", "use /old/data"),
             ("/one/data", "b", "another host"),
             ("sha256:1", "a", "a copy"),
+            ("data", "a", "between /one/data and a volume"),
         ] {
             assert!(
                 check(source, host).unwrap_err().message.contains(expected),
