@@ -122,12 +122,15 @@ impl Project {
                 return Some(format!("service {name} uses {key}, which a stack lacks"));
             }
             let mut networks = service.networks.iter().filter_map(|(key, _)| self.networks.get(key));
-            let network = &networks
-                .find(|network| !is_for_services(network, existing))?
-                .create
-                .name;
+            let network = &networks.find(|network| !is_for_services(network, existing))?.create;
+            let advice = if network.driver == "bridge" {
+                " (remove its driver: bridge)"
+            } else {
+                ""
+            };
             Some(format!(
-                "service {name} uses the network {network}, which is not an overlay"
+                "service {name} uses the network {}, which is not an overlay{advice}",
+                network.name
             ))
         })
     }
