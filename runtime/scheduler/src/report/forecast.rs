@@ -16,9 +16,8 @@ use crate::services::commands::{Deploy, create_service, live_service, update_ser
 use crate::services::jobs::cron_of;
 use crate::services::{Secret, SecretKind, ServiceError, error, keys};
 
-/// The passes beyond one per service, in which deploys take what others have freed. A deploy that still makes progress
-/// after them counts as possible.
-const MAX_EXTRA_PASSES: usize = 32;
+/// Limits the passes in which deploys take what others have freed. One that still makes progress counts as possible.
+const MAX_PASSES_PER_SERVICE: usize = 8;
 
 /// The slots of services, by their IDs.
 type Outcomes = BTreeMap<String, Vec<SlotOutcome>>;
@@ -146,8 +145,7 @@ pub fn forecast_project(
             force_update: step.deploy.parsed.spec.task_template.force_update,
         });
     }
-    let mut simulation = Simulation { state: state.clone() };
-    let outcomes = roll_out(&mut simulation, queued)?;
+    let (simulation, outcomes) = roll_out_in_best_order(state, &queued)?;
     Ok(Forecast {
         host_count: state.hosts.len(),
         changes,
@@ -155,16 +153,47 @@ pub fn forecast_project(
     })
 }
 
+/// Where timing decides which service gets a host's capacity, a deploy is impossible only if it also fails when those
+/// that went short choose first. New services that wait for nothing are placed as they are sent.
+fn roll_out_in_best_order(
+    state: &State,
+    steps: &[(&DeployStep, bool)],
+) -> Result<(Simulation, Outcomes), ServiceError> {
+    let short = |outcomes: &Outcomes| {
+        let short = outcomes
+            .iter()
+            .filter(|(_, slots)| slots.iter().any(SlotOutcome::is_pending));
+        BTreeSet::from_iter(short.map(|(id, _)| id.clone()))
+    };
+    let (simulation, outcomes) = roll_out(state, steps.to_vec(), &BTreeSet::new())?;
+    let (favoured, mut sent) = (short(&outcomes), steps.iter().filter(|(_, is_sent)| *is_sent));
+    if !favoured.is_empty() && sent.any(|(step, _)| !step.after.is_empty() || live_service(state, &step.id).is_ok()) {
+        for order in [steps.to_vec(), steps.iter().rev().copied().collect()] {
+            if let Ok((simulation, outcomes)) = roll_out(state, order, &favoured)
+                && short(&outcomes).is_subset(&favoured)
+                && short(&outcomes) != favoured
+            {
+                return Ok((simulation, outcomes));
+            }
+        }
+    }
+    Ok((simulation, outcomes))
+}
+
 /// Begins each step once those before it are done, and sends its spec if its flag is set. Steps that do not wait for
-/// each other run at once, so one may get the capacity that another frees.
-fn roll_out(simulation: &mut Simulation, mut queued: Vec<(&DeployStep, bool)>) -> Result<Outcomes, ServiceError> {
+/// each other run at once, so one may get the capacity that another frees. The `favoured` IDs get the first try at it.
+fn roll_out(
+    state: &State,
+    mut queued: Vec<(&DeployStep, bool)>,
+    favoured: &BTreeSet<String>,
+) -> Result<(Simulation, Outcomes), ServiceError> {
+    let mut simulation = Simulation { state: state.clone() };
     let (mut outcomes, mut running) = (Outcomes::new(), Vec::<&DeployStep>::new());
-    let mut extra_passes = 0;
+    let mut passes_left = MAX_PASSES_PER_SERVICE * queued.len();
     loop {
         simulation.end_passing_tasks();
         let unfinished = queued.iter().map(|(step, _)| *step).chain(running.iter().copied());
         let unfinished: BTreeSet<String> = unfinished.map(|step| step.name.clone()).collect();
-        let waiting = queued.len();
         for (step, is_sent) in queued.extract_if(.., |(step, _)| step.after.is_disjoint(&unfinished)) {
             if is_sent {
                 let transaction = step.after_pulls(&simulation.state).transaction(&simulation.state)?;
@@ -178,12 +207,16 @@ fn roll_out(simulation: &mut Simulation, mut queued: Vec<(&DeployStep, bool)>) -
                     400,
                     format!("service {}: its dependencies form a cycle", step.name),
                 )),
-                None => Ok(outcomes),
+                None => Ok((simulation, outcomes)),
             };
         }
-        extra_passes += usize::from(queued.len() == waiting);
+        passes_left = passes_left.saturating_sub(1);
+        running.sort_by_key(|step| !favoured.contains(&step.id));
         let mut has_progress = false;
         running.retain(|step| {
+            if has_progress && !favoured.is_empty() {
+                return true;
+            }
             let service = simulation.state.services.all.get(&step.id).cloned();
             // The deploy of a schedule starts nothing.
             let Some(service) = service.filter(|service| cron_of(service).is_none()) else {
@@ -199,7 +232,7 @@ fn roll_out(simulation: &mut Simulation, mut queued: Vec<(&DeployStep, bool)>) -
         if !has_progress {
             // These never finish. The steps after them are planned all the same, so that one run shows all problems.
             running.clear();
-        } else if extra_passes > MAX_EXTRA_PASSES {
+        } else if passes_left == 0 {
             for step in running.drain(..) {
                 for slot in outcomes.get_mut(&step.id).into_iter().flatten() {
                     if let SlotOutcome::Pending(_, obstacles) = slot {
