@@ -183,7 +183,7 @@ impl<'a> Decider<'a> {
     /// The one host of a service whose constraints choose none.
     fn choose(&self, service: &str, eligible: &Placement<'a>, leader: Option<&'a SurveyedHost>) -> Placement<'a> {
         let (planner, required) = (self.planner, &self.planner.requirements[service]);
-        let starts_afresh = planner.binds_of(service).any(|bind| bind.is_forgotten) && required.hardware.is_none();
+        let starts_afresh = planner.binds_of(service).any(|bind| bind.is_forgotten) && required.hardware.is_empty();
         let stored = required
             .stored_host
             .as_deref()
@@ -199,7 +199,7 @@ impl<'a> Decider<'a> {
             .hosts
             .iter()
             .copied()
-            .filter(|host| host.is_available && required.hardware.is_none());
+            .filter(|host| host.is_available && required.hardware.is_empty());
         let host = preferred.chain(others).find(|host| eligible.includes(host));
         Placement {
             hosts: Vec::from_iter(host),

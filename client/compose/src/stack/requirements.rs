@@ -25,8 +25,8 @@ pub(crate) struct HostRequirements {
     pub(crate) has_volume: bool,
     /// The other services that volumes keep on its host.
     pub(crate) partners: BTreeSet<String>,
-    /// Describes a device or address that it needs.
-    pub(crate) hardware: Option<String>,
+    /// Describes the devices and addresses that it needs.
+    pub(crate) hardware: Vec<String>,
     /// The ID of the host to which its last deploy tied it.
     pub(crate) stored_host: Option<String>,
 }

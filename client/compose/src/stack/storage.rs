@@ -80,15 +80,15 @@ pub(super) fn check_volume_options(
 pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>) -> bool {
     let service = deployment.service;
     let uses_host = file_binds(service).next().is_some()
-        || hardware(project, service).is_some()
+        || !hardware(project, service).is_empty()
         || named_volumes(project, service)
             .iter()
             .any(|volume| VolumeKind::of(&volume.create.driver_opts) == VolumeKind::HostPath);
     uses_host && !deployment.mode.is_global && !deployment.chooses_hosts()
 }
 
-/// Describes a device, disk or address of one host that a service uses.
-pub(super) fn hardware(project: &Project, service: &Service) -> Option<String> {
+/// Describes the devices, disks and addresses of one host that a service uses.
+pub(super) fn hardware(project: &Project, service: &Service) -> Vec<String> {
     let devices = service
         .host
         .devices
@@ -103,7 +103,7 @@ pub(super) fn hardware(project: &Project, service: &Service) -> Option<String> {
         VolumeKind::of(&volume.create.driver_opts) == VolumeKind::HostPath && volume.bound_directory().is_none()
     });
     let disks = disks.map(|volume| format!("the disk of volume {}", volume.create.name));
-    devices.chain(addresses).chain(disks).next()
+    devices.chain(addresses).chain(disks).collect()
 }
 
 /// Whether a service has a volume that keeps its tasks on their hosts until a drain moves it.

@@ -12,6 +12,7 @@ use crate::names::PROJECT_HOST_LABEL;
 use crate::stack::storage::SLOT_TEMPLATE;
 
 const NETWORK_STORAGE: &str = "move its data to a volume on network storage (driver_opts)";
+const OPEN_PORT: &str = "publish the port without a host address or mode: host, which opens it to the network";
 
 /// Each text appears once. Only all the remedies together help.
 #[derive(Debug, Default)]
@@ -28,10 +29,7 @@ impl Causes {
                 ObstacleKind::Volume => causes.add_volume(summary, row, subject),
                 ObstacleKind::Constraint => causes.add_constraint(row, subject),
                 ObstacleKind::Pin => causes.add_container_pin(row, subject),
-                ObstacleKind::Ports => causes.add(
-                    &format!("each replica needs a host with {subject}"),
-                    "publish the port without a host address or mode: host",
-                ),
+                ObstacleKind::Ports => causes.add(&format!("each replica needs a host with {subject}"), OPEN_PORT),
                 ObstacleKind::Capacity => causes.add(
                     &format!("too few hosts have {subject}"),
                     "lower deploy.resources.reservations, or add a host",
@@ -151,6 +149,10 @@ impl Causes {
     fn add_bind_pins(&mut self, row: &Row<'_>) {
         let pins = &row.binds.pins;
         for pin in pins {
+            if matches!(Pin::parse(&pin.cause), Some(Pin::Address(_))) {
+                self.add(&pin.cause, OPEN_PORT);
+                continue;
+            }
             let alike = pins.iter().filter(|other| other.remedy == pin.remedy);
             let alike = Vec::from_iter(alike.map(|other| other.cause.as_str()));
             if alike.len() == pins.len() {
