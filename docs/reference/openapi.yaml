@@ -402,6 +402,10 @@ paths:
       summary: Predict where a project runs and what each host's loss would stop, without writing or pulling
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
+        - name: running
+          in: query
+          schema: {type: string}
+          description: Comma-separated short IDs of plain containers to treat as running.
       requestBody:
         required: true
         content:

@@ -8,7 +8,7 @@ use berth_sdk::EngineClient;
 use berth_wire::forecast::{Forecast, ForecastRequest, Workload};
 use serde_json::json;
 
-use super::state::{Images, inspect_all, percent_encode};
+use super::state::{Images, inspect_all, list_containers, percent_encode};
 use crate::exit::Failure;
 use crate::terminal::{eprint_line, print_diagnostic};
 
@@ -21,10 +21,17 @@ pub(super) async fn fetch_forecast(
     project: &str,
     request: &ForecastRequest,
 ) -> Result<Option<Forecast>, Failure> {
-    let (path, body) = (
-        format!("/berth/stacks/{}/forecast", percent_encode(project)),
-        json!(request),
-    );
+    post(client, project, request, "").await
+}
+
+async fn post(
+    client: &EngineClient,
+    project: &str,
+    request: &ForecastRequest,
+    query: &str,
+) -> Result<Option<Forecast>, Failure> {
+    let path = format!("/berth/stacks/{}/forecast{query}", percent_encode(project));
+    let body = json!(request);
     if body.to_string().len() > MAX_REQUEST_BYTES {
         return Ok(None);
     }
@@ -35,9 +42,29 @@ pub(super) async fn fetch_forecast(
     }
 }
 
-/// Prints the summary of the project as it runs. The deploy before it has succeeded, so an error is only a warning.
+/// Prints the summary of a stack as it runs.
 pub(super) async fn print_current(client: &EngineClient, name: &str, files: Option<&Project>, images: &Images) {
-    match fetch_forecast(client, name, &ForecastRequest::default()).await {
+    fetch_and_print(client, name, "", files, images).await;
+}
+
+/// Likewise for plain containers, whose start the store may not show yet.
+pub(super) async fn print_containers(client: &EngineClient, project: &Project) {
+    let containers = list_containers(client, &project.name).await.unwrap_or_default();
+    let running = containers.iter().filter(|container| container.state == "running");
+    let ids = Vec::from_iter(running.map(|container| format!("{:.12}", container.id))).join(",");
+    fetch_and_print(
+        client,
+        &project.name,
+        &format!("?running={ids}"),
+        Some(project),
+        &Images::new(),
+    )
+    .await;
+}
+
+/// The deploy has succeeded, so an error is only a warning.
+async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, files: Option<&Project>, images: &Images) {
+    match post(client, name, &ForecastRequest::default(), query).await {
         Ok(Some(forecast)) => print(client, &forecast, files, images).await,
         Ok(None) => {}
         Err(failure) => {

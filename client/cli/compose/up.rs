@@ -186,7 +186,7 @@ async fn up_containers(
         }
     };
     if is_in_cluster && !args.no_start {
-        summary::print_current(client, &project.name, Some(&deployed), &BTreeMap::new()).await;
+        summary::print_containers(client, &deployed).await;
     }
     if args.detach || args.no_start || args.wait {
         return Ok(0);

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::Path;
-use berth_scheduler::State;
+use axum::extract::{Path, Query};
 use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_before_deploy};
 use berth_scheduler::services::commands::MAX_SERVICES;
+use berth_scheduler::{RunState, State, StoredStatus};
 use berth_wire::forecast::{ForecastRequest, PlannedService};
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
@@ -23,7 +24,19 @@ use crate::error::ClusterError;
 /// Each service asks all hosts for its image. Further ones wait their turn.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
 
-pub(super) async fn forecast(InCluster(joined): InCluster, Path(project): Path<String>, body: Bytes) -> ApiResult {
+#[derive(Debug, Deserialize)]
+pub(super) struct ForecastQuery {
+    /// The short IDs of the plain containers that the client has seen running, separated by commas.
+    #[serde(default)]
+    running: String,
+}
+
+pub(super) async fn forecast(
+    InCluster(joined): InCluster,
+    Path(project): Path<String>,
+    Query(query): Query<ForecastQuery>,
+    body: Bytes,
+) -> ApiResult {
     let request: ForecastRequest = parse(&body)?;
     if request.services.len() > MAX_SERVICES {
         return Err(ClusterError::bad_request(format!(
@@ -32,7 +45,11 @@ pub(super) async fn forecast(InCluster(joined): InCluster, Path(project): Path<S
     }
     // No write follows a plan without changes, so nothing else would notice an outdated view.
     let view = joined.store.confirmed_services_view().await?;
-    let prepare = move || (Arc::new(state_before_deploy(&view, &request)), request.services);
+    let prepare = move || {
+        let mut state = state_before_deploy(&view, &request);
+        mark_running(&mut state, &query.running.split(',').collect());
+        (Arc::new(state), request.services)
+    };
     let (state, services) = spawn_blocking(prepare).await.map_err(|error| aborted(&error))?;
     let (steps, critical) = tokio::join!(read_steps(&joined, &state, services), critical_hosts(&joined));
     let (steps, warnings): (Vec<_>, Vec<_>) = steps?.into_iter().unzip();
@@ -44,6 +61,18 @@ pub(super) async fn forecast(InCluster(joined): InCluster, Path(project): Path<S
         json_response(&forecast)
     };
     spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
+}
+
+/// The start of a container that cannot fail over responds before its host has reported it.
+fn mark_running(state: &mut State, short_ids: &BTreeSet<&str>) {
+    let known = state.containers.clone();
+    for id in known.keys().filter(|id| short_ids.contains(StoredStatus::short_id(id))) {
+        if let Some(report) = state.containers.get_mut(id).and_then(|one| one.report.as_mut())
+            && let Some(observed) = &mut Arc::make_mut(&mut report.value).observed
+        {
+            observed.run_state = RunState::Running;
+        }
+    }
 }
 
 fn aborted(error: &JoinError) -> ClusterError {
