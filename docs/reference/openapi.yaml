@@ -1354,7 +1354,10 @@ components:
           items:
             type: object
             properties:
-              action: {type: string, enum: [create, none, scale, update]}
+              action:
+                type: string
+                enum: [create, none, scale, skip, update]
+                description: '`skip` is for a one-time job that ran before a rollback. Its spec must not be sent.'
               changes: {type: array, items: {type: string}}
               warnings: {type: array, items: {type: string}}
               force_update: {type: integer, description: The ForceUpdate with which to send the spec.}

@@ -78,8 +78,8 @@ pub(super) async fn up(
         None => plan_changes(client, &state.stack, plan.services, &orphans, false).await?,
     };
     let mut deploy = Deploy::new(client, &project.name);
-    for (service, _) in changes {
-        if !verdict.stuck.contains_key(&service.target.name) {
+    for (service, change) in changes {
+        if !change.is_skipped && !verdict.stuck.contains_key(&service.target.name) {
             deploy.add(service.target, Some(service.spec));
         }
     }

@@ -67,12 +67,20 @@ fn a_stack_returns_to_its_earlier_releases() {
     site.write("compose.yaml", &format!("{SITE}{EXTRA}"));
     site.compose("restart migrate").assert_fails("rolled back");
     write_version(&site, "one");
+    let migration = cluster.inspect("blog_migrate")["Version"].clone();
     let again = assert_up(
         &site,
         0,
-        &["Service blog_web Unchanged", "Service blog_report Unchanged"],
+        &[
+            "Service blog_web Unchanged",
+            "Service blog_report Unchanged",
+            "job migrate ran before the rollback",
+        ],
     );
     assert!(!again.stderr.contains("Building"), "{again:?}");
+    assert_eq!(cluster.inspect("blog_migrate")["Version"], migration);
+    let forced = site.compose("up -d --force-recreate --no-deps migrate");
+    assert_prints(&forced, 0, &["Service blog_migrate Completed"]);
     site.compose("down --rmi local").ok();
     assert_eq!(cluster.get("/berth/releases/blog").json()["releases"], json!([]));
     assert_nothing_is_deployed(&cluster);

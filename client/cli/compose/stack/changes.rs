@@ -24,6 +24,8 @@ const MAX_CONCURRENT_PLANS: usize = 16;
 #[serde(default)]
 pub(super) struct Change {
     action: DeployAction,
+    /// See [`is_skipped`].
+    pub(super) is_skipped: bool,
     /// The names of what differs.
     pub(super) changes: Vec<String>,
     /// The host of each slot that would get one.
@@ -43,7 +45,15 @@ struct Planner {
     permits: Semaphore,
 }
 
+/// Whether it is a one-time job that ran before a rollback, which any write would run again.
+pub(super) fn is_skipped(change: &SpecChange) -> bool {
+    change.action == "skip"
+}
+
 pub(super) fn action_of(change: &SpecChange) -> DeployAction {
+    if is_skipped(change) {
+        return DeployAction::None;
+    }
     serde_json::from_value(json!(change.action)).unwrap_or_default()
 }
 
@@ -63,6 +73,7 @@ pub(super) fn read_changes(
         let outcome = forecast.service(&service.target.name).into_iter();
         let change = Change {
             action: action_of(change),
+            is_skipped: is_skipped(change),
             changes: change.changes.clone(),
             hosts: outcome.clone().flat_map(|one| one.hosts.clone()).collect(),
             problems: outcome.flat_map(|one| one.problems.clone()).collect(),
@@ -109,6 +120,12 @@ pub(super) async fn plan_changes(
 
 fn print_warnings(client: &EngineClient, planned: &[(ServicePlan, Change)]) {
     for (service, change) in planned.iter().filter(|(_, change)| change.action == DeployAction::None) {
+        if change.is_skipped {
+            let name = &service.target.name;
+            print_diagnostic(&format!(
+                "note: job {name} ran before the rollback: up --force-recreate --no-deps {name} runs it again"
+            ));
+        }
         for warning in &change.warnings {
             print_diagnostic(&format!("warning: service {}: {warning}", service.target.name));
         }

@@ -8,7 +8,7 @@ use berth_compose::{Condition, EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
 use berth_wire::forecast::{Forecast, ForecastRequest, ObstacleKind, PlannedService, ServiceForecast, Workload};
 
-use super::changes::{action_of, check_service};
+use super::changes::{action_of, check_service, is_skipped};
 use crate::compose::images::ImageWork;
 use crate::compose::state::ProjectState;
 use crate::compose::summary::fetch_forecast;
@@ -138,6 +138,9 @@ impl<'a> Proposal<'a> {
     /// Checks the names and volumes of the services for which the forecast has found no obstacle.
     pub(super) async fn check_services(&self, client: &EngineClient, forecast: &Forecast) -> Result<(), Failure> {
         for (service, change) in self.plan.services.iter().zip(&forecast.changes) {
+            if is_skipped(change) {
+                continue;
+            }
             let (name, stack) = (&service.target.name, &self.state.stack);
             if stack.service(name).is_none() || forecast.service(name).is_none_or(|one| one.obstacles.is_empty()) {
                 let result = check_service(client, service, stack.service(name), action_of(change)).await;

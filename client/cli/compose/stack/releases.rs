@@ -246,7 +246,8 @@ pub(super) async fn refuse_rejected(
         let (name, command) = (service.compose_name(), compose_command(project));
         if service.is_job() {
             return Err(Failure::usage(format!(
-                "job {name} is that of a release that was rolled back: {command} up {name} deploys the one in the files"
+                "job {name} is that of a release that was rolled back: {command} up --force-recreate --no-deps \
+                 {name} runs the one in the files"
             )));
         }
         let target = list.as_ref().and_then(|list| list.rollback_target);

@@ -14,6 +14,7 @@ use crate::scheduler::SlotOutcome;
 use crate::scheduler::simulation::Simulation;
 use crate::services::commands::{Deploy, create_service, live_service, update_service};
 use crate::services::jobs::cron_of;
+use crate::services::releases::has_job_run;
 use crate::services::{Secret, SecretKind, ServiceError, error, keys};
 
 /// Limits the passes in which deploys take what others have freed. One that still makes progress counts as possible.
@@ -135,6 +136,14 @@ pub fn forecast_project(
         // The client sends independent specs in any order, so each must also be valid alone.
         let mut after = state.clone();
         after.preview(&step.transaction(state)?);
+        if !step.is_forced && has_job_run(state, &after, live_service(&after, &step.id)?) {
+            queued.push((step, false));
+            changes.push(SpecChange {
+                action: "skip".to_owned(),
+                ..SpecChange::default()
+            });
+            continue;
+        }
         let (action, fields) = describe_change(state, &after, &step.id)?;
         let is_stopped = live_service(state, &step.id).is_ok_and(|service| service.is_stopped);
         queued.push((step, action != "none" || is_stopped || step.is_forced));

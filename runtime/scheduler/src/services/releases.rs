@@ -105,6 +105,22 @@ pub fn list(state: &State, name: &str) -> ReleaseList {
     }
 }
 
+/// Whether `job`, as a deploy has written it `after` this state, is the one-time job of a release to which a rollback
+/// has returned. It ran for that release, and an old migration may fail on a newer database.
+pub(crate) fn has_job_run(state: &State, after: &State, job: &Service) -> bool {
+    let Some(project) = job.compose_project().filter(|_| runs_once(&job.current)) else {
+        return false;
+    };
+    let stack = Stack::read(state, project);
+    let kept = stack
+        .earlier_jobs()
+        .remove(&job.name)
+        .and_then(|id| state.services.released.get(&id));
+    kept.is_some_and(|kept| {
+        job.current.settings == kept.deployment.settings && has_tasks_of(after, &job.current, &kept.revision)
+    })
+}
+
 fn differences(old: &Release, new: &Release) -> BTreeSet<String> {
     let names = old.services.keys().chain(new.services.keys());
     names
@@ -146,6 +162,24 @@ impl<'a> Stack<'a> {
             .services
             .keys()
             .filter_map(move |name| Some((name.as_str(), self.released(release, name)?)))
+    }
+
+    /// Changes with each deploy of the service. Empty if there is none.
+    fn stamp(&self, name: &str) -> String {
+        let service = self.services.get(name);
+        service
+            .map(|one| format!("{}-{}", one.id, one.generation))
+            .unwrap_or_default()
+    }
+
+    /// The entries of [`Release::services`] for those of the [`Release::earlier_jobs`] that still apply.
+    fn earlier_jobs(&self) -> BTreeMap<String, String> {
+        let Some(last) = self.history.releases.iter().rfind(|one| !one.services.is_empty()) else {
+            return BTreeMap::new();
+        };
+        let mut jobs = last.services.clone();
+        jobs.retain(|name, _| last.earlier_jobs.get(name) == Some(&self.stamp(name)));
+        jobs
     }
 
     /// Whether the service differs from `kept` by no more than `restart` and `scale` change.
@@ -206,8 +240,7 @@ impl<'a> Stack<'a> {
         let (state, last) = (self.state, self.history.releases.last());
         let is_as_recorded = |last: &Release| self.released(last, &service.name).map(|kept| self.runs(service, kept));
         if service.current.settings.job.is_some() {
-            let rollback = last.filter(|last| last.restores.is_some() && service.updated < last.time);
-            return rollback.and_then(is_as_recorded) == Some(false);
+            return self.earlier_jobs().contains_key(&service.name);
         }
         // An update completes once it has no replicas left to fail.
         if service.current.settings.replicas == Some(0) {

@@ -63,8 +63,12 @@ pub struct Release {
     pub origin: u64,
     /// The ID of each [`ReleasedService`] at its end, by the service's name. Empty if they are not recorded.
     pub services: BTreeMap<String, String>,
-    /// The names of those whose update had failed or not ended then.
+    /// The names of those whose update, or only run, had failed or not ended then.
     pub unsettled: BTreeSet<String>,
+    /// The one-time jobs in `services` that ran before a rollback, and were not deployed since. Each has the
+    /// `ID-GENERATION` of the service that had its name instead, or nothing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_jobs: BTreeMap<String, String>,
 }
 
 impl Release {

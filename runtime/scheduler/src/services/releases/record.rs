@@ -53,8 +53,8 @@ pub type Step = (Transaction, Option<u64>);
 
 /// The stack's services as a release would have them.
 struct Snapshot {
-    /// Empty if the state has no space for them.
-    services: BTreeMap<String, String>,
+    /// Has only the fields about services, which are empty if the state has no space for them.
+    release: Release,
     /// Stores the next of those that no release has yet.
     missing: Option<Transaction>,
 }
@@ -81,7 +81,7 @@ pub fn begin(state: &State, name: &str, request: &Beginning, now: i64) -> Result
         .is_none_or(|last| last.is_good() && !stack.changed_since(last).is_empty())
         && let Some(time) = stack.services.values().map(|service| service.updated).max()
     {
-        let Snapshot { services, missing } = stack.snapshot(None)?;
+        let Snapshot { release, missing } = stack.snapshot(stack.earlier_jobs(), true)?;
         if let Some(transaction) = missing {
             return Ok((transaction, None));
         }
@@ -97,8 +97,7 @@ pub fn begin(state: &State, name: &str, request: &Beginning, now: i64) -> Result
         history.push(Release {
             time,
             outcome,
-            services,
-            ..Release::default()
+            ..release
         });
     }
     let number = history.push(Release {
@@ -125,18 +124,21 @@ pub fn finish(state: &State, name: &str, number: u64, ending: &Ending) -> Result
     if begun.outcome != ReleaseOutcome::Unfinished {
         return Err(error(409, format!("release {number} of project {name} has ended")));
     }
-    let Snapshot { services, missing } = stack.snapshot(begun.restores.and_then(|target| stack.history.get(target)))?;
+    let Snapshot { release, missing } = if let Some(target) = begun.restores.and_then(|one| stack.history.get(one)) {
+        stack.snapshot(stack.completed_jobs(target), false)?
+    } else {
+        let mut jobs = stack.earlier_jobs();
+        jobs.retain(|name, _| !ending.versions.contains_key(name));
+        stack.snapshot(jobs, true)?
+    };
     if let Some(transaction) = missing {
         return Ok((transaction, None));
     }
-    let unsettled = stack
-        .services
-        .values()
-        .filter(|service| is_changing_tasks(state, service));
     let ended = Release {
         outcome: stack.judge(ending),
-        services,
-        unsettled: unsettled.map(|service| service.name.clone()).collect(),
+        services: release.services,
+        unsettled: release.unsettled,
+        earlier_jobs: release.earlier_jobs,
         ..begun.clone()
     };
     let mut history = stack.history.clone();
@@ -231,28 +233,43 @@ impl Stack<'_> {
         }
     }
 
-    /// A rollback has the one-time jobs of its `target`, although it does not deploy them.
-    fn snapshot(&self, target: Option<&Release>) -> Result<Snapshot, ServiceError> {
-        let (state, mut services) = (self.state, BTreeMap::new());
-        if let Some(target) = target {
-            services.clone_from(&target.services);
-            services.retain(|name, _| {
-                self.released(target, name)
+    /// The entries of a release for the one-time jobs that had completed at its end.
+    fn completed_jobs(&self, release: &Release) -> BTreeMap<String, String> {
+        let mut jobs = release.services.clone();
+        jobs.retain(|name, _| {
+            !release.unsettled.contains(name)
+                && self
+                    .released(release, name)
                     .is_some_and(|kept| runs_once(&kept.deployment))
-            });
+        });
+        jobs
+    }
+
+    /// `jobs` are entries of an earlier release, which take the place of the deployed one-time jobs.
+    fn snapshot(&self, jobs: BTreeMap<String, String>, has_other_jobs: bool) -> Result<Snapshot, ServiceError> {
+        let (state, mut release) = (self.state, Release::default());
+        for (name, id) in &jobs {
+            let deployed = self.services.get(name.as_str()).zip(state.services.released.get(id));
+            if !deployed.is_some_and(|(job, kept)| self.runs(job, kept)) {
+                release.earlier_jobs.insert(name.clone(), self.stamp(name));
+            }
         }
+        release.services = jobs;
         let (mut all, mut batch, mut bytes) = (TransactionBuilder::default(), TransactionBuilder::default(), 0);
-        for service in self
-            .services
-            .values()
-            .filter(|service| target.is_none() || !runs_once(&service.current))
-        {
+        for service in self.services.values() {
+            let is_job = runs_once(&service.current);
+            if is_job && (!has_other_jobs || release.services.contains_key(&service.name)) {
+                continue;
+            }
+            if is_changing_tasks(state, service) || is_job && !is_settled(state, service) {
+                release.unsettled.insert(service.name.clone());
+            }
             let shared = self.history.releases.iter().rfind(|release| {
                 self.released(release, &service.name)
                     .is_some_and(|kept| self.equals(service, kept))
             });
             let id = shared.and_then(|release| release.services.get(&service.name).cloned());
-            let id = id.unwrap_or_else(|| format!("{}/{}-{}", self.name, service.id, service.generation));
+            let id = id.unwrap_or_else(|| format!("{}/{}", self.name, self.stamp(&service.name)));
             if !state.services.released.contains_key(&id) {
                 let kept = ReleasedService {
                     deployment: service.current.clone(),
@@ -264,16 +281,16 @@ impl Stack<'_> {
                     batch.set(keys::releases(&id), &kept);
                 }
             }
-            services.insert(service.name.clone(), id);
+            release.services.insert(service.name.clone(), id);
         }
         if budget::admit(state, all.build()).is_err() {
             return Ok(Snapshot {
-                services: BTreeMap::new(),
+                release: Release::default(),
                 missing: None,
             });
         }
         let missing = (batch.operations() > 0).then(|| guard::finish(state, &mut batch));
-        Ok(Snapshot { services, missing })
+        Ok(Snapshot { release, missing })
     }
 
     /// Gives the next of the project's own secrets and configs the release's data again, so that a deploy of the

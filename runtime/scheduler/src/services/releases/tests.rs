@@ -131,6 +131,9 @@ impl Shop {
     fn roll_back(&mut self) -> String {
         let target = self.list().rollback_target.unwrap();
         let (plan, number) = (self.plan(target).unwrap(), self.begin(Some(target)));
+        for name in &plan.remove_first {
+            self.remove(name);
+        }
         for RollbackService { name, version, .. } in plan.services {
             let id = format!("r{}", self.0.index);
             self.write(&restore_service(&self.0, ("shop", target, name.as_str()), version, &id, 3).unwrap());
@@ -352,4 +355,31 @@ fn a_rollback_does_not_return_to_a_former_data_path() {
         shop.release(true, |shop| shop.deploy("web", "v1", &fields));
     }
     assert!(shop.plan(1).unwrap_err().message.contains("would use /srv/old"));
+}
+
+#[test]
+fn a_job_that_ran_before_a_rollback_counts_until_another_is_deployed() {
+    let job = json!({ "Mode.ReplicatedJob": {} });
+    let has_run = |shop: &Shop, image: &str| {
+        let mut after = Shop(shop.0.clone());
+        after.deploy("job", image, &job);
+        has_job_run(&shop.0, &after.0, after.0.services.find("shop_job").unwrap())
+    };
+    // The rollback leaves a completed job, and removes a failed one.
+    for later in ["v2", "bad"] {
+        let mut shop = Shop::with(&[]);
+        for image in ["v1", later] {
+            shop.release(image != "bad", |shop| {
+                shop.deploy("web", image, &json!({}));
+                shop.deploy("job", image, &job);
+            });
+        }
+        assert!(!has_run(&shop, "v1"));
+        shop.roll_back();
+        assert!(has_run(&shop, "v1") && !has_run(&shop, "v3"));
+        shop.up("v3", true);
+        assert!(has_run(&shop, "v1"));
+        shop.deploy("job", "v3", &job);
+        assert!(!has_run(&shop, "v1"));
+    }
 }
