@@ -9,13 +9,14 @@ use axum::extract::Path;
 use axum::routing::post;
 use berth_scheduler::report::survey::surveyed_host;
 use berth_scheduler::services::binds::store_record;
-use berth_wire::binds::{BindRecord, SurveyRequest};
+use berth_wire::binds::{BindRecord, SurveyRequest, SurveyedHost};
 use http::Method;
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::{ApiResult, InCluster, json_response, parse};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
 
 /// Longer than an engine takes to read the paths. A host that has not responded by then is listed without them.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(12);
@@ -28,6 +29,14 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
 
 async fn survey(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     let request: SurveyRequest = parse(&body)?;
+    json_response(&survey_hosts(&joined, &request).await?)
+}
+
+/// All hosts, by name, with what they have at the paths.
+pub(super) async fn survey_hosts(
+    joined: &JoinedHost,
+    request: &SurveyRequest,
+) -> Result<Vec<SurveyedHost>, ClusterError> {
     let (view, paths) = (joined.store.services_view().await?, Arc::new(json!(request.paths)));
     let mut calls = JoinSet::new();
     for host in view.hosts.values() {
@@ -48,7 +57,7 @@ async fn survey(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     }
     let mut hosts = calls.join_all().await;
     hosts.sort_by(|one, other| one.name.cmp(&other.name));
-    json_response(&hosts)
+    Ok(hosts)
 }
 
 async fn remember(InCluster(joined): InCluster, Path(name): Path<String>, body: Bytes) -> ApiResult {

@@ -11,11 +11,13 @@ use berth_scheduler::services::releases::{self, Beginning, Ending, Step};
 use berth_scheduler::services::{ServiceError, swarm_id};
 use berth_scheduler::{Scheduler, State};
 use berth_wire::access::Identity;
+use berth_wire::binds::SurveyRequest;
 use http::HeaderMap;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::access_change::client_of;
+use super::binds::survey_hosts;
 use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -95,7 +97,16 @@ async fn remove(InCluster(joined): InCluster, Path(stack): Path<String>) -> ApiR
 
 async fn plan_rollback(InCluster(joined): InCluster, Path((stack, number)): Path<(String, u64)>) -> ApiResult {
     let view = joined.store.confirmed_services_view().await?;
-    let plan = releases::plan_rollback(&view, &stack, number, Scheduler::preview_hosts)?;
+    let survey = SurveyRequest {
+        paths: releases::paths_to_survey(&view, &stack, number),
+        ..SurveyRequest::default()
+    };
+    let hosts = if survey.paths.is_empty() {
+        Vec::new()
+    } else {
+        survey_hosts(&joined, &survey).await?
+    };
+    let plan = releases::plan_rollback(&view, &stack, number, &hosts, Scheduler::preview_hosts)?;
     for (id, image) in releases::unreported_images(&view, &stack, number, &plan) {
         if joined.router.resolve_on_all_hosts(&id).await?.0.is_none() {
             let message = format!(

@@ -22,7 +22,7 @@ const MAX_RECORDS: usize = 1_000;
 const MAX_RECORD_BYTES: usize = 256 << 10;
 /// A longer project name is refused, since it is part of a key.
 const MAX_NAME_BYTES: usize = 255;
-const RETURN_ADVICE: &str = "deploy the earlier files with compose up instead";
+pub(super) const RETURN_ADVICE: &str = "deploy the earlier files with compose up instead";
 const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 
 fn label<'a>(deployment: &'a Deployment, name: &str) -> &'a str {
@@ -58,7 +58,7 @@ pub fn current_record(state: &State, project: &str) -> BindRecord {
 }
 
 /// The host paths and copies that a spec mounts.
-fn binds_of(deployment: &Deployment) -> Vec<RecordedBind> {
+pub(super) fn binds_of(deployment: &Deployment) -> Vec<RecordedBind> {
     let container = &deployment.spec.task_template.container_spec;
     let options = Options::parse(container).unwrap_or_default();
     let mounts = container.mounts.iter().filter_map(|mount| {
@@ -209,33 +209,17 @@ pub(super) fn before_removal(state: &State, service: &Service) -> TransactionBui
     TransactionBuilder(store_record(state, project, &record).unwrap_or_default())
 }
 
-/// A writable bind of `one` at whose target `other` has a volume that is not bound to a path.
-fn replaced_by_volume(one: &Deployment, other: &Deployment) -> Option<RecordedBind> {
-    let (mounts, bound) = (&other.spec.task_template.container_spec.mounts, binds_of(other));
-    binds_of(one).into_iter().find(|bind| {
-        bind.usage == BindUse::Written
-            && mounts
-                .iter()
-                .any(|mount| mount.kind == "volume" && mount.target == bind.target)
-            && bound.iter().all(|own| own.target != bind.target)
-    })
-}
-
-/// Checks an earlier deployment of a Compose service, before a rollback returns to it.
+/// Checks an earlier deployment of a Compose service, before a rollback returns to it. `loses_nothing` says that of a
+/// change from the present source to the earlier one.
 ///
 /// # Errors
-/// 409 if it would use another path or host than that of its written files, or a copy or volume instead of them.
-pub fn check_return(state: &State, deployment: &Deployment) -> Result<(), ServiceError> {
-    let project = label(deployment, COMPOSE_PROJECT_LABEL);
-    if let Some(service) = services_of(state, project).find(|service| service.name == deployment.spec.name)
-        && let Some(bind) =
-            replaced_by_volume(deployment, &service.current).or(replaced_by_volume(&service.current, deployment))
-    {
-        let RecordedBind { source, target, .. } = bind;
-        let message = format!("the data of {target} has since moved between {source} and a volume: {RETURN_ADVICE}");
-        return Err(error(409, message));
-    }
-    let record = current_record(state, project);
+/// 409 if it would use another path or host than that of its written files, or a copy instead of them.
+pub(super) fn check_return(
+    state: &State,
+    deployment: &Deployment,
+    loses_nothing: impl Fn(&str, &str) -> bool,
+) -> Result<(), ServiceError> {
+    let record = current_record(state, label(deployment, COMPOSE_PROJECT_LABEL));
     let settings = &deployment.settings;
     let fits = |host: &HostDocument| settings.constraints.iter().all(|one| one.holds_on(state, host));
     for old in binds_of(deployment) {
@@ -251,6 +235,7 @@ pub fn check_return(state: &State, deployment: &Deployment) -> Result<(), Servic
         };
         let may_move = now.hosts.is_empty() || settings.is_stateless || settings.replicas.is_none();
         let earlier = match old.usage {
+            _ if old.source != now.source && loses_nothing(&now.source, &old.source) => continue,
             BindUse::Copied => "a copy",
             BindUse::Written | BindUse::Read if old.source != now.source => old.source.as_str(),
             _ if may_move || now.hosts.keys().any(|id| find_host(state, id).is_some_and(fits)) => continue,
@@ -281,13 +266,7 @@ mod tests {
             name: "shop_db".to_owned(),
             ..Service::default()
         };
-        let kind = if source.starts_with('/') {
-            "bind"
-        } else if source.contains(':') {
-            "image"
-        } else {
-            "volume"
-        };
+        let kind = if source.starts_with('/') { "bind" } else { "image" };
         let spec = json!({
             "Name": "shop_db",
             "Labels": { COMPOSE_PROJECT_LABEL: "shop", COMPOSE_SERVICE_LABEL: "db", CONFIG_FILES_LABEL: "/one/c.yaml" },
@@ -329,13 +308,12 @@ mod tests {
 
     #[test]
     fn a_rollback_does_not_leave_the_data() {
-        let check = |source, host| check_return(&deployed().state, &database(source, host).current);
+        let check = |source, host| check_return(&deployed().state, &database(source, host).current, |_, _| false);
         assert_eq!(check("/one/data", "a"), Ok(()));
         for (source, host, expected) in [
             ("/old/data", "a", "use /old/data"),
             ("/one/data", "b", "another host"),
             ("sha256:1", "a", "a copy"),
-            ("data", "a", "between /one/data and a volume"),
         ] {
             assert!(
                 check(source, host).unwrap_err().message.contains(expected),

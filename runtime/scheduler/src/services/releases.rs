@@ -1,6 +1,7 @@
 //! The releases of Compose stacks. A client marks the beginning and the end of each deploy, and the cluster records the
 //! services as it has them then. Which release runs is never stored, but follows from comparing the specs.
 
+mod mounts;
 mod record;
 mod rollback;
 #[cfg(test)]
@@ -12,6 +13,7 @@ use berth_wire::clock;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::mounts::paths_to_survey;
 pub use self::record::{Beginning, Ending, Step, begin, delete_all, delete_unused, finish, has_unused};
 pub use self::rollback::{RollbackPlan, RollbackService, plan_rollback, restore_service, unreported_images};
 pub use super::ReleaseOutcome;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::binds::SurveyedHost;
 use berth_wire::labels::DEPENDS_ON_LABEL;
 use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,6 @@ use serde_json::Value;
 
 use super::{Stack, has_tasks_of, is_settled, runs_once};
 use crate::model::{Image, State};
-use crate::services::binds::check_return;
 use crate::services::commands::{Deploy, create_service, remove_service, revision_of, update_service};
 use crate::services::parse::{ParsedSpec, mode_name, read};
 use crate::services::writers::written_sources;
@@ -44,11 +44,18 @@ pub struct RollbackService {
 /// Predicts the host of each slot of a service, or why it gets none.
 type Preview = fn(&State, &str) -> Vec<Result<String, String>>;
 
-/// Plans a rollback, and tries all of its writes on a copy of the state.
+/// Plans a rollback, and tries all of its writes on a copy of the state. `hosts` have the
+/// [`paths_to_survey`](super::paths_to_survey).
 ///
 /// # Errors
 /// If the release is unknown, a service cannot return to it, or one of its tasks would get no host.
-pub fn plan_rollback(state: &State, name: &str, number: u64, preview: Preview) -> Result<RollbackPlan, ServiceError> {
+pub fn plan_rollback(
+    state: &State,
+    name: &str,
+    number: u64,
+    hosts: &[SurveyedHost],
+    preview: Preview,
+) -> Result<RollbackPlan, ServiceError> {
     let stack = Stack::read(state, name);
     let release = stack.release(number)?;
     if stack.services_of(release).count() < release.services.len().max(1) {
@@ -74,6 +81,13 @@ pub fn plan_rollback(state: &State, name: &str, number: u64, preview: Preview) -
         }
     }
     plan.services.sort_by_key(|service| service.depends_on.len());
+    for RollbackService { name, .. } in &plan.services {
+        if let Some(kept) = stack.released(release, name) {
+            let result = stack.check_mounts(name, &kept.deployment, hosts);
+            result.map_err(|cause| cannot_return(name, number, &cause))?;
+        }
+    }
+    plan.warnings.extend(stack.live_bind_warning(release));
     if stack.rehearse(number, &plan, preview).is_err() {
         // Some of the added services hold a port, a name or capacity. Only those go first.
         let added = std::mem::take(&mut plan.remove_last);
@@ -89,6 +103,13 @@ pub fn plan_rollback(state: &State, name: &str, number: u64, preview: Preview) -
         }
     }
     Ok(plan)
+}
+
+fn cannot_return(name: &str, number: u64, cause: &str) -> ServiceError {
+    error(
+        409,
+        format!("service {name} cannot return to release {number}: {cause}"),
+    )
 }
 
 /// The images of the planned services that no ready host has reported, by ID.
@@ -109,7 +130,7 @@ pub fn unreported_images(state: &State, name: &str, number: u64, plan: &Rollback
 /// Returns the service whose generation is `version` to a release, or creates it. `new_id` is for what is created.
 ///
 /// # Errors
-/// If the service has changed, is a one-time job, would leave its data, or lacks something that it had.
+/// If the service has changed, is a one-time job, or lacks something that it had.
 pub fn restore_service(
     state: &State,
     (name, number, service): (&str, u64, &str),
@@ -130,7 +151,6 @@ pub fn restore_service(
             format!("its secret or config at {} has been removed", file.path),
         ));
     }
-    check_return(state, &kept.deployment)?;
     let present = stack.services.get(service).copied();
     // Tasks that differ only by a restart keep running.
     let mut known = present.into_iter().flat_map(Service::kept_deployments);
@@ -280,12 +300,7 @@ impl Stack<'_> {
             }
         }
         for RollbackService { name, version, .. } in &plan.services {
-            let refuse = |cause: String| {
-                error(
-                    409,
-                    format!("service {name} cannot return to release {number}: {cause}"),
-                )
-            };
+            let refuse = |cause: String| cannot_return(name, number, &cause);
             let write = restore_service(
                 &state,
                 (self.name, number, name.as_str()),

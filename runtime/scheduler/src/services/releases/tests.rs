@@ -124,7 +124,7 @@ impl Shop {
     }
 
     fn plan(&self, number: u64) -> Result<RollbackPlan, ServiceError> {
-        plan_rollback(&self.0, "shop", number, |_, _| Vec::new())
+        plan_rollback(&self.0, "shop", number, &[], |_, _| Vec::new())
     }
 
     /// Returns the image of `web` afterwards.
@@ -276,7 +276,7 @@ fn a_plan_orders_services_and_leaves_out_one_time_jobs() {
     assert_eq!(plan.remove_last, ["shop_cache"]);
     assert!(restore_service(&shop.0, ("shop", 1, "shop_job"), Some(2), "r", 1).is_err());
     assert!(unreported_images(&shop.0, "shop", 1, &plan).contains_key("v1"));
-    let unplaced = plan_rollback(&shop.0, "shop", 1, |_, _| vec![Err("no host".to_owned())]);
+    let unplaced = plan_rollback(&shop.0, "shop", 1, &[], |_, _| vec![Err("no host".to_owned())]);
     assert!(unplaced.unwrap_err().message.ends_with("no host"));
 }
 
@@ -346,15 +346,56 @@ fn large_stacks_share_specs_and_yield_to_the_budget() {
     assert!(before - budget::used_bytes(&shop.0) > 60 * 14_000);
 }
 
-#[test]
-fn a_rollback_does_not_return_to_a_former_data_path() {
+/// The warnings or error of a rollback across a change of the source at `/data`. A path's last part is its kind.
+fn return_to_mount(then: &str, (image, now): (&str, &str), is_read_only: bool) -> Result<String, String> {
     let mut shop = Shop::with(&[]);
-    for source in ["/srv/old", "/srv/new"] {
-        let mounts = json!([{ "Type": "bind", "Source": source, "Target": "/data" }]);
-        let fields = json!({ "TaskTemplate.ContainerSpec.Mounts": mounts });
-        shop.release(true, |shop| shop.deploy("web", "v1", &fields));
+    for (image, source) in [("v1", then), (image, now)] {
+        let kind = if source.starts_with('/') { "bind" } else { "volume" };
+        let mounts = json!([{ "Type": kind, "Source": source, "Target": "/data", "ReadOnly": is_read_only }]);
+        let labels = json!({ COMPOSE_PROJECT_LABEL: "shop", COMPOSE_SERVICE_LABEL: "web",
+            "com.docker.compose.project.config_files": "/a/compose.yaml" });
+        let fields = json!({ "Labels": labels, "TaskTemplate.ContainerSpec.Mounts": mounts });
+        // Another service fails the second release.
+        shop.release(image == "v1", |shop| shop.deploy("web", image, &fields));
     }
-    assert!(shop.plan(1).unwrap_err().message.contains("would use /srv/old"));
+    let paths = paths_to_survey(&shop.0, "shop", 1).into_keys().map(|path| {
+        let found = json!({ "kind": path.rsplit('/').next(), "identity": path.replace("link", "a") });
+        (path, found)
+    });
+    let host = serde_json::from_value(json!({ "id": "id-a", "paths": BTreeMap::from_iter(paths) })).unwrap();
+    let plan = plan_rollback(&shop.0, "shop", 1, &[host], |_, _| Vec::new());
+    plan.map(|plan| plan.warnings.concat()).map_err(|error| error.message)
+}
+
+#[test]
+fn a_rollback_leaves_only_a_source_that_has_no_data_of_its_own() {
+    for then in ["/a/directory", "old"] {
+        for now in ["/b/directory", "new"] {
+            let message = return_to_mount(then, ("v2", now), false).unwrap_err();
+            assert!(message.contains(&format!("would use {then}")), "{message}");
+            let warning = return_to_mount(then, ("bad", now), false).unwrap();
+            assert!(warning.contains(&format!("no longer writes {now}")), "{warning}");
+        }
+    }
+    for now in ["/b/empty-directory", "/link/directory"] {
+        return_to_mount("/a/directory", ("v2", now), false).unwrap();
+    }
+}
+
+#[test]
+fn a_rollback_needs_its_live_binds_and_says_that_they_do_not_return() {
+    let check = |then, now| return_to_mount(then, ("v2", now), true);
+    assert!(
+        check("/a/missing", "/b/file")
+            .unwrap_err()
+            .contains("/a/missing no longer exists")
+    );
+    assert!(
+        check("/a/file", "/a/file")
+            .unwrap()
+            .contains("/a/file are not rolled back")
+    );
+    assert_eq!(check("/opt/file", "/opt/file").unwrap(), "");
 }
 
 #[test]

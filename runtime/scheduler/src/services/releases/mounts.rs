@@ -1,0 +1,174 @@
+//! A release holds neither volumes nor host paths. So a rollback checks that it leaves no data behind, and that the
+//! paths to which it returns still exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use berth_wire::binds::{BindUse, PathKind, PathQueries, SurveyedHost};
+use berth_wire::cluster::HostDocument;
+use berth_wire::host_paths::docker_data_subpath;
+
+use super::{Stack, is_changing_tasks, runs_once};
+use crate::model::State;
+use crate::services::binds::{RETURN_ADVICE, binds_of, check_return, current_record};
+use crate::services::writers::written_sources;
+use crate::services::{Deployment, Release, Service};
+
+/// The host paths that a plan for the return to this release needs to know.
+#[must_use]
+pub fn paths_to_survey(state: &State, name: &str, number: u64) -> PathQueries {
+    let (stack, mut paths) = (Stack::read(state, name), BTreeSet::<String>::new());
+    for (service, kept) in stack
+        .history
+        .get(number)
+        .into_iter()
+        .flat_map(|release| stack.services_of(release))
+    {
+        let present = stack.services.get(service).map(|present| host_paths(&present.current));
+        paths.extend(&host_paths(&kept.deployment) ^ &present.unwrap_or_default());
+    }
+    paths.into_iter().map(|path| (path, None)).collect()
+}
+
+/// Those that a host mounts as they are written.
+fn host_paths(deployment: &Deployment) -> BTreeSet<String> {
+    let sources = binds_of(deployment).into_iter().map(|bind| bind.source);
+    sources
+        .filter(|path| path.starts_with('/') && !path.contains("{{") && docker_data_subpath(Path::new(path)).is_none())
+        .collect()
+}
+
+/// The source at each target. A volume that is bound to a path counts as that path.
+fn sources(deployment: &Deployment) -> BTreeMap<String, String> {
+    let mounts = deployment.spec.task_template.container_spec.mounts.iter();
+    let binds = binds_of(deployment).into_iter().map(|bind| (bind.target, bind.source));
+    let mut sources = BTreeMap::from_iter(mounts.map(|mount| (mount.target.clone(), mount.source.clone())));
+    sources.extend(binds);
+    sources
+}
+
+/// Those of [`sources`] that hold data.
+fn data_sources(state: &State, deployment: &Deployment) -> BTreeMap<String, String> {
+    let revision = state
+        .services
+        .revision(&deployment.revision)
+        .filter(|_| !deployment.settings.is_stateless);
+    let mut written = revision
+        .map(|revision| written_sources(&revision.spec))
+        .unwrap_or_default();
+    let binds = binds_of(deployment)
+        .into_iter()
+        .filter(|bind| bind.usage == BindUse::Written);
+    written.extend(binds.map(|bind| bind.source));
+    let mut sources = sources(deployment);
+    sources.retain(|_, source| written.contains(source));
+    sources
+}
+
+/// The last deployment of the service that is not a failed or unfinished update.
+fn last_working<'a>(state: &State, service: &'a Service) -> &'a Deployment {
+    service
+        .previous
+        .as_ref()
+        .filter(|_| is_changing_tasks(state, service))
+        .unwrap_or(&service.current)
+}
+
+/// Whether the deployment has hosts, and each of them passes the test.
+fn on_all_hosts(
+    state: &State,
+    deployment: &Deployment,
+    hosts: &[SurveyedHost],
+    test: impl Fn(&SurveyedHost) -> bool,
+) -> bool {
+    let fits = |host: &HostDocument| {
+        deployment
+            .settings
+            .constraints
+            .iter()
+            .all(|one| one.holds_on(state, host))
+    };
+    let mut own = hosts
+        .iter()
+        .filter(|host| state.hosts.get(&host.id).is_some_and(|host| fits(host)))
+        .peekable();
+    own.peek().is_some() && own.all(test)
+}
+
+/// Whether the host has nothing at the path `now`, or the same files at `then`.
+fn is_empty_or_same(host: &SurveyedHost, now: &str, then: &str) -> bool {
+    host.paths.get(now).is_some_and(|now| {
+        matches!(now.kind, PathKind::Missing | PathKind::EmptyDirectory)
+            || host
+                .paths
+                .get(then)
+                .is_some_and(|then| !now.identity.is_empty() && now.identity == then.identity)
+    })
+}
+
+impl Stack<'_> {
+    /// Why the service cannot return to the mounts of `earlier`.
+    pub(super) fn check_mounts(&self, name: &str, earlier: &Deployment, hosts: &[SurveyedHost]) -> Result<(), String> {
+        let (state, present) = (self.state, self.services.get(name).copied());
+        let (working, earlier_sources) = (present.map(|service| last_working(state, service)), sources(earlier));
+        let mounts = |deployment: &Deployment, source: &str| sources(deployment).values().any(|own| own == source);
+        let loses_nothing = |now: &str, then: &str| {
+            present.zip(working).is_some_and(|(service, working)| {
+                mounts(&service.current, now) && !mounts(working, now)
+                    || on_all_hosts(state, working, hosts, |host| is_empty_or_same(host, now, then))
+            })
+        };
+        for (target, now) in working.map(|working| data_sources(state, working)).unwrap_or_default() {
+            if let Some(then) = earlier_sources.get(&target)
+                && *then != now
+                && !loses_nothing(&now, then)
+            {
+                let then = if then.is_empty() {
+                    "no lasting storage"
+                } else {
+                    then.as_str()
+                };
+                return Err(format!(
+                    "it has since written {target} in {now}, and that release would use {then}: {RETURN_ADVICE}"
+                ));
+            }
+        }
+        check_return(state, earlier, loses_nothing).map_err(|error| error.message)?;
+        let is_gone = |path: &String| {
+            let lacks = |host: &SurveyedHost| {
+                host.paths
+                    .get(path)
+                    .is_some_and(|found| found.kind == PathKind::Missing)
+            };
+            on_all_hosts(state, earlier, hosts, lacks)
+        };
+        match host_paths(earlier).into_iter().find(is_gone) {
+            Some(path) => Err(format!("its host path {path} no longer exists: {RETURN_ADVICE}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Names the project's files that the release reads through live binds.
+    pub(super) fn live_bind_warning(&self, release: &Release) -> Option<String> {
+        let record = current_record(self.state, self.name);
+        let services = self
+            .services_of(release)
+            .filter(|(_, kept)| !runs_once(&kept.deployment));
+        let live = services
+            .flat_map(|(_, kept)| binds_of(&kept.deployment))
+            .filter(|bind| {
+                let now = record.find(&bind.service, &bind.target);
+                let is_inside = !bind.directory.is_empty() && Path::new(&bind.source).starts_with(&bind.directory);
+                bind.usage == BindUse::Read
+                    && now.is_none_or(|now| now.usage != BindUse::Written)
+                    && (is_inside || now.is_some_and(|now| now.name == "." || now.name.starts_with("./")))
+            });
+        let paths = Vec::from_iter(BTreeSet::from_iter(live.map(|bind| bind.source))).join(", ");
+        (!paths.is_empty()).then(|| {
+            format!(
+                "the files in {paths} are not rolled back, since they are live binds: up --copy-binds makes them part \
+                 of later releases"
+            )
+        })
+    }
+}
