@@ -24,7 +24,6 @@ services:
     secrets: [token]
     depends_on:
       migrate: {condition: service_completed_successfully}
-    deploy: {update_config: {monitor: 200ms, order: start-first}}
 "#;
 
 /// Continues [`SITE`].

@@ -85,6 +85,17 @@ pub fn create_service(state: &State, id: &str, deploy: &Deploy) -> Result<Transa
 /// # Errors
 /// If the service has changed, the spec has another name or mode, a port is in use, or a limit is reached.
 pub fn update_service(state: &State, id: &str, version: u64, deploy: &Deploy) -> Result<Transaction, ServiceError> {
+    update_with_order(state, id, version, deploy, false)
+}
+
+/// Like [`update_service`], and sets [`Service::starts_first`].
+pub(crate) fn update_with_order(
+    state: &State,
+    id: &str,
+    version: u64,
+    deploy: &Deploy,
+    starts_first: bool,
+) -> Result<Transaction, ServiceError> {
     let (old, parsed) = (service_at(state, id, version)?, &deploy.parsed);
     if !parsed.name.is_empty() && parsed.name != old.name {
         return Err(error(501, "renaming services is not supported"));
@@ -103,7 +114,10 @@ pub fn update_service(state: &State, id: &str, version: u64, deploy: &Deploy) ->
         revision
     };
     let is_scaling = is_scaling && current.revision == old.current.revision;
-    let service = classify_update(state, old, current, is_scaling, deploy.now);
+    let service = Service {
+        starts_first,
+        ..classify_update(state, old, current, is_scaling, deploy.now)
+    };
     check_volume_hosts(state, old, &service, &revision.spec)?;
     let transaction = write_service(state, &service, &revision)?;
     if is_equivalent(&old.current, &service.current) {
@@ -279,6 +293,7 @@ fn next_generation(old: &Service, change: Change, now: i64) -> Service {
         rollback_cause: String::new(),
         updated: now,
         is_stopped: false,
+        starts_first: false,
         switched: if old.is_stopped { Some(now) } else { old.switched },
         ..old.clone()
     }

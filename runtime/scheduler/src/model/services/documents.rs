@@ -41,6 +41,9 @@ pub struct Service {
     /// When it was last stopped or started, which makes no generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switched: Option<i64>,
+    /// Whether this generation is rolled out start-first, whatever its policy. Older schedulers ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starts_first: bool,
 }
 
 impl Service {
@@ -93,7 +96,10 @@ impl Service {
         if self.change == Change::Rollback {
             settings.rollback
         } else {
-            settings.update
+            UpdatePolicy {
+                starts_first: settings.update.starts_first || self.starts_first,
+                ..settings.update
+            }
         }
     }
 }

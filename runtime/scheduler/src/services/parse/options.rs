@@ -78,6 +78,10 @@ impl Options {
         self.0.get("UsernsMode").is_some_and(|mode| mode == "host")
     }
 
+    pub(crate) fn has_devices(&self) -> bool {
+        self.0.contains_key("Devices") || self.0.contains_key("DeviceRequests")
+    }
+
     /// Adds the options to the engine's create request.
     pub(crate) fn apply(self, body: &mut Value) {
         for (target, _) in self.0.get("PortBindings").into_iter().flat_map(bindings) {

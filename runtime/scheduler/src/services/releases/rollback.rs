@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use super::{Stack, has_tasks_of, is_settled, runs_once};
 use crate::model::{Image, State};
-use crate::services::commands::{Deploy, create_service, remove_service, revision_of, update_service};
-use crate::services::parse::{ParsedSpec, mode_name, read};
+use crate::services::commands::{Deploy, create_service, remove_service, revision_of, update_with_order};
+use crate::services::parse::{Options, ParsedSpec, mode_name, read};
 use crate::services::writers::written_sources;
-use crate::services::{Release, ReleasedService, Service, ServiceError, TaskState, error, keys};
+use crate::services::{Deployment, Release, ReleasedService, Service, ServiceError, TaskSpec, TaskState, error, keys};
 
 /// What a client does for a rollback, in the order of the fields. Services have their names in the cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -178,17 +178,63 @@ pub fn restore_service(
         now,
     };
     match version {
-        Some(version) => update_service(
+        Some(version) => update_with_order(
             state,
             present.map_or(service, |present| present.id.as_str()),
             version,
             &deploy,
+            present.is_some_and(|present| stack.starts_first(present, &deploy.parsed)),
         ),
         None => create_service(state, new_id, &deploy),
     }
 }
 
+/// The Compose services in its `depends_on`.
+fn dependencies(deployment: &Deployment) -> impl Iterator<Item = &str> {
+    let entries = deployment
+        .spec
+        .labels
+        .get(DEPENDS_ON_LABEL)
+        .into_iter()
+        .flat_map(|label| label.split(','));
+    entries.filter_map(|entry| Some(entry.split_once(':')?.0))
+}
+
+/// Whether a task may hold something that only one can have, beyond what placement checks.
+fn is_exclusive(spec: &TaskSpec) -> bool {
+    spec.network_mode == "host"
+        || !written_sources(spec).is_empty()
+        || Options::parse(&spec.template.container_spec)
+            .unwrap_or_default()
+            .has_devices()
+}
+
 impl Stack<'_> {
+    /// Whether to return start-first, as `rollback_config` says, or because the default order would leave no task for
+    /// the requests. A service without clients may be one that must never run twice.
+    fn starts_first(&self, present: &Service, earlier: &ParsedSpec) -> bool {
+        let settings = &earlier.settings;
+        // A stored section always has an order, which may be the user's choice.
+        let has_order = [&present.current.spec, &earlier.spec]
+            .iter()
+            .any(|spec| spec.update_config.is_some() || spec.rollback_config.is_some());
+        let mut needed = self
+            .services
+            .values()
+            .flat_map(|service| dependencies(&service.current));
+        let has_clients = !settings.ingress.is_empty()
+            || present
+                .container()
+                .labels
+                .keys()
+                .chain(present.current.spec.labels.keys())
+                .any(|label| label.starts_with("traefik.http."))
+            || needed.any(|name| present.name == format!("{}_{name}", self.name));
+        (settings.rollback.starts_first || !has_order && settings.replicas == Some(1) && has_clients)
+            && !is_exclusive(&earlier.task)
+            && revision_of(self.state, present).is_ok_and(|revision| !is_exclusive(&revision.spec))
+    }
+
     fn written_by(&self, service: &Service) -> BTreeSet<String> {
         revision_of(self.state, service)
             .map(|revision| written_sources(&revision.spec))
@@ -266,14 +312,7 @@ impl Stack<'_> {
         }
         let (mut depends_on, mut queue) = (BTreeSet::new(), vec![kept]);
         while let Some(next) = queue.pop() {
-            let entries = next
-                .deployment
-                .spec
-                .labels
-                .get(DEPENDS_ON_LABEL)
-                .into_iter()
-                .flat_map(|label| label.split(','));
-            for (other, _) in entries.filter_map(|entry| entry.split_once(':')) {
+            for other in dependencies(&next.deployment) {
                 if depends_on.insert(other.to_owned()) {
                     queue.extend(self.released(release, &format!("{}_{other}", self.name)));
                 }

@@ -424,3 +424,29 @@ fn a_job_that_ran_before_a_rollback_counts_until_another_is_deployed() {
         assert!(!has_run(&shop, "v1"));
     }
 }
+
+#[test]
+fn the_only_task_that_takes_requests_returns_start_first() {
+    let volume = json!([{ "Type": "volume", "Source": "data", "Target": "/data" }]);
+    for (path, value, expected) in [
+        ("Mode.Replicated.Replicas", json!(1), true),
+        ("RollbackConfig.Order", json!("start-first"), true),
+        ("Mode.Replicated.Replicas", json!(2), false),
+        ("UpdateConfig.Order", json!("stop-first"), false),
+        ("RollbackConfig.Order", json!("stop-first"), false),
+        ("EndpointSpec.Ports", json!([]), false),
+        ("TaskTemplate.ContainerSpec.Mounts", volume, false),
+    ] {
+        let mut fields = json!({ "EndpointSpec.Ports": [{ "TargetPort": 80, "PublishedPort": 80 }] });
+        fields[path] = value;
+        let starts_first = |shop: &Shop| shop.0.services.find("shop_web").unwrap().rollout_policy().starts_first;
+        let mut shop = Shop::with(&[]);
+        for image in ["v1", "v2"] {
+            shop.release(true, |shop| shop.deploy("web", image, &fields));
+        }
+        shop.roll_back();
+        assert_eq!(starts_first(&shop), expected, "{fields}");
+        shop.deploy("web", "v3", &fields);
+        assert!(!starts_first(&shop));
+    }
+}
