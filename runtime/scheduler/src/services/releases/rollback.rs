@@ -80,6 +80,7 @@ pub fn plan_rollback(
             stack.plan_update(release, service, kept, &mut plan);
         }
     }
+    stack.keep_stopped(release, &mut plan);
     plan.services.sort_by_key(|service| service.depends_on.len());
     for RollbackService { name, .. } in &plan.services {
         if let Some(kept) = stack.released(release, name) {
@@ -291,14 +292,48 @@ impl Stack<'_> {
         }
     }
 
+    fn has_returned(&self, service: &Service, kept: &ReleasedService) -> bool {
+        is_settled(self.state, service) && service.rollback_cause.is_empty() && self.equals(service, kept)
+    }
+
+    /// A service that was stopped alone stays so, unless it must change, or one that changes depends on it.
+    fn keep_stopped(&self, release: &Release, plan: &mut RollbackPlan) {
+        let only_starts = |name: &str| {
+            let both = self.services.get(name).zip(self.released(release, name));
+            both.is_some_and(|(service, kept)| self.has_returned(service, kept))
+        };
+        if self
+            .services
+            .values()
+            .any(|service| !service.is_stopped && !runs_once(&service.current))
+        {
+            let changed = plan.services.iter().filter(|one| !only_starts(&one.name));
+            let needed = changed
+                .flat_map(|one| &one.depends_on)
+                .map(|name| format!("{}_{name}", self.name));
+            let needed = BTreeSet::from_iter(needed);
+            plan.services
+                .retain(|one| !only_starts(&one.name) || needed.contains(&one.name));
+        }
+        for RollbackService { name, .. } in &plan.services {
+            if self
+                .services
+                .get(name.as_str())
+                .is_some_and(|service| service.is_stopped)
+            {
+                plan.warnings
+                    .push(format!("service {name} is stopped, and the rollback starts it"));
+            }
+        }
+    }
+
     fn plan_update(&self, release: &Release, name: &str, kept: &ReleasedService, plan: &mut RollbackPlan) {
         let present = self
             .services
             .get(name)
             .filter(|service| !plan.remove_first.contains(&service.name));
         if let Some(service) = present {
-            let is_well = is_settled(self.state, service) && service.rollback_cause.is_empty() && !service.is_stopped;
-            if is_well && self.equals(service, kept) {
+            if self.has_returned(service, kept) && !service.is_stopped {
                 return;
             }
             for source in self

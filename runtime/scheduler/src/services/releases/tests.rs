@@ -450,3 +450,27 @@ fn the_only_task_that_takes_requests_returns_start_first() {
         assert!(!starts_first(&shop));
     }
 }
+
+#[test]
+fn a_rollback_starts_only_the_stopped_services_that_it_needs() {
+    let mut shop = Shop::with(&[]);
+    for name in ["web", "job", "api", "worker"] {
+        shop.deploy(name, "v1", &json!({}));
+    }
+    shop.release(true, |shop| shop.deploy("job", "v2", &json!({})));
+    for (stopped, expected) in [
+        ("worker", "job"),
+        ("web", "web job"),
+        ("job", "web job"),
+        ("api", "web worker job api"),
+    ] {
+        let id = format!("shop_{stopped}");
+        let service = Service {
+            is_stopped: true,
+            ..Service::clone(shop.0.services.find(&id).unwrap())
+        };
+        put(&mut shop.0, &keys::service(&id), &json!(service));
+        let names = shop.plan(1).unwrap().services.into_iter().map(|one| one.name);
+        assert_eq!(Vec::from_iter(names).join(" ").replace("shop_", ""), expected);
+    }
+}
