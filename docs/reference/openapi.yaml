@@ -658,6 +658,7 @@ paths:
         - {name: number, in: path, required: true, schema: {type: integer}}
         - {name: name, in: path, required: true, schema: {type: string}}
         - {name: version, in: query, schema: {type: integer}, description: Omit it to create the service.}
+        - {name: replicas, in: query, schema: {type: integer}, description: Limits the number of replicas.}
       responses:
         '200': {description: OK, content: {application/json: {schema: {properties: {ID: {type: string}}}}}}
         '400': {$ref: '#/components/responses/Rejected'}
@@ -1435,6 +1436,8 @@ components:
               name: {type: string}
               version: {type: [integer, 'null']}
               depends_on: {type: array, items: {type: string}}
+              replicas: {type: [integer, 'null'], description: Set if a missing host leaves fewer.}
+        postponed: {type: object, additionalProperties: {type: string}, description: Why a service waits for a host.}
         remove_last: {type: array, items: {type: string}}
         images: {type: object, additionalProperties: {type: string}, description: IDs by name.}
     PathQueries:

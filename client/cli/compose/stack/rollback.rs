@@ -29,7 +29,7 @@ pub(in crate::compose) async fn rollback(client: &EngineClient, project: &str, n
         print_diagnostic(&format!("warning: {warning}"));
     }
     let release = OpenRelease::begin(client, project, Some(number)).await?;
-    let result = execute(client, project, route, &plan).await;
+    let result = execute(client, project, &route, &plan).await;
     let released = release.finish(client, project, true, result).await?;
     for (name, id) in &plan.images {
         if let Err(error) = restore_tag(client, name, id).await {
@@ -48,18 +48,30 @@ pub(in crate::compose) async fn rollback(client: &EngineClient, project: &str, n
 async fn execute(
     client: &EngineClient,
     project: &str,
-    route: String,
+    route: &str,
     plan: &RollbackPlan,
 ) -> Result<BTreeMap<String, u64>, Failure> {
     let stack = confirmed_stack_status(client, project).await?;
     let named = |names: &[String]| Vec::from_iter(stack.services().filter(|service| names.contains(&service.name)));
     remove_services(client, project, named(&plan.remove_first)).await?;
-    let mut deploy = Deploy::from_release(client, project, route);
+    let mut deploy = Deploy::new(client, project);
     for service in &plan.services {
         let name = releases::compose_name(project, &service.name);
-        deploy.add(Target::restoring(name, service.version, &service.depends_on), None);
+        let query = [("version", service.version), ("replicas", service.replicas)];
+        let query = query
+            .into_iter()
+            .filter_map(|(key, value)| Some(format!("{key}={}", value?)));
+        let path = format!("{route}/services/{}?{}", service.name, Vec::from_iter(query).join("&"));
+        deploy.add_return(Target::restoring(name, service.version, &service.depends_on), path);
     }
     let mut versions = deploy.run_for_versions(None).await?;
+    for (name, cause) in &plan.postponed {
+        print_diagnostic(&format!("service {name} has not returned: {cause}"));
+    }
+    if !plan.postponed.is_empty() {
+        let message = "the other services have returned: repeat the rollback when the missing host is back";
+        return Err(Failure::usage(message.to_owned()));
+    }
     remove_services(client, project, named(&plan.remove_last)).await?;
     for service in stack.services() {
         versions.entry(service.name.clone()).or_insert(service.version);

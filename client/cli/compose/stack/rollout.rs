@@ -29,8 +29,8 @@ pub(super) struct Deploy<'a> {
     pub(super) project: &'a str,
     targets: Vec<Target>,
     specs: BTreeMap<String, Value>,
-    /// The route of the release that has the specs, in a rollback.
-    release: Option<String>,
+    /// In a rollback, the request that returns each service to the release.
+    returns: BTreeMap<String, String>,
 }
 
 impl<'a> Deploy<'a> {
@@ -40,15 +40,14 @@ impl<'a> Deploy<'a> {
             project,
             targets: Vec::new(),
             specs: BTreeMap::new(),
-            release: None,
+            returns: BTreeMap::new(),
         }
     }
 
-    pub(super) fn from_release(client: &'a EngineClient, project: &'a str, route: String) -> Self {
-        Self {
-            release: Some(route),
-            ..Self::new(client, project)
-        }
+    /// Adds a service that a request to `path` returns to a release.
+    pub(super) fn add_return(&mut self, target: Target, path: String) {
+        self.returns.insert(target.name.clone(), path);
+        self.targets.push(target);
     }
 
     /// Whether each service has its spec and is well.
@@ -126,14 +125,10 @@ impl<'a> Deploy<'a> {
 
     /// Creates or updates a service, and returns its ID.
     async fn send(&self, write: &ServiceWrite, stored: Option<&StackService>) -> Result<String, String> {
-        if let Some(route) = &self.release {
-            let query = stored
-                .map(|stored| format!("?version={}", stored.version))
-                .unwrap_or_default();
-            let path = format!("{route}/services/{}_{}{query}", self.project, write.name);
+        if let Some(path) = self.returns.get(&write.name) {
             let response = self
                 .client
-                .post_value(&path, &Value::Null)
+                .post_value(path, &Value::Null)
                 .await
                 .map_err(|error| error.chain())?;
             return Ok(response

@@ -123,12 +123,14 @@ async fn plan_rollback(InCluster(joined): InCluster, Path((stack, number)): Path
 struct RestoreQuery {
     /// Without it, the service is created.
     version: Option<u64>,
+    /// Limits the release's number.
+    replicas: Option<u64>,
 }
 
 async fn restore_service(
     InCluster(joined): InCluster,
     Path((stack, number, name)): Path<(String, u64, String)>,
-    Query(RestoreQuery { version }): Query<RestoreQuery>,
+    Query(RestoreQuery { version, replicas }): Query<RestoreQuery>,
 ) -> ApiResult {
     let new_id = swarm_id(&random_id()?).to_owned();
     let decide = |state: &State| {
@@ -136,6 +138,7 @@ async fn restore_service(
             state,
             (stack.as_str(), number, name.as_str()),
             version,
+            replicas,
             &new_id,
             now_nanos(),
         )

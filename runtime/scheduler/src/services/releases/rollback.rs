@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::binds::SurveyedHost;
+use berth_wire::cluster::Availability;
 use berth_wire::labels::DEPENDS_ON_LABEL;
 use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,8 @@ pub struct RollbackPlan {
     pub remove_first: Vec<String>,
     /// The services to create or update, dependencies first.
     pub services: Vec<RollbackService>,
+    /// The services that cannot return until a host is back, each with the cause. With one, the rollback fails here.
+    pub postponed: BTreeMap<String, String>,
     /// The services to remove that the outgoing tasks may still call.
     pub remove_last: Vec<String>,
     /// The ID that each image name had in the release.
@@ -39,6 +42,16 @@ pub struct RollbackService {
     pub version: Option<u64>,
     /// The Compose services that come first, also through others.
     pub depends_on: BTreeSet<String>,
+    /// Fewer replicas than the release had, since a host is missing.
+    pub replicas: Option<u64>,
+}
+
+/// Why a rehearsal has failed.
+struct Setback {
+    name: String,
+    cause: String,
+    /// How many of the service's slots get a host; `None` if its write is refused.
+    placed: Option<u64>,
 }
 
 /// Predicts the host of each slot of a service, or why it gets none.
@@ -93,7 +106,9 @@ pub fn plan_rollback(
         // Some of the added services hold a port, a name or capacity. Only those go first.
         let added = std::mem::take(&mut plan.remove_last);
         plan.remove_first.extend(added.iter().cloned());
-        stack.rehearse(number, &plan, preview)?;
+        while let Err(setback) = stack.rehearse(number, &plan, preview) {
+            stack.do_without_host(release, &setback, &mut plan, preview)?;
+        }
         for service in added {
             plan.remove_first.retain(|other| *other != service);
             if stack.rehearse(number, &plan, preview).is_ok() {
@@ -136,6 +151,7 @@ pub fn restore_service(
     state: &State,
     (name, number, service): (&str, u64, &str),
     version: Option<u64>,
+    max_replicas: Option<u64>,
     new_id: &str,
     now: i64,
 ) -> Result<Transaction, ServiceError> {
@@ -164,12 +180,20 @@ pub fn restore_service(
     if let Some(Value::Object(template)) = spec.get_mut("TaskTemplate") {
         template.insert("ForceUpdate".to_owned(), revision.spec.template.force_update.into());
     }
+    let mut settings = kept.deployment.settings.clone();
+    if let Some(replicas) = spec
+        .pointer_mut("/Mode/Replicated/Replicas")
+        .filter(|_| max_replicas.is_some())
+    {
+        settings.replicas = settings.replicas.min(max_replicas);
+        *replicas = settings.replicas.into();
+    }
     let deploy = Deploy {
         parsed: ParsedSpec {
             name: service.to_owned(),
             image: revision.image.name.clone(),
             spec: read(spec)?,
-            settings: kept.deployment.settings.clone(),
+            settings,
             task: revision.spec,
         },
         image: Some((revision.image, revision.image_host)),
@@ -358,33 +382,85 @@ impl Stack<'_> {
             name: name.to_owned(),
             version,
             depends_on,
+            replicas: None,
         });
     }
 
-    fn rehearse(&self, number: u64, plan: &RollbackPlan, preview: Preview) -> Result<(), ServiceError> {
+    /// A slot without a host would hold up the update. So while a host is missing, a service returns with the replicas
+    /// that fit, or, if it waits for that host already, the others return without it.
+    fn do_without_host(
+        &self,
+        release: &Release,
+        setback: &Setback,
+        plan: &mut RollbackPlan,
+        preview: Preview,
+    ) -> Result<(), ServiceError> {
+        let (state, Setback { name, cause, placed }) = (self.state, setback);
+        let lacks_host = state
+            .hosts
+            .keys()
+            .any(|id| state.is_host_lost(id) || state.availability(id) == Availability::Drain);
+        let planned = plan
+            .services
+            .iter_mut()
+            .find(|one| one.name == *name)
+            .filter(|_| lacks_host);
+        let (Some(planned), Some(placed), Some(kept)) = (planned, *placed, self.released(release, name)) else {
+            return Err(cannot_return(name, release.number, cause));
+        };
+        let settings = &kept.deployment.settings;
+        let can_shrink = settings.job.is_none() && written_sources(&kept.revision.spec).is_empty();
+        let wanted = planned.replicas.or(settings.replicas).unwrap_or(0);
+        if can_shrink && (1..wanted).contains(&placed) {
+            planned.replicas = Some(placed);
+            plan.warnings.push(format!(
+                "service {name} returns with {placed} of {wanted} replicas, until the next up or scale: {cause}"
+            ));
+        } else if planned.version.is_some() && preview(state, name).iter().any(Result::is_err) {
+            plan.services.retain(|one| one.name != *name);
+            plan.postponed.insert(name.clone(), cause.clone());
+        } else {
+            return Err(cannot_return(name, release.number, cause));
+        }
+        Ok(())
+    }
+
+    fn rehearse(&self, number: u64, plan: &RollbackPlan, preview: Preview) -> Result<(), Setback> {
+        let refused = |name: &str, error: ServiceError| Setback {
+            name: name.to_owned(),
+            cause: error.message,
+            placed: None,
+        };
         let mut state = self.state.clone();
         for service in plan
             .remove_first
             .iter()
             .filter_map(|name| self.services.get(name.as_str()))
         {
-            state.preview(&remove_service(&state, &service.id, 0)?);
+            let removal = remove_service(&state, &service.id, 0);
+            state.preview(&removal.map_err(|error| refused(&service.name, error))?);
             for one in self.state.services.tasks_of(&service.id) {
                 state.apply(&keys::task_directory(&one.task.id), None, state.index + 1);
             }
         }
-        for RollbackService { name, version, .. } in &plan.services {
-            let refuse = |cause: String| cannot_return(name, number, &cause);
-            let write = restore_service(
-                &state,
-                (self.name, number, name.as_str()),
-                *version,
-                &format!("new-{name}"),
-                0,
-            );
-            state.preview(&write.map_err(|error| refuse(error.message))?);
-            if let Some(problem) = preview(&state, name).into_iter().find_map(Result::err) {
-                return Err(refuse(problem));
+        for RollbackService {
+            name,
+            version,
+            replicas,
+            ..
+        } in &plan.services
+        {
+            let path = (self.name, number, name.as_str());
+            let write = restore_service(&state, path, *version, *replicas, &format!("new-{name}"), 0);
+            state.preview(&write.map_err(|error| refused(name, error))?);
+            let slots = preview(&state, name);
+            let placed = Some(slots.iter().flatten().count() as u64);
+            if let Some(cause) = slots.into_iter().find_map(Result::err) {
+                return Err(Setback {
+                    name: name.clone(),
+                    cause,
+                    placed,
+                });
             }
         }
         Ok(())

@@ -136,7 +136,7 @@ impl Shop {
         }
         for RollbackService { name, version, .. } in plan.services {
             let id = format!("r{}", self.0.index);
-            self.write(&restore_service(&self.0, ("shop", target, name.as_str()), version, &id, 3).unwrap());
+            self.write(&restore_service(&self.0, ("shop", target, name.as_str()), version, None, &id, 3).unwrap());
             self.end_update(&name, false);
         }
         self.finish(number, true);
@@ -274,7 +274,7 @@ fn a_plan_orders_services_and_leaves_out_one_time_jobs() {
     let services = Vec::from_iter(plan.services.iter().map(|one| (one.name.as_str(), one.version)));
     assert_eq!(services, [("shop_web", None), ("shop_api", Some(2))]);
     assert_eq!(plan.remove_last, ["shop_cache"]);
-    assert!(restore_service(&shop.0, ("shop", 1, "shop_job"), Some(2), "r", 1).is_err());
+    assert!(restore_service(&shop.0, ("shop", 1, "shop_job"), Some(2), None, "r", 1).is_err());
     assert!(unreported_images(&shop.0, "shop", 1, &plan).contains_key("v1"));
     let unplaced = plan_rollback(&shop.0, "shop", 1, &[], |_, _| vec![Err("no host".to_owned())]);
     assert!(unplaced.unwrap_err().message.ends_with("no host"));
@@ -473,4 +473,32 @@ fn a_rollback_starts_only_the_stopped_services_that_it_needs() {
         let names = shop.plan(1).unwrap().services.into_iter().map(|one| one.name);
         assert_eq!(Vec::from_iter(names).join(" ").replace("shop_", ""), expected);
     }
+}
+
+#[test]
+fn a_missing_host_holds_up_only_what_needs_it() {
+    let mut shop = Shop::with(&[]);
+    for image in ["v1", "v2"] {
+        shop.release(true, |shop| {
+            shop.deploy("web", image, &json!({ "Mode.Replicated.Replicas": 3 }));
+            shop.deploy("db", image, &json!({}));
+        });
+    }
+    let plan = |shop: &Shop| {
+        plan_rollback(&shop.0, "shop", 1, &[], |state, name| {
+            let slots = 0..state.services.find(name).unwrap().current.settings.replicas.unwrap();
+            slots
+                .map(|slot| {
+                    (slot < 2 && name == "shop_web")
+                        .then(String::new)
+                        .ok_or_else(String::new)
+                })
+                .collect()
+        })
+    };
+    assert!(plan(&shop).is_err());
+    shop.0.apply(&document_key("leases", "id-b"), None, shop.0.index + 1);
+    let plan = plan(&shop).unwrap();
+    assert!(plan.services.iter().map(|one| one.replicas).eq([Some(2)]));
+    assert_eq!(Vec::from_iter(plan.postponed.into_keys()), ["shop_db"]);
 }
