@@ -105,13 +105,10 @@ impl OpenRelease {
             if let Some(error) = failure.error.take() {
                 print_diagnostic(&format!("{error:#}"));
             }
-            let advice = list.rollback_target.map(|target| {
-                format!(
-                    "; to return all services to release {target}: {} rollback {target}",
-                    compose_command(project)
-                )
-            });
-            print_diagnostic(&format!("release {number} has failed{}", advice.unwrap_or_default()));
+            print_diagnostic(&format!(
+                "release {number} has failed{}",
+                advice(project, &list, number)
+            ));
             return Err(failure);
         }
         let lacks_specs = |row: &ReleaseRow| row.outcome != ReleaseOutcome::Unfinished && row.images.is_empty();
@@ -121,6 +118,22 @@ impl OpenRelease {
             ));
         }
         Ok(Released::describe(project, &list, number))
+    }
+}
+
+/// The way back from a failed release, unless that would undo a later one.
+fn advice(project: &str, list: &ReleaseList, failed: u64) -> String {
+    let later = list
+        .releases
+        .iter()
+        .rfind(|row| row.number > failed && row.outcome != ReleaseOutcome::Failed);
+    match (later, list.rollback_target) {
+        (Some(ReleaseRow { number, who, .. }), _) => format!("; release {number} by {who} has superseded it"),
+        (None, Some(target)) => format!(
+            "; to return all services to release {target}: {} rollback {target}",
+            compose_command(project)
+        ),
+        (None, None) => String::new(),
     }
 }
 
@@ -362,4 +375,27 @@ fn compose_command(project: &str) -> String {
         arguments.extend(["-p", project]);
     }
     format!("{} {}", cluster_command(), shell_line(&arguments))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_rollback_is_advised_over_a_later_release() {
+        for (outcome, expected) in [
+            ("succeeded", "superseded it"),
+            ("unfinished", "superseded it"),
+            ("failed", "rollback 7"),
+        ] {
+            let row = json!({ "number": 9, "time": "", "who": "ann", "outcome": outcome, "is_current": true,
+                "images": {}, "changes": [] });
+            let list = ReleaseList {
+                releases: vec![serde_json::from_value(row).unwrap()],
+                rollback_target: Some(7),
+                ..ReleaseList::default()
+            };
+            assert!(advice("shop", &list, 8).ends_with(expected), "{outcome}");
+        }
+    }
 }

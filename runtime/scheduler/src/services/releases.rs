@@ -56,7 +56,7 @@ pub struct ReleaseRow {
     pub is_current: bool,
     /// The image's ID, by service.
     pub images: BTreeMap<String, String>,
-    /// The services that differ from the release before it in the list.
+    /// The services that differ from the last good release before it, or else from the one before it.
     pub changes: BTreeSet<String>,
 }
 
@@ -83,7 +83,11 @@ pub fn list(state: &State, name: &str) -> ReleaseList {
         let earlier = if release.services.is_empty() {
             None
         } else {
-            recorded.replace(release)
+            let good = releases
+                .iter()
+                .rfind(|other| other.is_good() && other.number < release.number);
+            let before = recorded.replace(release);
+            good.or(before)
         };
         rows.push(ReleaseRow {
             number: release.number,
@@ -136,12 +140,18 @@ impl<'a> Stack<'a> {
         let all = state.services.live().map(|service| &*service.value);
         let own = all.filter(|service| service.compose_project() == Some(name));
         let history = state.services.histories.get(name);
-        Self {
+        let mut stack = Self {
             state,
             name,
             services: own.map(|service| (service.name.as_str(), service)).collect(),
             history: history.map(|stored| History::clone(stored)).unwrap_or_default(),
+        };
+        // An older host leaves the releases when it removes the last service.
+        let had_services = |last: &Release| last.services.len() > last.earlier_jobs.len();
+        if stack.services.is_empty() && stack.history.releases.last().is_some_and(had_services) {
+            stack.history = History::default();
         }
+        stack
     }
 
     fn release(&self, number: u64) -> Result<&Release, ServiceError> {

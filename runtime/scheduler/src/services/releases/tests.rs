@@ -502,3 +502,20 @@ fn a_missing_host_holds_up_only_what_needs_it() {
     assert!(plan.services.iter().map(|one| one.replicas).eq([Some(2)]));
     assert_eq!(Vec::from_iter(plan.postponed.into_keys()), ["shop_db"]);
 }
+
+#[test]
+fn a_release_lists_its_changes_although_a_failed_one_has_seen_them() {
+    let mut shop = Shop::with(&["v1"]);
+    let loser = shop.begin(None);
+    shop.up("v2", true);
+    shop.finish(loser, false);
+    assert!(shop.list().releases[2].changes.contains("shop_web"));
+}
+
+#[test]
+fn releases_end_with_a_stack_that_an_older_host_has_removed() {
+    let mut shop = Shop::with(&["v1", "v2"]);
+    shop.0.apply(&keys::service("shop_web"), None, shop.0.index + 1);
+    assert_eq!(shop.rows(), "");
+    assert_eq!((shop.up("v3", true), shop.0.services.released.len()), (1, 1));
+}
