@@ -146,9 +146,9 @@ async fn prepare_run(
         && !options.services.is_empty()
         && stack::releases::are_files_rejected(client, &project.name).await?
     {
-        print_diagnostic(
-            "warning: after a failed release or a rollback, the dependencies stay as they are until the next up",
-        );
+        print_diagnostic("note: after a failed release or a rollback, the dependencies stay as they are deployed");
+        let needed = project.with_dependencies(&options.services, false)?;
+        stack::resume(client, &project.name, &state.stack, &needed).await?;
         options.services.clear();
     }
     if args.no_deps || options.services.is_empty() {

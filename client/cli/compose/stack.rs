@@ -10,7 +10,7 @@ mod rollout;
 mod secrets;
 mod stopping;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_compose::stack::{DeployAction, StackService, StackStatus, Target, removal_order};
@@ -32,7 +32,7 @@ use feasibility::Proposal;
 pub(super) use removal::down;
 pub(super) use rollback::rollback;
 use rollout::Deploy;
-pub(super) use stopping::{start, stop};
+pub(super) use stopping::{resume, start, stop};
 
 /// Deploys the selected services and waits until they are well. Nothing changes unless all specs are valid and
 /// their tasks can get hosts.
@@ -79,7 +79,9 @@ pub(super) async fn up(
     };
     let mut deploy = Deploy::new(client, &project.name);
     for (service, change) in changes {
-        if !change.is_skipped && !verdict.stuck.contains_key(&service.target.name) {
+        if verdict.stuck.contains_key(&service.target.name) {
+            stopping::resume_partly(client, state.stack.service(&service.target.name)).await?;
+        } else if !change.is_skipped {
             deploy.add(service.target, Some(service.spec));
         }
     }
@@ -123,7 +125,7 @@ pub(super) async fn scale(
     stack: &StackStatus,
     counts: &BTreeMap<String, u32>,
 ) -> Outcome {
-    let mut deploy = Deploy::new(client, project);
+    let (mut deploy, mut stopped) = (Deploy::new(client, project), BTreeSet::new());
     let services = in_start_order(stack, counts.keys())?;
     let starting = services
         .iter()
@@ -144,7 +146,9 @@ pub(super) async fn scale(
                 "service {name}: a job or global service cannot be scaled"
             )));
         };
-        if *replicas == count {
+        if *replicas == count && service.is_stopped {
+            stopped.insert(name.to_owned());
+        } else if *replicas == count {
             // With the same number, the cluster would take the spec for an update, and deploy a rebuilt image.
             deploy.add(Target::of(service, DeployAction::None), None);
         } else {
@@ -152,7 +156,8 @@ pub(super) async fn scale(
             deploy.add(Target::of(service, DeployAction::Scale), Some(spec));
         }
     }
-    deploy.run(None).await?;
+    let (started, scaled) = (resume(client, project, stack, &stopped).await, deploy.run(None).await);
+    started.and(scaled)?;
     for name in counts.keys() {
         removal::wait_for_scale_down(client, project, name).await?;
     }

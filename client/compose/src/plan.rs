@@ -13,8 +13,8 @@ use std::fmt;
 
 use berth_wire::docker::{CreateRequest, NetworkCreate, VolumeCreate};
 
-pub(crate) use engine_state::is_one_off;
 pub use engine_state::{ExistingResources, has_unknown_state, replica_number, service_name_of};
+pub(crate) use engine_state::{is_one_off, is_running};
 pub use existing::{ContainerAction, DownOptions, ImageRemoval, is_removed_by_down};
 pub use one_off::OneOffOptions;
 pub use up::{RecreatePolicy, UpOptions};

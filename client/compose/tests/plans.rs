@@ -529,6 +529,15 @@ fn renamed_service_never_runs_beside_its_orphan() {
     let plan = renamed.plan_up(&engine.resources, &options).unwrap();
     let is_removal = |at: &usize| matches!(plan.steps[*at].call, EngineCall::Remove { .. });
     assert!(plan.steps.last().unwrap().after.iter().any(is_removal), "{plan}");
+
+    "exited".clone_into(&mut engine.container("shop-db-1").state);
+    for is_stopped in [false, true] {
+        let labels = &engine.container("shop-db-1").labels;
+        let db = serde_json::json!({ "name": "shop_db", "labels": labels, "is_stopped": is_stopped });
+        let status: StackStatus = serde_json::from_value(serde_json::json!({ "services": [db] })).unwrap();
+        let result = renamed.check_stack_renames(&status, &engine.resources.containers, &UpOptions::default());
+        assert_eq!(result.is_err(), is_stopped);
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ secrets:
   token: {file: ./token}
 services:
   migrate: {build: ./web, command: grep -v unmigrated /www/index.html}
+  shell: {image: app, profiles: [tools], depends_on: [web]}
   report:
     image: blog-web
     command: "true"
@@ -78,6 +79,12 @@ fn a_stack_returns_to_its_earlier_releases() {
     );
     assert!(!again.stderr.contains("Building"), "{again:?}");
     assert_eq!(cluster.inspect("blog_migrate")["Version"], migration);
+    site.compose("stop web").ok();
+    assert_prints(
+        &site.compose("run --rm -T shell true"),
+        0,
+        &["Service blog_web Started"],
+    );
     let forced = site.compose("up -d --force-recreate --no-deps migrate");
     assert_prints(&forced, 0, &["Service blog_migrate Completed"]);
     site.compose("down --rmi local").ok();

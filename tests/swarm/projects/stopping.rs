@@ -74,7 +74,7 @@ fn stopped_stack_keeps_everything_and_starts_as_it_was() {
     assert_eq!(cluster.inspect("shop_db"), before);
 
     shop.write("compose.yaml", &file);
-    for (command, starts) in [("up -d", "xxx"), ("restart db", "xxxx")] {
+    for (command, starts) in [("up -d", "xxx"), ("restart db", "xxxx"), ("scale db=1", "xxxxx")] {
         shop.compose("stop db").ok();
         assert_eq!(sorted_lines(shop.compose("ps --services").ok()), ["agent", "web"]);
         shop.compose(command).ok();

@@ -1,9 +1,11 @@
 //! `berth compose stop` and `start`. They send no spec, so they deploy nothing.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use berth_compose::has_unknown_state;
 use berth_compose::stack::{StackService, StackStatus, Transition, removal_order};
+use berth_sdk::EngineClient;
 use serde_json::json;
 
 use super::check_stop_timeout;
@@ -28,6 +30,8 @@ struct Direction {
     activity: &'static str,
     result: &'static str,
     progress: fn(&StackService) -> Transition,
+    /// Whether the first service is skipped, since the second has failed or was skipped.
+    is_held_up: fn(&StackService, &StackService) -> bool,
 }
 
 const STOP: Direction = Direction {
@@ -35,6 +39,7 @@ const STOP: Direction = Direction {
     activity: "Stopping",
     result: "Stopped",
     progress: StackService::stop_progress,
+    is_held_up: |_, _| true,
 };
 
 const START: Direction = Direction {
@@ -42,6 +47,7 @@ const START: Direction = Direction {
     activity: "Starting",
     result: "Started",
     progress: StackService::start_progress,
+    is_held_up: StackService::is_held_up_by,
 };
 
 /// Stops each service once its dependents have stopped.
@@ -49,7 +55,7 @@ pub(in crate::compose) async fn stop(context: &ProjectContext, stack: &StackStat
     let batches = stop_order(stack, &args.services);
     let services = batches.concat();
     check_stop_timeout(&context.client, &services, args.timeout).await?;
-    STOP.apply(context, &batches).await?;
+    STOP.apply(&context.client, &context.name, &batches).await?;
     for row in list_containers(&context.client, &context.name).await? {
         if has_unknown_state(&row) && services.iter().any(|service| service.wants_task(&row.id)) {
             let name = container_display_name(&row);
@@ -81,7 +87,30 @@ pub(in crate::compose) async fn start(context: &ProjectContext, stack: &StackSta
     for batch in &mut batches {
         batch.retain(|service| !service.has_run_ended());
     }
-    START.apply(context, &batches).await.map(|()| 0)
+    START.apply(&context.client, &context.name, &batches).await.map(|()| 0)
+}
+
+/// Starts those of the named services that are stopped, for a command that needs them but sends them no spec.
+pub(in crate::compose) async fn resume(
+    client: &EngineClient,
+    project: &str,
+    stack: &StackStatus,
+    names: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    let mut batches = stop_order(stack, &[]);
+    batches.reverse();
+    for batch in &mut batches {
+        batch.retain(|service| service.is_stopped && names.contains(service.compose_name()));
+    }
+    START.apply(client, project, &batches).await
+}
+
+/// Starts the replicas that get a host, if the service is stopped, and waits for none.
+pub(super) async fn resume_partly(client: &EngineClient, service: Option<&StackService>) -> Result<(), Failure> {
+    match service.filter(|service| service.is_stopped && !service.is_job()) {
+        Some(service) => START.send(client, service).await,
+        None => Ok(()),
+    }
 }
 
 /// The `named` services, or else all. The order also holds across a dependency that is not named.
@@ -94,26 +123,40 @@ fn stop_order<'a>(stack: &'a StackStatus, named: &[String]) -> Vec<Vec<&'a Stack
 }
 
 impl Direction {
-    async fn apply(&self, context: &ProjectContext, batches: &[Vec<&StackService>]) -> Result<(), Failure> {
-        let mut progress = Progress::new(false);
+    async fn apply(&self, client: &EngineClient, project: &str, batches: &[Vec<&StackService>]) -> Result<(), Failure> {
+        let (mut progress, mut behind, mut errors) = (Progress::new(false), Vec::<StackService>::new(), Vec::new());
         for batch in batches {
-            for service in batch {
-                progress.show_pending(&format!("Service {}", service.name), self.activity);
-                self.send(context, service).await?;
+            let mut sent = Vec::new();
+            for &service in batch {
+                if behind.iter().any(|other| (self.is_held_up)(service, other)) {
+                    progress.set_state(&format!("Service {}", service.name), "Skipped");
+                    behind.push(service.clone());
+                } else {
+                    progress.show_pending(&format!("Service {}", service.name), self.activity);
+                    self.send(client, service).await?;
+                    sent.push(service.clone());
+                }
             }
-            for service in batch {
-                let result = self.wait(context, service).await;
-                let state = if result.is_ok() { self.result } else { "Failed" };
+            for mut service in sent {
+                let cause = self.wait(client, project, &mut service).await?;
+                let state = if cause.is_none() { self.result } else { "Failed" };
                 progress.set_state(&format!("Service {}", service.name), state);
-                result?;
+                if let Some(cause) = cause {
+                    errors.push(format!("service {}: {cause}", service.compose_name()));
+                    behind.push(service);
+                }
             }
         }
         progress.finish();
-        Ok(())
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::usage(errors.join("\n")))
+        }
     }
 
-    async fn send(&self, context: &ProjectContext, service: &StackService) -> Result<(), Failure> {
-        let (client, route, id) = (&context.client, self.route, &service.id);
+    async fn send(&self, client: &EngineClient, service: &StackService) -> Result<(), Failure> {
+        let (route, id) = (self.route, &service.id);
         match client
             .post_value(&format!("/berth/services/{id}/{route}"), &json!({}))
             .await
@@ -129,21 +172,28 @@ impl Direction {
         }
     }
 
-    async fn wait(&self, context: &ProjectContext, service: &StackService) -> Result<(), Failure> {
-        let (name, started) = (service.compose_name(), Instant::now());
+    /// Keeps `service` current. Returns the cause if it fails.
+    async fn wait(
+        &self,
+        client: &EngineClient,
+        project: &str,
+        service: &mut StackService,
+    ) -> Result<Option<String>, Failure> {
+        let started = Instant::now();
         let mut last_activity = started;
         let cause = loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let is_blocked = last_activity.elapsed() >= BLOCKED_TIMEOUT;
-            let status = match confirmed_stack_status(&context.client, &context.name).await {
+            let status = match confirmed_stack_status(client, project).await {
                 Err(_) if !is_blocked => continue,
                 status => status?,
             };
-            let Some(current) = status.service(name).filter(|current| current.id == service.id) else {
+            let Some(current) = status.services().find(|current| current.id == service.id) else {
                 break "another client has removed it".to_owned();
             };
+            service.clone_from(current);
             match (self.progress)(current) {
-                Transition::Done => return Ok(()),
+                Transition::Done => return Ok(None),
                 Transition::Failed(cause) => break cause,
                 Transition::Pending if is_blocked => break current.problem(),
                 Transition::UnderWay if started.elapsed() >= TRANSITION_TIMEOUT => {
@@ -157,6 +207,6 @@ impl Direction {
                 Transition::Pending => {}
             }
         };
-        Err(Failure::usage(format!("service {name}: {cause}")))
+        Ok(Some(cause))
     }
 }

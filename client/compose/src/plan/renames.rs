@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_wire::docker::ContainerSummary;
 use berth_wire::host_paths::holds_files;
 
-use super::engine_state::{is_one_off, is_running, service_name_of};
+use super::engine_state::{is_one_off, service_name_of};
 use crate::error::{ComposeError, Result};
 use crate::project::Project;
 use crate::service::Service;
@@ -13,18 +13,18 @@ use crate::service::Service;
 const OVERLAP_LABEL: &str = "berth.overlap";
 
 impl Project {
-    /// Refuses to create `service` beside a running orphan among `containers`, unless `labels` allow that.
-    pub(crate) fn check_rename(
+    /// Refuses to create `service` beside an orphan among `containers`, unless `labels` allow that.
+    pub(crate) fn check_rename<'a>(
         &self,
         service: &Service,
         labels: &BTreeMap<String, String>,
-        containers: &[ContainerSummary],
+        containers: impl Iterator<Item = &'a ContainerSummary>,
     ) -> Result<()> {
         let overlap = labels.get(OVERLAP_LABEL);
         if service.scale == 0 || overlap.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Ok(());
         }
-        for container in containers.iter().filter(|one| is_running(one) && !is_one_off(one)) {
+        for container in containers.filter(|one| !is_one_off(one)) {
             let (old, new) = (service_name_of(container), &service.name);
             if !self.defines(old)
                 && self.may_run_same_program(service, container)

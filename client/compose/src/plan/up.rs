@@ -114,7 +114,8 @@ impl Project {
             if let Some(service) = scaled.services.get(&name) {
                 service.check_plain()?;
                 if !options.remove_orphans && existing.service_containers(&name).is_empty() {
-                    self.check_rename(service, &service.config.labels, &existing.containers)?;
+                    let running = existing.containers.iter().filter(|one| is_running(one));
+                    self.check_rename(service, &service.config.labels, running)?;
                 }
                 planner.plan_service(service);
             }

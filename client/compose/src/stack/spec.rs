@@ -22,7 +22,7 @@ use crate::error::{ComposeError, Result};
 use crate::interpolate::Warnings;
 use crate::names::{self, PROJECT_HOST_LABEL};
 use crate::plan::leftovers::{existing_volume_warning, slot_volume_warnings};
-use crate::plan::{ExistingResources, Plan, UpOptions};
+use crate::plan::{ExistingResources, Plan, UpOptions, is_running, service_name_of};
 use crate::project::Project;
 use crate::service::{Mode, Service};
 
@@ -128,7 +128,11 @@ impl Project {
         for service in new.filter_map(|name| self.services.get(name)) {
             let deployment = Deployment::read(self, service, None, &Warnings::default())?;
             if !self.has_explicit_image_name(service) && !deployment.is_stateless() && !deployment.mode.is_job {
-                self.check_rename(service, &deployment.labels, tasks)?;
+                // A stopped service writes again after `start`.
+                let writers = tasks.iter().filter(|task| {
+                    is_running(task) || status.service(service_name_of(task)).is_some_and(|old| old.is_stopped)
+                });
+                self.check_rename(service, &deployment.labels, writers)?;
             }
         }
         Ok(())

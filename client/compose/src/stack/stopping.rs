@@ -31,6 +31,12 @@ impl StackService {
         self.is_job() && matches!(self.state, ServiceState::Completed | ServiceState::Failed)
     }
 
+    /// Whether it must wait for `other`, whose start has failed. One replica that runs is enough.
+    #[must_use]
+    pub fn is_held_up_by(&self, other: &Self) -> bool {
+        self.dependencies().contains_key(other.compose_name()) && (other.is_job() || other.running == 0)
+    }
+
     /// How far an acknowledged stop is. It leaves a job whose run has ended as it is.
     #[must_use]
     pub fn stop_progress(&self) -> Transition {
@@ -103,6 +109,21 @@ mod tests {
         ] {
             assert_eq!(service(false, task).start_progress(), expected);
         }
+    }
+
+    #[test]
+    fn only_a_dependency_without_a_running_replica_holds_up_a_start() {
+        let [mut api, mut web] = [false, true].map(|is_stopped| service(is_stopped, json!({ "state": "pending" })));
+        api.labels
+            .insert(crate::names::SERVICE_LABEL.to_owned(), "api".to_owned());
+        assert!(!web.is_held_up_by(&api));
+        web.labels.insert(
+            crate::names::DEPENDS_ON_LABEL.to_owned(),
+            "api:service_started:false".to_owned(),
+        );
+        assert!(web.is_held_up_by(&api));
+        (api.running, api.desired) = (2, 3);
+        assert!(!web.is_held_up_by(&api));
     }
 
     #[test]
