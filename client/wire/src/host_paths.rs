@@ -31,6 +31,8 @@ pub fn holds_files(path: &str) -> bool {
 
 /// The directories that have the same layout in Docker's data directory and in an engine's.
 const COMPATIBLE_DIRECTORIES: [&str; 2] = ["volumes", "containers"];
+/// Docker's other directories there. Any further name is the user's own.
+const FOREIGN_DIRECTORIES: [&str; 6] = ["buildkit", "image", "network", "overlay2", "plugins", "swarm"];
 
 /// The part of a path below Docker's data directory; empty for that directory itself.
 #[must_use]
@@ -47,17 +49,37 @@ pub fn shows_engine_data(source: &Path, is_read_only: bool) -> bool {
     })
 }
 
-/// The error for a missing bind source in Docker's data directory; `None` for any other path.
+/// The error for a missing bind source that only a dockerd would fill; `None` for any other path.
 #[must_use]
 pub fn docker_data_error(source: &Path, data_dir: &Path) -> Option<String> {
     let rest = docker_data_subpath(source)?;
     let advice = if COMPATIBLE_DIRECTORIES.iter().any(|name| rest.starts_with(name)) {
         format!("use {}", data_dir.join(rest).display())
-    } else {
+    } else if FOREIGN_DIRECTORIES.iter().any(|name| rest.starts_with(name)) {
         format!("use {} read-only, or a volume for data of your own", data_dir.display())
+    } else {
+        return None;
     };
     Some(format!(
         "bind source {} is Docker's and would be empty: {advice}",
         source.display()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dockers_own_directories_are_refused() {
+        for (rest, is_refused) in [
+            ("volumes/a", true),
+            ("overlay2", true),
+            ("", false),
+            ("volumes2", false),
+        ] {
+            let error = docker_data_error(&Path::new("/var/lib/docker").join(rest), Path::new("/engine"));
+            assert_eq!(error.is_some(), is_refused, "{rest}");
+        }
+    }
 }
