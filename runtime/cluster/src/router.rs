@@ -172,7 +172,7 @@ impl Router {
             }
             pipelined = head.prepare_keep_alive(&mut client).await?;
             let is_reusable = match caller {
-                Some(caller) => self.serve_project_request(&head, &mut client, caller).await?,
+                Some(caller) => self.serve_project_request(head, &mut client, caller).await?,
                 None => self.serve_request(head, &mut client).await?,
             };
             if !is_reusable {
@@ -185,15 +185,17 @@ impl Router {
     /// Serves one request at a project socket. Returns whether the connection can be reused.
     async fn serve_project_request(
         self: &Arc<Self>,
-        head: &RequestHead,
+        head: RequestHead,
         client: &mut UnixStream,
         caller: &Caller,
     ) -> io::Result<bool> {
-        if project_events::asks_for_container_events(head) {
-            return self.stream_events(head, client, Some(caller)).await.map(|()| false);
+        if project_events::asks_for_container_events(&head) {
+            return self.stream_events(&head, client, Some(caller)).await.map(|()| false);
         }
-        let route = self.route_in_project(head, caller).await;
-        self.dispatch(head, client, route).await
+        match self.route_in_project(&head, caller).await {
+            Some(route) => self.dispatch(&head, client, route).await,
+            None => Box::pin(self.serve_request(head, client)).await,
+        }
     }
 
     /// Serves one request. Returns whether the connection can be reused.

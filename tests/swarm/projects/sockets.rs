@@ -47,6 +47,14 @@ fn get(socket: &str, target: &str) -> Option<Value> {
     Some(request_unix(Path::new(socket), "GET", target, &[], b"").ok()?.json())
 }
 
+fn exec(socket: &str, container: &str, line: &str) -> String {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_berth"));
+    command.args(["-H", &format!("unix://{socket}"), "exec", container]);
+    berth_harness::run(command.args(line.split(' ')), TIMEOUT)
+        .ok()
+        .to_owned()
+}
+
 /// The IDs of the running backends at a socket.
 fn backends(socket: &str) -> BTreeSet<String> {
     let list = get(socket, "/containers/json").unwrap_or_default();
@@ -103,7 +111,9 @@ fn proxy_finds_its_project_on_all_hosts_and_agent_only_its_host() {
     );
     for (socket, method, action, status) in [
         (&other_proxy, "GET", "logs?stdout=1", 200),
-        (&other_proxy, "POST", "kill", 403),
+        (&other_proxy, "POST", "kill?signal=CONT", 204),
+        (&other_proxy, "POST", "restart", 204),
+        (proxy, "POST", "kill", 404),
         (proxy, "GET", "json", 404),
     ] {
         let target = format!("/containers/{other_web}/{action}");
@@ -114,6 +124,9 @@ fn proxy_finds_its_project_on_all_hosts_and_agent_only_its_host() {
             status,
             "{action}"
         );
+    }
+    for id in backends(proxy) {
+        assert!(exec(proxy, &id, "cat /index.html").contains("backend"));
     }
 
     assert!(cluster.swarm.hosts().process(0).stop().success());

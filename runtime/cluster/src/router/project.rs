@@ -1,4 +1,4 @@
-//! The project socket: this host's engine, and read access to one project's containers on the other hosts. A proxy
+//! The project socket: this host's engine, and one project's containers on the other hosts. A proxy
 //! that mounts `docker.sock` finds its backends there, wherever they run.
 
 use std::cmp::Reverse;
@@ -70,41 +70,33 @@ fn keep_reachable(state: &State, networks: &mut BTreeMap<String, EndpointSetting
 }
 
 impl Router {
+    /// `None` for a command on one of the project's containers on another host, which works as at the cluster socket.
     pub(super) async fn route_in_project(
         self: &Arc<Self>,
         head: &RequestHead,
         caller: &Caller,
-    ) -> Result<Route, ClusterError> {
-        let local = Route::Forward(self.identity.id.clone(), head.target.clone());
+    ) -> Option<Result<Route, ClusterError>> {
+        let forward = |host: String| Route::Forward(host, head.target.clone());
+        let local = Some(Ok(forward(self.identity.id.clone())));
         let segments = head.segments();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         let (reference, action) = match (head.method.as_str(), &segments[..]) {
-            ("GET", ["containers", "json"]) => return self.list_project(head, caller).await,
-            ("POST", ["containers", _]) => return Ok(local),
+            ("GET", ["containers", "json"]) => return Some(self.list_project(head, caller).await),
+            ("POST", ["containers", _]) => return local,
             (_, ["containers", reference, action @ ..]) => (*reference, action),
-            _ => return Ok(local),
+            (_, ["exec", id, ..]) => return Some(self.find_exec(id).await.map(forward)),
+            _ => return local,
         };
         let Some((host, mut found)) = self.find_remote_member(reference, caller).await else {
-            return Ok(local);
+            return local;
         };
-        match (head.method.as_str(), action) {
-            // There is no `Node`, from which nginx-proxy would conclude that it must use published ports.
-            ("GET", ["json"]) => {
-                keep_reachable(&self.store.snapshot(), &mut found.network_settings.networks);
-                let mut document = json!(found);
-                merge::rewrite_binding_ips(&mut document, &host.address);
-                Ok(Route::Respond(StatusCode::OK, document))
-            }
-            // The engine closes the connection after the response, unless it is asked for an upgrade.
-            ("GET", ["logs" | "stats" | "top"]) if !head.is_upgrade() => {
-                Ok(Route::Forward(host.id.clone(), head.with_segment(1, &found.id)))
-            }
-            _ => {
-                let advice = "this socket can only inspect it: mount /run/berth/cluster.sock instead";
-                let message = format!("container {reference} is on {}, and {advice}", host.name);
-                Err(ClusterError::Upstream(StatusCode::FORBIDDEN, message))
-            }
-        }
+        // There is no `Node`, from which nginx-proxy would conclude that it must use published ports.
+        matches!((head.method.as_str(), action), ("GET", ["json"])).then(|| {
+            keep_reachable(&self.store.snapshot(), &mut found.network_settings.networks);
+            let mut document = json!(found);
+            merge::rewrite_binding_ips(&mut document, &host.address);
+            Ok(Route::Respond(StatusCode::OK, document))
+        })
     }
 
     /// Inspects a container of the project on another host. Whatever this host's engine finds goes first.
