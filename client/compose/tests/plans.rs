@@ -584,3 +584,24 @@ fn down_keeps_the_anonymous_volumes_of_an_inactive_profile() {
         .filter(|step| matches!(step.call, EngineCall::Remove { volumes: true, .. }));
     assert_eq!(with_volumes.count(), 1, "{plan}");
 }
+
+#[test]
+fn a_sibling_named_as_a_container_is_created_first() {
+    let project = load_project(
+        "services: {app: {image: a, network_mode: 'container:tunnel', depends_on: [vpn]}, \
+         vpn: {image: a, container_name: tunnel}}",
+    );
+    let plan = project
+        .plan_up(&ExistingResources::default(), &UpOptions::default())
+        .expect("a plan");
+    let first = |name: &str| {
+        plan.steps
+            .iter()
+            .position(|step| step.subject.ends_with(name))
+            .expect(name)
+    };
+    assert!(
+        plan.steps[first("shop-app-1")].after.contains(&first("tunnel")),
+        "{plan}"
+    );
+}

@@ -259,9 +259,11 @@ impl UpPlanner<'_> {
             .chain(&service.shares.links)
             .map(|(other, _)| other);
         for other in namespaces.chain(others) {
-            if let ContainerRef::Service(other) = other {
-                after.extend(self.created.get(other).into_iter().flatten());
-            }
+            let owner = match other {
+                ContainerRef::Service(other) => Some(other),
+                ContainerRef::Container(other) => self.names.keys().find(|key| self.names[*key].contains(other)),
+            };
+            after.extend(owner.and_then(|owner| self.created.get(owner)).into_iter().flatten());
         }
         let call = EngineCall::CreateContainer {
             name: interim.to_owned(),
