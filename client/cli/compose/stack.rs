@@ -138,7 +138,7 @@ pub(super) async fn scale(
         let alias = spec["TaskTemplate"]["ContainerSpec"]["Labels"][names::ALIAS_LABEL].as_str();
         if let Some(alias) = alias.filter(|alias| count > 1 && !alias.contains('#')) {
             return Err(Failure::usage(format!(
-                "{name}: {count} containers cannot all be called {alias:?} (container_name)"
+                "{name}: {count} containers cannot all be called {alias:?}: remove container_name"
             )));
         }
         let Some(replicas) = spec.pointer_mut("/Mode/Replicated/Replicas") else {

@@ -132,7 +132,7 @@ impl Service {
         let scale = fields.take_number("scale")?.or(deploy.replicas).unwrap_or(1);
         if let Some(container) = container_name.as_ref().filter(|_| scale > 1) {
             return Err(location.error(format!(
-                "services.{name}: {scale} containers cannot all be called {container:?} (container_name)"
+                "services.{name}: {scale} containers cannot all be called {container:?}: remove container_name"
             )));
         }
         let service = Self {

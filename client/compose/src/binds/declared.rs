@@ -52,7 +52,7 @@ pub(super) fn is_inside(name: &str) -> bool {
 }
 
 /// A socket is mounted writable, but holds no data.
-pub(super) fn is_written(source: &str, is_read_only: bool) -> bool {
+pub(crate) fn is_written(source: &str, is_read_only: bool) -> bool {
     !is_read_only && !source.ends_with(".sock")
 }
 

@@ -169,7 +169,7 @@ impl Project {
             };
             if let Some(container) = service.container_name.as_ref().filter(|_| *number > 1) {
                 return Err(ComposeError::Usage(format!(
-                    "{name}: {number} containers cannot all be called {container:?} (container_name)"
+                    "{name}: {number} containers cannot all be called {container:?}: remove container_name"
                 )));
             }
             service.scale = *number;

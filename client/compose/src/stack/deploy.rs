@@ -77,8 +77,7 @@ impl<'a> Deployment<'a> {
     }
 
     pub(super) fn is_stateless(&self) -> bool {
-        let stateless = self.labels.get("berth.stateless");
-        stateless.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        is_stateless(&self.labels)
     }
 
     pub(super) fn mode_document(&self) -> ServiceMode {
@@ -116,6 +115,11 @@ impl<'a> Deployment<'a> {
             ..self.restart
         }
     }
+}
+
+pub(super) fn is_stateless(labels: &BTreeMap<String, String>) -> bool {
+    let stateless = labels.get("berth.stateless");
+    stateless.is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 /// A service's `own` test replaces or disables that of its image.

@@ -115,7 +115,8 @@ impl Project {
             let (name, full_name) = (&service.name, self.stack_service_name(&service.name));
             if !is_service_name(&full_name) {
                 return Some(format!(
-                    "{full_name} is not a valid service name (at most {MAX_NAME_BYTES} letters, digits, - and _)"
+                    "{full_name} is not a valid service name (at most {MAX_NAME_BYTES} letters, digits, - and _): \
+                     rename the service, or the project with -p"
                 ));
             }
             if let Some(key) = plain_only_key(service) {

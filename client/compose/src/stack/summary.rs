@@ -15,7 +15,7 @@ use crate::mounts::BindReport;
 use crate::project::Project;
 use causes::Causes;
 
-/// Keeps a line readable. Further hosts and copied binds are only counted.
+/// Keeps a line readable. Further hosts, causes and copied binds are only counted.
 const MAX_LISTED: usize = 6;
 
 /// A forecast, with what the files and images add to it.
@@ -116,7 +116,8 @@ impl<'a> Summary<'a> {
                 "one replica per host".to_owned()
             } else {
                 obstacles.extend(loss.obstacles.iter().cloned());
-                Causes::of(self, row, &loss.obstacles).reasons.join(", ")
+                let reasons = Causes::of(self, row, &loss.obstacles).reasons;
+                listed(&Vec::from_iter(reasons.iter().map(String::as_str)), ", ")
             };
             effects.entry((loss.remaining, reasons)).or_default().push(&loss.host);
         }
@@ -240,6 +241,27 @@ mod tests {
             alone[0].ends_with("on b") && alone[1].contains("only host"),
             "{alone:?}"
         );
+    }
+
+    #[test]
+    fn a_further_host_does_not_free_a_service_from_its_data() {
+        let bound = |name: &str, is_read_only: bool| {
+            let mount = json!({ "Type": "bind", "Source": "/srv/data", "ReadOnly": is_read_only });
+            json!({
+                "name": name, "desired": 1, "hosts": ["a"],
+                "spec": { "TaskTemplate": { "ContainerSpec": { "Mounts": [mount] } } },
+                "losses": [{ "host": "a", "obstacles": [{ "kind": "constraint", "subject": "node.hostname==a" }] }],
+            })
+        };
+        for (is_read_only, count) in [(true, 0), (false, 2)] {
+            let text = render(3, &json!({}), &[bound("db", is_read_only), bound("dump", true)]).concat();
+            assert_eq!(text.matches("match a further host").count(), 2, "{text}");
+            assert_eq!(
+                text.matches("and: keep the data of its binds on a").count(),
+                count,
+                "{text}"
+            );
+        }
     }
 
     #[test]

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 
 use berth_wire::docker::Mount;
-use berth_wire::forecast::{Obstacle, ObstacleKind};
+use berth_wire::forecast::{Obstacle, ObstacleKind, Workload};
 use berth_wire::host_paths::holds_files;
 use berth_wire::reasons::Pin;
 
-use super::{Row, Summary};
+use super::{Row, Summary, listed};
+use crate::binds::declared::is_written;
 use crate::names::PROJECT_HOST_LABEL;
+use crate::paths::overlaps;
+use crate::stack::deploy::is_stateless;
 use crate::stack::storage::SLOT_TEMPLATE;
 
 const NETWORK_STORAGE: &str = "move its data to a volume on network storage (driver_opts)";
@@ -27,7 +30,7 @@ impl Causes {
         for Obstacle { kind, subject } in obstacles {
             match kind {
                 ObstacleKind::Volume => causes.add_volume(summary, row, subject),
-                ObstacleKind::Constraint => causes.add_constraint(row, subject),
+                ObstacleKind::Constraint => causes.add_constraint(summary, row, subject),
                 ObstacleKind::Pin => causes.add_container_pin(row, subject),
                 ObstacleKind::Ports => causes.add(&format!("each replica needs a host with {subject}"), OPEN_PORT),
                 ObstacleKind::Capacity => causes.add(
@@ -81,7 +84,7 @@ impl Causes {
             let others = users
                 .map(|other| other.service.name.as_str())
                 .filter(|other| *other != row.service.name);
-            let reason = match Vec::from_iter(others).join(", ").as_str() {
+            let reason = match listed(&Vec::from_iter(others), ", ").as_str() {
                 "" => format!("volume {name}"),
                 others => format!("volume {name} (shared with {others})"),
             };
@@ -108,19 +111,17 @@ impl Causes {
     }
 
     /// The files do not show the constraints on host IDs that Compose adds for binds, devices and addresses.
-    fn add_constraint(&mut self, row: &Row<'_>, constraint: &str) {
-        let key = constraint.split(['=', '!']).next();
-        let binds = row.mounts("bind").map(|mount| mount.source.as_str());
-        let binds = Vec::from_iter(binds.filter(|path| holds_files(path))).join(", ");
-        if key == Some("node.id") && !row.binds.pins.is_empty() {
+    fn add_constraint(&mut self, summary: &Summary<'_>, row: &Row<'_>, constraint: &str) {
+        let is_on_id = constraint.split(['=', '!']).next() == Some("node.id");
+        let is_tied = row.spec.labels.contains_key(PROJECT_HOST_LABEL);
+        let binds = Vec::from_iter(row.host_paths().map(|mount| mount.source.as_str())).join(", ");
+        if is_on_id && !row.binds.pins.is_empty() {
             self.add_bind_pins(row);
-        } else if key == Some("node.id") && row.spec.labels.contains_key(PROJECT_HOST_LABEL) {
-            let reason = if binds.is_empty() {
-                "a path, device or address of that host".to_owned()
-            } else {
-                format!("bind {binds}")
-            };
-            self.add(&reason, "see compose up --dry-run");
+        } else if is_on_id && is_tied && binds.is_empty() {
+            let remedy = "choose the hosts that have it in deploy.placement.constraints";
+            self.add("a path, device or address of that host", remedy);
+        } else if is_on_id && is_tied {
+            self.add(&format!("bind {binds}"), "see compose up --dry-run");
         } else {
             let files = if binds.is_empty() {
                 binds
@@ -129,6 +130,22 @@ impl Causes {
             };
             let remedy = format!("make deploy.placement.constraints match a further host{files}");
             self.add(&format!("constraint {constraint}"), &remedy);
+            self.add_written_paths(summary, row);
+        }
+    }
+
+    /// Compose keeps a service with the files that the project writes, however many hosts its constraints match.
+    fn add_written_paths(&mut self, summary: &Summary<'_>, row: &Row<'_>) {
+        if is_stateless(&row.spec.labels) || row.service.workload == Workload::Global || !row.binds.pins.is_empty() {
+            return;
+        }
+        let all = summary.rows.iter().flat_map(Row::host_paths);
+        let written = Vec::from_iter(all.filter(|mount| is_written(&mount.source, mount.read_only)));
+        for Mount { source, .. } in row.host_paths() {
+            if written.iter().any(|other| overlaps(&other.source, source)) {
+                let remedy = "keep the data of its binds on a network file system that those hosts mount";
+                self.add(&format!("bind {source}"), remedy);
+            }
         }
     }
 
@@ -158,13 +175,17 @@ impl Causes {
             if alike.len() == pins.len() {
                 self.add(&pin.cause, &pin.remedy);
             } else {
-                self.add(&pin.cause, &format!("for {}, {}", alike.join(", "), pin.remedy));
+                self.add(&pin.cause, &format!("for {}, {}", listed(&alike, ", "), pin.remedy));
             }
         }
     }
 }
 
 impl Row<'_> {
+    fn host_paths(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts("bind").filter(|mount| holds_files(&mount.source))
+    }
+
     fn mounts(&self, kind: &'static str) -> impl Iterator<Item = &Mount> {
         let mounts = self.spec.task_template.container_spec.mounts.iter();
         mounts.filter(move |mount| mount.kind == kind)

@@ -235,7 +235,12 @@ impl<'a> TaskQuery<'_, 'a> {
     /// An engine does not create a volume that has moved away from it, even for a stateless task.
     pub(super) fn exclude_old_copies(&self, candidates: &mut Candidates<'_, 'a>) {
         for volume in &self.revision.spec.volumes {
-            let description = format!("has no old copy of volume {}", self.name_on(volume, &self.task.home));
+            let name = self.name_on(volume, &self.task.home);
+            let description = format!("has no old copy of volume {name}");
+            candidates.about(
+                ObstacleKind::Other,
+                format_args!("an old copy of {name} on another host"),
+            );
             candidates.require(&description, |usage| {
                 !usage.has_only_old_copy(&self.name_on(volume, &usage.host.id))
             });
