@@ -12,6 +12,7 @@ mod lists;
 mod logs;
 mod operations;
 mod pack;
+mod plain_forecast;
 mod sessions;
 mod stack;
 pub(crate) mod state;

@@ -427,6 +427,22 @@ paths:
                 networks: {type: array, items: {type: string}, description: Overlays to treat as existing.}
                 secrets: {type: array, items: {type: string}, description: Secrets to treat as existing.}
                 configs: {type: array, items: {type: string}, description: Configs to treat as existing.}
+                plain:
+                  type: object
+                  description: A deploy of plain containers, instead of the other fields.
+                  properties:
+                    networks: {type: array, items: {type: object}, description: Docker's create requests.}
+                    volumes: {type: array, items: {type: object}, description: Docker's create requests.}
+                    containers:
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          name: {type: string}
+                          request: {type: object, description: Docker's create request.}
+                          replaces: {type: string, description: The ID of its predecessor.}
+                    removed: {type: array, items: {type: string}, description: IDs of other containers to remove.}
+                    started: {type: array, items: {type: string}, description: Names of containers to start.}
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/Forecast'}}}}
         '400': {$ref: '#/components/responses/Rejected'}

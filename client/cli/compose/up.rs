@@ -11,7 +11,7 @@ use super::executor::PlanExecutor;
 use super::images::ImageWork;
 use super::logs::{LogFollower, LogStyle, ServiceExit, follow_stack};
 use super::state::ProjectState;
-use super::{binds, print_warnings, stack, summary};
+use super::{binds, plain_forecast, print_warnings, stack, summary};
 use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
 use crate::docker::containers::now_unix_seconds;
 use crate::exit::{self, Failure, Outcome};
@@ -164,6 +164,9 @@ async fn print_plan(
     for step in &plan.steps {
         print_line(&format!("{}: {}", step.subject, step.call.status_labels().0))?;
     }
+    if state.stack.is_cluster_socket {
+        plain_forecast::print(client, &binds.project, &plan, !options.no_start).await?;
+    }
     Ok(0)
 }
 
@@ -286,6 +289,9 @@ pub(super) async fn bring_services_up(
         .steps
         .iter()
         .any(|step| matches!(step.call, EngineCall::CreateContainer { .. }));
+    if creates && state.stack.is_cluster_socket {
+        plain_forecast::refuse_impossible(client, &project.name, &plan).await?;
+    }
     if creates || args.copy_binds || args.no_copy_binds {
         binds.upload(client).await?;
         binds.remember(client).await?;

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::docker::{NetworkCreate, VolumeCreate};
+
 /// A deploy. The default asks about the project as it runs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,6 +22,38 @@ pub struct ForecastRequest {
     pub secrets: Vec<String>,
     /// Likewise for configs.
     pub configs: Vec<String>,
+    /// For a project that is no stack, instead of all the above.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plain: Option<PlainDeploy>,
+}
+
+/// A deploy of plain containers.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlainDeploy {
+    /// The networks that it creates.
+    pub networks: Vec<NetworkCreate>,
+    /// The volumes that it creates.
+    pub volumes: Vec<VolumeCreate>,
+    /// The containers that it creates and starts.
+    pub containers: Vec<PlannedContainer>,
+    /// The IDs of those that it removes without a replacement.
+    pub removed: BTreeSet<String>,
+    /// The names of those that it starts.
+    pub started: BTreeSet<String>,
+}
+
+/// One new container of a deploy.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlannedContainer {
+    /// Its final name.
+    pub name: String,
+    /// The body of Docker's create request.
+    pub request: Value,
+    /// The ID of the container that is removed once this one exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
 }
 
 /// One service of a deploy.

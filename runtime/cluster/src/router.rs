@@ -52,6 +52,7 @@ mod networks;
 mod older_hosts;
 mod overlays;
 mod pins;
+mod planned;
 pub(crate) mod project;
 mod project_events;
 mod request;

@@ -20,7 +20,31 @@ const IMPOSSIBLE: &str = r#"
 const PLAIN: &str = "
 services:
   idle: {image: app, command: sleep 10000, stop_signal: SIGKILL, volumes: ['data:/data']}
-volumes: {data: {}}";
+  web: {image: app, command: sleep 10000, stop_signal: SIGKILL, ports: ['8099:80'], scale: 2, restart: always}
+volumes: {data: {}}
+";
+
+fn check_plain_project(cluster: &Fixture) {
+    let bridged = format!("{PLAIN}networks: {{default: {{driver: bridge}}}}");
+    let plain = Project::new(cluster.hosts(), "plain", &bridged);
+    let commands = ["up --no-stack --dry-run", "up --no-stack -d"];
+    for command in commands {
+        assert_prints(
+            &plain.compose(command),
+            1,
+            &["service web: no host fits", "port 8099/tcp"],
+        );
+    }
+    assert_eq!(cluster.get("/networks/plain_default").status, 404);
+    plain.write("compose.yaml", PLAIN);
+    for command in commands.into_iter().chain(["up --dry-run --force-recreate"]) {
+        let summary = [
+            "web   2/2  on host0, host",
+            "is lost: volume plain_data, no restart policy",
+        ];
+        assert_prints(&plain.compose(command), 0, &summary);
+    }
+}
 
 #[test]
 fn up_refuses_the_impossible_and_predicts_a_power_loss() {
@@ -56,8 +80,7 @@ fn up_refuses_the_impossible_and_predicts_a_power_loss() {
     for command in ["up -d", "up -d", "up --dry-run"] {
         assert_prints(&site.compose(command), 0, &summary);
     }
-    let plain = Project::new(cluster.hosts(), "plain", PLAIN);
-    assert_up(&plain, 0, &["is lost: volume plain_data, no restart policy"]);
+    check_plain_project(&cluster);
 
     cluster.swarm.power_off(2);
     let web = cluster.expect_serving("site_web", |tasks| tasks.len() == 3 && !hosts_of(tasks).contains(&2));

@@ -108,6 +108,7 @@ impl<'a> Proposal<'a> {
             networks,
             secrets: files("secrets"),
             configs: files("configs"),
+            plain: None,
         }
     }
 

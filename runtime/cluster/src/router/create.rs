@@ -73,7 +73,7 @@ impl Router {
         let HostPinningResult {
             mut warnings,
             empty_duplicates: empty_twins,
-        } = self.pin_to_dependency_hosts(&mut request, &parsed).await?;
+        } = self.pin_to_dependency_hosts(&mut request, &parsed, None).await?;
         request.asked.clone_from(&self.identity.id);
         request.image = image;
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });

@@ -41,6 +41,12 @@ fn works_on_all_hosts(state: &State) -> Option<bool> {
     })
 }
 
+/// Whether a network that no host has yet would span the hosts.
+pub(super) fn would_be_overlay(state: &State, request: &NetworkCreate) -> bool {
+    request.driver == OVERLAY_DRIVER
+        || may_be_overlay(request) && check_overlays_allowed(state).is_ok() && works_on_all_hosts(state) != Some(false)
+}
+
 impl Router {
     pub(super) fn allows_overlays(&self) -> bool {
         check_overlays_allowed(&self.store.snapshot()).is_ok()

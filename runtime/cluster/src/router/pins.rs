@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
 use berth_wire::cluster::Inventory;
-use berth_wire::docker::{CreateRequest, HostConfig, NetworkResource};
+use berth_wire::docker::{CreateRequest, HostConfig, NetworkCreate, NetworkResource, VolumeKind};
+use berth_wire::forecast::PlainDeploy;
 use berth_wire::network::Mode;
 use berth_wire::reasons::Pin;
 use berth_wire::verbatim::Verbatim;
@@ -13,6 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::images::resolved_image;
 use super::networks::network_id_in;
+use super::overlays::would_be_overlay;
 use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{
@@ -88,25 +90,26 @@ impl Router {
     }
 
     /// Restricts a new container's placement to the hosts that have the containers, networks, volumes and
-    /// paths that it uses.
+    /// paths that it uses. For a forecast, the objects that are `planned` count as existing.
     pub(super) async fn pin_to_dependency_hosts(
         self: &Arc<Self>,
         request: &mut Request,
         parsed: &CreateRequest,
+        planned: Option<&PlainDeploy>,
     ) -> Result<HostPinningResult, ClusterError> {
         let mut pinned = HostPinningResult::default();
         let config = &parsed.host_config;
         for name in referenced_containers(config) {
+            let position = planned.and_then(|all| all.containers.iter().position(|one| one.name == name));
+            let found = match position {
+                Some(position) => Ok((Vec::new(), planned_id(position))),
+                None => self.find_container(name).await.map(|(host, id)| (vec![host], id)),
+            };
             // Ignore names that match no container: a `--link` may name a service instead, and the engine
             // rejects invalid links.
-            if let Ok((host, id)) = self.find_container(name).await {
-                add_host_restriction(
-                    request,
-                    LocalResource::Container(id),
-                    Pin::Container(name).to_string(),
-                    vec![host],
-                    false,
-                );
+            if let Ok((hosts, id)) = found {
+                let description = Pin::Container(name).to_string();
+                add_host_restriction(request, LocalResource::Container(id), description, hosts, false);
             }
         }
         let networks = parsed
@@ -117,12 +120,25 @@ impl Router {
         let networks: Vec<&String> = networks.filter(|name| is_user_network(name)).collect();
         let is_bound_here = !networks.is_empty() && self.requires_local_host(request, config).await?;
         for name in networks {
+            if let Some(network) = planned.and_then(|all| all.networks.iter().find(|one| one.name == *name)) {
+                self.pin_to_planned_network(request, network).await;
+                continue;
+            }
             pinned
                 .empty_duplicates
                 .extend(self.pin_to_network_host(request, name, is_bound_here).await?);
         }
         for name in named_volumes(config) {
-            pinned.warnings.extend(self.pin_to_volume_host(request, name).await?);
+            if let Some(volume) = planned.and_then(|all| all.volumes.iter().find(|one| one.name == name)) {
+                let is_soft =
+                    VolumeKind::of(&volume.driver_opts) == VolumeKind::Managed || !request.constraints.is_empty();
+                let (tie, own) = (LocalResource::Volume(name.to_owned()), vec![self.identity.id.clone()]);
+                add_host_restriction(request, tie, Pin::Volume(name).to_string(), own, is_soft);
+            } else {
+                let is_requested = self.is_volume_requested(name, planned.is_none());
+                let warning = self.pin_to_volume_host(request, name, is_requested).await?;
+                pinned.warnings.extend(warning);
+            }
             request
                 .requirements
                 .bound
@@ -136,6 +152,25 @@ impl Router {
         }
         self.pin_to_path_host(request, parsed);
         Ok(pinned)
+    }
+
+    /// Its name stands for its ID.
+    async fn pin_to_planned_network(self: &Arc<Self>, request: &mut Request, network: &NetworkCreate) {
+        let name = &network.name;
+        if would_be_overlay(&self.store.snapshot(), network) {
+            request.requirements.overlays.insert(name.clone());
+            return;
+        }
+        let project = network.labels.get(COMPOSE_PROJECT_LABEL).map_or("", String::as_str);
+        let host = self.host_of_project(project).await;
+        let hosts = vec![host.unwrap_or_else(|| self.identity.id.clone())];
+        add_host_restriction(
+            request,
+            LocalResource::Network(name.clone()),
+            format!("network {name}"),
+            hosts,
+            true,
+        );
     }
 
     fn pin_to_path_host(&self, request: &mut Request, parsed: &CreateRequest) {
@@ -257,6 +292,11 @@ impl Router {
         );
         Ok(empty_duplicate)
     }
+}
+
+/// The ID of a forecast's container, by its position in the deploy.
+pub(super) fn planned_id(position: usize) -> String {
+    format!("{position:064x}")
 }
 
 pub(super) fn add_host_restriction(

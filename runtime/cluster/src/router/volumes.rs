@@ -272,12 +272,14 @@ impl Router {
     }
 
     /// Whether this volume was requested with `volume create` on this host and no container has used it
-    /// since. Clears that flag.
-    fn take_volume_requested_flag(&self, name: &str) -> bool {
-        self.requested_volumes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(name)
+    /// since. `is_used_now` clears that flag.
+    pub(super) fn is_volume_requested(&self, name: &str, is_used_now: bool) -> bool {
+        let mut requested = self.requested_volumes.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_used_now {
+            requested.remove(name)
+        } else {
+            requested.contains(name)
+        }
     }
 
     /// Pins a new container to its volume's host. Returns a warning if several hosts have that volume.
@@ -285,8 +287,9 @@ impl Router {
         self: &Arc<Self>,
         request: &mut Request,
         name: &str,
+        is_requested: bool,
     ) -> Result<Option<String>, ClusterError> {
-        let (is_requested, mut warning) = (self.take_volume_requested_flag(name), None);
+        let mut warning = None;
         let (hosts, template, is_soft) = match self.locate_volume(name).await? {
             VolumeLocation::Nowhere => {
                 check_not_lost(&self.store.snapshot(), name)?;

@@ -1,6 +1,7 @@
 //! Forecasts a project: deploys all its services in a [`Simulation`], and then takes each host away.
 
 mod losses;
+pub mod plain;
 
 use std::collections::{BTreeMap, BTreeSet};
 

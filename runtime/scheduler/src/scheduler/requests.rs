@@ -107,6 +107,21 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
+    /// The host that a submitted request would get, or why it would be rejected.
+    pub(super) fn preview_request(&self, id: &'a str) -> Option<Result<String, String>> {
+        let (state, mut users) = (self.state, ResourceUsers::default());
+        for (id, container) in &state.containers {
+            if let Some(host) = container.host() {
+                record_resource_use(&mut users, id, container, host);
+            }
+        }
+        let container = state.containers.get(id)?;
+        let request = container.request.as_ref()?;
+        let query = self.placement_query(PendingContainer { id, container, request }, &users)?;
+        let choice = query.select_host(self.ledger());
+        Some(choice.host.map(str::to_owned).ok_or_else(|| choice.rejection_message()))
+    }
+
     fn is_name_free(&mut self, pending: PendingContainer<'a>, holder: &str) -> bool {
         let name = &pending.request.name;
         let is_claimed = self.state.claimed_names.contains_key(name);

@@ -10,7 +10,7 @@ use super::round::SchedulingRound;
 use super::services::SlotOutcome;
 use super::timers::{HostLosses, Timers};
 use crate::containers::group::{ColocationGroup, groups_on};
-use crate::model::{State, Stored, to_json};
+use crate::model::{self, ContainerReport, ContainerStatus, Placement, Request, State, Stored, to_json};
 use crate::services::constraints::task_volumes;
 use crate::services::jobs::cron_of;
 use crate::services::{Desired, Service, TaskReport, TaskState, keys};
@@ -71,6 +71,33 @@ impl Simulation {
             }
         }
         (preview.slots, has_progress)
+    }
+
+    /// Places a container, whose host then reports `status`. Fails with the reason for its rejection.
+    pub(crate) fn create_container(
+        &mut self,
+        id: &str,
+        request: &Request,
+        status: &ContainerStatus,
+    ) -> Result<(), String> {
+        self.write(&model::keys::container(id, "request"), Some(&to_json(request)));
+        let host = SchedulingRound::new(&self.state, &mut Timers::default(), HostLosses::default()).preview_request(id);
+        let host = host.unwrap_or_else(|| Err("the scheduler cannot read its request".to_owned()));
+        let host = host.inspect_err(|_| self.remove_container(id))?;
+        let report = ContainerReport {
+            placement: Placement { host, generation: 1 },
+            is_created: true,
+            observed: Some(status.clone()),
+        };
+        self.write(&model::keys::container(id, "place"), Some(&to_json(&report.placement)));
+        self.write(&model::keys::container(id, "report"), Some(&to_json(&report)));
+        Ok(())
+    }
+
+    pub(crate) fn remove_container(&mut self, id: &str) {
+        if self.state.containers.contains_key(id) {
+            self.write(&model::keys::document_key("containers", id), None);
+        }
     }
 
     /// The slots of a service that nobody deploys.

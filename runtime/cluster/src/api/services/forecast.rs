@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
+use berth_scheduler::report::forecast::plain::forecast_containers;
 use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_before_deploy};
 use berth_scheduler::services::commands::MAX_SERVICES;
 use berth_scheduler::{RunState, State, StoredStatus};
-use berth_wire::forecast::{ForecastRequest, PlannedService};
+use berth_wire::forecast::{ForecastRequest, PlainDeploy, PlannedService};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -23,12 +24,13 @@ use crate::error::ClusterError;
 
 /// Each service asks all hosts for its image. Further ones wait their turn.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
+/// Each new container takes a round of the scheduler. A larger deploy is refused.
+const MAX_CONTAINERS: usize = 2_000;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct ForecastQuery {
     /// The short IDs of the plain containers that the client has seen running, separated by commas.
-    #[serde(default)]
-    running: String,
+    running: Option<String>,
 }
 
 pub(super) async fn forecast(
@@ -43,11 +45,21 @@ pub(super) async fn forecast(
             "a cluster has at most {MAX_SERVICES} services"
         )));
     }
-    // No write follows a plan without changes, so nothing else would notice an outdated view.
-    let view = joined.store.confirmed_services_view().await?;
+    let view = if request.plain.is_some() || query.running.is_some() {
+        // Plain containers that stay as they are need no quorum.
+        joined.store.wait_for_initial_sync().await;
+        joined.store.require_synced()?;
+        joined.store.snapshot()
+    } else {
+        // No write follows a plan without changes, so nothing else would notice an outdated view.
+        joined.store.confirmed_services_view().await?
+    };
+    if let Some(deploy) = request.plain {
+        return Box::pin(forecast_plain(&joined, view.state.clone(), project, deploy)).await;
+    }
     let prepare = move || {
         let mut state = state_before_deploy(&view, &request);
-        mark_running(&mut state, &query.running.split(',').collect());
+        mark_running(&mut state, &query.running.unwrap_or_default().split(',').collect());
         (Arc::new(state), request.services)
     };
     let (state, services) = spawn_blocking(prepare).await.map_err(|error| aborted(&error))?;
@@ -59,6 +71,23 @@ pub(super) async fn forecast(
             change.warnings = warnings;
         }
         json_response(&forecast)
+    };
+    spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
+}
+
+async fn forecast_plain(joined: &JoinedHost, mut state: State, project: String, deploy: PlainDeploy) -> ApiResult {
+    if deploy.containers.len() > MAX_CONTAINERS {
+        return Err(ClusterError::bad_request(format!(
+            "a forecast has at most {MAX_CONTAINERS} new containers"
+        )));
+    }
+    let (new, critical) = tokio::join!(joined.router.read_planned(&deploy), critical_hosts(joined));
+    let new = new?;
+    let simulate = move || {
+        let known = state.containers.clone();
+        let started = known.iter().filter(|(_, one)| deploy.started.contains(one.name()));
+        mark_running(&mut state, &started.map(|(id, _)| StoredStatus::short_id(id)).collect());
+        json_response(&forecast_containers(&state, &project, &new, &deploy.removed, &critical))
     };
     spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
 }

@@ -1,0 +1,97 @@
+//! Has the cluster place the containers of a plan before any of them exists.
+
+use std::time::Duration;
+
+use berth_compose::{EngineCall, Plan, Project};
+use berth_sdk::EngineClient;
+use berth_wire::forecast::{Forecast, ForecastRequest, PlainDeploy, PlannedContainer};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::state::Images;
+use super::summary;
+use crate::exit::{FAILED, Failure};
+
+/// As long as the scheduler lets a request wait for the hosts' reports.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Hosts that do not respond delay each lookup. After this time the deploy begins unchecked.
+const FORECAST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Ends a dry run with the summary, and fails if a container would find no host.
+pub(super) async fn print(client: &EngineClient, project: &Project, plan: &Plan, starts: bool) -> Result<(), Failure> {
+    let Some(forecast) = summary::fetch_forecast(client, &project.name, &request_for(plan)).await? else {
+        return Ok(());
+    };
+    if starts {
+        summary::print(client, &forecast, Some(project), &Images::new()).await;
+    }
+    check(&forecast)
+}
+
+/// Fails only if a container would find no host. The deploy itself reports any other error.
+pub(super) async fn refuse_impossible(client: &EngineClient, project: &str, plan: &Plan) -> Result<(), Failure> {
+    let request = request_for(plan);
+    if attempt(client, project, &request).await.is_ok() {
+        return Ok(());
+    }
+    sleep(RETRY_INTERVAL).await;
+    attempt(client, project, &request).await
+}
+
+async fn attempt(client: &EngineClient, project: &str, request: &ForecastRequest) -> Result<(), Failure> {
+    match timeout(FORECAST_TIMEOUT, summary::fetch_forecast(client, project, request)).await {
+        Ok(Ok(Some(forecast))) => check(&forecast),
+        _ => Ok(()),
+    }
+}
+
+fn check(forecast: &Forecast) -> Result<(), Failure> {
+    let services = forecast.services.iter();
+    let lines = services.filter_map(|one| Some(format!("service {}: {}", one.name, one.obstacles.first()?.subject)));
+    let message = Vec::from_iter(lines).join("\n");
+    if message.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(FAILED, anyhow::Error::msg(message)))
+}
+
+fn request_for(plan: &Plan) -> ForecastRequest {
+    let mut deploy = PlainDeploy::default();
+    for step in &plan.steps {
+        match &step.call {
+            EngineCall::CreateNetwork(network) => deploy.networks.push((**network).clone()),
+            EngineCall::CreateVolume(volume) => deploy.volumes.push((**volume).clone()),
+            EngineCall::CreateContainer { name, request } => deploy.containers.push(PlannedContainer {
+                name: name.clone(),
+                request: json!(request),
+                replaces: None,
+            }),
+            EngineCall::Start(name) => deploy.started.extend([name.clone()]),
+            EngineCall::Remove { container, .. } => deploy.removed.extend([container.clone()]),
+            // A replacement gets its name after the removal of its predecessor.
+            EngineCall::Rename { from, to } => {
+                if let Some(new) = deploy.containers.iter_mut().find(|new| new.name == *from)
+                    && let Some(EngineCall::Remove { container, .. }) =
+                        step.after.first().map(|at| &plan.steps[*at].call)
+                {
+                    new.name.clone_from(to);
+                    new.replaces = deploy.removed.take(container);
+                }
+            }
+            EngineCall::Upload { .. }
+            | EngineCall::Stop(_)
+            | EngineCall::Restart(_)
+            | EngineCall::Kill(_)
+            | EngineCall::AwaitHealthy(_)
+            | EngineCall::AwaitRunning(_)
+            | EngineCall::AwaitCompleted(_)
+            | EngineCall::RemoveNetwork(_)
+            | EngineCall::RemoveVolume(_)
+            | EngineCall::RemoveImage(_) => {}
+        }
+    }
+    ForecastRequest {
+        plain: Some(deploy),
+        ..ForecastRequest::default()
+    }
+}

@@ -1,0 +1,88 @@
+//! Forecasts a project that runs as plain containers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::forecast::{Forecast, ObstacleKind, ServiceForecast, Workload};
+use berth_wire::labels::COMPOSE_SERVICE_LABEL;
+
+use super::losses::describe_project;
+use crate::model::{ContainerStatus, Request, State};
+use crate::scheduler::simulation::Simulation;
+
+/// A container that a deploy creates.
+#[derive(Debug, Clone, Default)]
+pub struct NewContainer {
+    /// The ID by which other new containers refer to it.
+    pub id: String,
+    /// What the router would submit.
+    pub request: Request,
+    /// What its host would report.
+    pub status: ContainerStatus,
+    /// The ID of the container that is removed once this one exists.
+    pub replaces: Option<String>,
+}
+
+/// As [`super::forecast_project`]. A service has obstacles only if one of its `new` containers would be rejected.
+#[must_use]
+pub fn forecast_containers(
+    state: &State,
+    project: &str,
+    new: &[NewContainer],
+    removed: &BTreeSet<String>,
+    critical: &BTreeSet<String>,
+) -> Forecast {
+    let mut order = Vec::from_iter(new);
+    let (mut simulation, mut rejected) = create_all(state, order.clone(), removed);
+    if !rejected.is_empty() {
+        // The client sends them at once, so those that went short may also choose first.
+        order.sort_by_key(|one| !rejected.contains_key(&one.id));
+        let other = create_all(state, order, removed);
+        if other.1.is_empty() {
+            (simulation, rejected) = other;
+        }
+    }
+    let services = describe_project(simulation, project, BTreeMap::new(), critical).into_iter();
+    let mut services = BTreeMap::from_iter(services.map(|service| (service.name.clone(), service)));
+    for (one, reason) in new.iter().filter_map(|one| Some((one, rejected.get(&one.id)?))) {
+        let name = one.request.label(COMPOSE_SERVICE_LABEL).unwrap_or_default();
+        let service = services.entry(name.to_owned()).or_insert_with(|| ServiceForecast {
+            name: name.to_owned(),
+            workload: Workload::Containers,
+            ..ServiceForecast::default()
+        });
+        service.desired += usize::from(one.replaces.is_none());
+        service.problems.insert(reason.clone());
+        service.obstacles.insert(ObstacleKind::Other.of(reason));
+    }
+    Forecast {
+        host_count: state.hosts.len(),
+        services: services.into_values().collect(),
+        ..Forecast::default()
+    }
+}
+
+/// Returns the reason for each rejection, by ID. A request waits a moment, so a later one can still satisfy it.
+fn create_all(
+    state: &State,
+    mut waiting: Vec<&NewContainer>,
+    removed: &BTreeSet<String>,
+) -> (Simulation, BTreeMap<String, String>) {
+    let mut simulation = Simulation { state: state.clone() };
+    for id in removed {
+        simulation.remove_container(id);
+    }
+    loop {
+        let mut rejected = BTreeMap::new();
+        for one in &waiting {
+            if let Err(reason) = simulation.create_container(&one.id, &one.request, &one.status) {
+                rejected.insert(one.id.clone(), reason);
+            } else if let Some(old) = &one.replaces {
+                simulation.remove_container(old);
+            }
+        }
+        if rejected.len() == waiting.len() {
+            return (simulation, rejected);
+        }
+        waiting.retain(|one| rejected.contains_key(&one.id));
+    }
+}
