@@ -242,7 +242,7 @@ impl<'a> Decider<'a> {
         let (data, others): (Vec<_>, Vec<_>) = mounts.into_iter().partition(|bind| bind.may_hold_data());
         let mut verdicts = judge(data, &placement);
         if placement.is_narrowed && verdicts.iter().all(|(_, verdict)| verdict.copy.is_some()) {
-            placement = Placement::on(self.eligible(required));
+            placement = self.equipped(service);
         }
         verdicts.extend(judge(others, &placement));
         if verdicts.iter().all(|(_, verdict)| verdict.copy.is_some()) {

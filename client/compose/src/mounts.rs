@@ -57,8 +57,10 @@ pub(crate) struct DeclaredMounts {
 pub(crate) struct DecidedBinds {
     /// The ID of the host that has its files.
     pub(crate) host: Option<String>,
-    /// If several have them, the IDs of the others that its constraints allow.
-    pub(crate) avoided_hosts: Vec<String>,
+    /// If several have them, their IDs.
+    pub(crate) hosts: Vec<String>,
+    /// The name of the host to which its plain containers must be sent, since that has its files.
+    pub(crate) container_host: Option<String>,
     pub(crate) report: BindReport,
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use berth_wire::labels::STACK_LABEL;
 pub use berth_wire::labels::{
-    ALIAS_LABEL, COMPOSE_PROJECT_LABEL as PROJECT_LABEL, COMPOSE_SERVICE_LABEL as SERVICE_LABEL, DEPENDS_ON_LABEL,
-    ONE_OFF_LABEL,
+    ALIAS_LABEL, COMPOSE_HOSTS_LABEL as BIND_HOSTS_LABEL, COMPOSE_PROJECT_LABEL as PROJECT_LABEL,
+    COMPOSE_SERVICE_LABEL as SERVICE_LABEL, DEPENDS_ON_LABEL, ONE_OFF_LABEL,
 };
 
 /// Label: a container's replica number, starting at 1.

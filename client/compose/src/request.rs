@@ -169,6 +169,12 @@ impl Project {
         names_of: ContainerNameLookup<'_>,
     ) -> CreateRequest {
         let mut request = self.base_request(service, names_of);
+        // This depends on which host is asked, so it is no part of the hash.
+        let host = service.mounts.decided.container_host.iter();
+        request
+            .config
+            .env
+            .extend(host.map(|host| format!("constraint:node=={host}")));
         let labels = &mut request.config.labels;
         labels.extend(names::container_labels(&self.name, &service.name));
         for (name, value) in [

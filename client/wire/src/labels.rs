@@ -10,6 +10,8 @@ pub const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
 pub const COMPOSE_BUILD_LABEL: &str = "berth.compose.context";
 /// On an image that holds a copied bind. Unless it has a tag, an engine removes it once nothing needs it.
 pub const COMPOSE_COPY_LABEL: &str = "berth.compose.copy";
+/// On a service: the comma-separated IDs of the hosts that have the files of its binds. No task goes to another.
+pub const COMPOSE_HOSTS_LABEL: &str = "berth.compose.hosts";
 /// `True` for a container created by `compose run`, which is not an instance of its service.
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// A Compose service's dependencies, as `NAME:CONDITION:RESTART,…`.

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyedHost};
+use berth_wire::host_paths::holds_files;
 use berth_wire::labels::SWARM_EXPRESSION_KINDS;
 
-use super::declared::Bind;
+use super::declared::{Bind, Origin};
 use super::{Decided, Decider};
 use crate::names;
 use crate::paths::overlaps;
@@ -18,7 +19,7 @@ pub(super) struct Placement<'a> {
     pub(super) hosts: Vec<&'a SurveyedHost>,
     /// Whether the user has asked for these hosts, so that leaving another one is deliberate.
     pub(super) is_chosen: bool,
-    /// Whether its own constraints allow more hosts, which lack its data.
+    /// Whether its own constraints may allow more hosts, which lack its data.
     pub(super) is_narrowed: bool,
 }
 
@@ -116,32 +117,72 @@ impl<'a> Decider<'a> {
         let one_off = request
             .one_off_volumes
             .filter(|_| self.planner.selected.contains(service));
-        let asked = Placement::on(Vec::from_iter(self.asked_host()));
-        if !request.is_stack {
-            let containers = self.planner.containers_of(service);
-            let bound = containers.filter(|one| one_off.is_none() && one.mounts.iter().any(|own| own.kind == "bind"));
-            let names = Vec::from_iter(bound.filter_map(|one| one.labels.get(names::HOST_LABEL)));
-            let current = Vec::from_iter(
-                eligible
-                    .hosts
-                    .iter()
-                    .copied()
-                    .filter(|host| names.contains(&&host.name)),
-            );
-            match (current.is_empty(), required.chooses_hosts) {
-                (false, _) => Placement::on(current),
-                (true, true) => eligible,
-                (true, false) => asked,
-            }
-        } else if one_off.is_some_and(|volumes| !volumes.is_empty()) {
-            asked
+        let has_own_paths = one_off.is_some_and(|volumes| !volumes.is_empty());
+        if has_own_paths && !request.is_stack && required.chooses_hosts {
+            eligible
+        } else if has_own_paths {
+            Placement::on(Vec::from_iter(self.asked_host()))
+        } else if !request.is_stack {
+            self.place_containers(service, eligible)
         } else if required.is_global {
             eligible
         } else if required.chooses_hosts {
-            self.narrow(service, eligible, self.leader(service, earlier))
+            self.narrow(service, self.equipped(service), self.leader(service, earlier))
         } else {
             self.choose(service, &eligible, self.leader(service, earlier))
         }
+    }
+
+    /// Plain containers stay where they are. New ones go to the host that is asked, unless only another has their data.
+    fn place_containers(&self, service: &str, eligible: Placement<'a>) -> Placement<'a> {
+        let containers = self.planner.containers_of(service);
+        let bound = containers.filter(|one| {
+            one.mounts
+                .iter()
+                .any(|own| own.kind == "bind" && holds_files(&own.source))
+        });
+        let names = Vec::from_iter(bound.filter_map(|one| one.labels.get(names::HOST_LABEL)));
+        let current = Vec::from_iter(
+            eligible
+                .hosts
+                .iter()
+                .copied()
+                .filter(|host| names.contains(&&host.name)),
+        );
+        if !current.is_empty() {
+            return Placement::on(current);
+        }
+        if self.planner.requirements[service].chooses_hosts {
+            return eligible;
+        }
+        let has_data = |host: &&SurveyedHost| {
+            let mut data = self.planner.binds_of(service).filter(|bind| bind.was(BindUse::Written));
+            data.any(|bind| kind_on(host, &bind.earlier_source).is_some_and(has_content))
+        };
+        // Without the cluster network, a bridge would keep the project's other containers on another host.
+        let is_reachable = |host: &&SurveyedHost| host.is_available && self.planner.request.status.has_network;
+        let others = self.data_hosts(service).into_iter().filter(is_reachable);
+        let host = self.asked_host().into_iter().chain(others).find(has_data);
+        Placement::on(Vec::from_iter(host.or(self.asked_host())))
+    }
+
+    /// The eligible hosts, without those that lack a read-only path outside the project which another one has.
+    pub(super) fn equipped(&self, service: &str) -> Placement<'a> {
+        let required = &self.planner.requirements[service];
+        let mut placement = Placement::on(self.eligible(required));
+        if required.is_stateless || required.has_volume {
+            return placement;
+        }
+        let is_of_host = |bind: &&Bind| bind.origin == Origin::Mount && !bind.is_inside() && !bind.may_hold_data();
+        for bind in self.planner.binds_of(service).filter(is_of_host) {
+            let lacks = |host: &&SurveyedHost| kind_on(host, &bind.source) == Some(PathKind::Missing);
+            let has = |host: &&SurveyedHost| kind_on(host, &bind.source).is_some_and(has_content);
+            if placement.hosts.iter().any(has) && placement.hosts.iter().any(lacks) {
+                placement.hosts.retain(|host| !lacks(host));
+                placement.is_narrowed = true;
+            }
+        }
+        placement
     }
 
     /// Where a stack's one-off container runs if it binds only secrets and configs.
@@ -227,7 +268,6 @@ impl<'a> Decider<'a> {
             select(&|host| used.includes(host)),
             leader.filter(|host| eligible.includes(host)),
         );
-        let is_only_copy = last.len() == 1 && having(|kind| kind != Some(PathKind::Missing)).len() == 1;
         let hosts = if leader.is_some() && binds.iter().all(|bind| bind.is_read_only) {
             Vec::from_iter(leader)
         } else if required.replicas <= 1 && !required.has_volume {
@@ -245,21 +285,65 @@ impl<'a> Decider<'a> {
                 .chain(asked)
                 .chain(free);
             Vec::from_iter(preferred.find(|host| eligible.includes(host)))
-        } else if is_only_copy && !required.has_volume
+        } else if !required.has_volume {
+            self.replica_hosts(service, &eligible, &binds)
+        } else if !self.planner.is_deployed(service) && last.len() >= required.replicas as usize {
             // Once they run, a volume holds them, and a drain may move them to a host that has the files too.
-            || !self.planner.is_deployed(service) && last.len() >= required.replicas as usize
-        {
             last
         } else {
             Vec::new()
         };
-        if hosts.is_empty() || hosts.len() == eligible.hosts.len() {
+        if hosts.is_empty() || eligible.hosts.len() == 1 {
             return eligible;
         }
         Placement {
             is_narrowed: true,
             ..Placement::on(hosts)
         }
+    }
+
+    /// The hosts that have the paths of several replicas. Until there are files, each replica may add a host.
+    fn replica_hosts(&self, service: &str, eligible: &Placement<'a>, binds: &[&Bind]) -> Vec<&'a SurveyedHost> {
+        let may_be_copied = |bind: &&Bind| {
+            bind.is_inside() && bind.memory.is_none() && self.checkout.state(&bind.source).kind == PathKind::File
+        };
+        if binds.iter().all(may_be_copied) {
+            return Vec::new();
+        }
+        let stored = self.planner.request.status.service(service);
+        let stored = stored.and_then(|stored| stored.labels.get(names::BIND_HOSTS_LABEL));
+        let stored = stored.into_iter().flat_map(|ids| ids.split(','));
+        let stored = Placement::on(stored.filter_map(|id| self.host(id)).collect());
+        let used = Placement::on(self.data_hosts(service));
+        let is_filled = |path: &&str| {
+            eligible
+                .hosts
+                .iter()
+                .any(|host| kind_on(host, path).is_some_and(has_content))
+        };
+        let filled = Vec::from_iter(binds.iter().map(|bind| bind.earlier_source.as_str()).filter(is_filled));
+        let belongs = |host: &SurveyedHost| {
+            let has = |path: &&str| kind_on(host, path).is_some_and(|kind| kind != PathKind::Missing);
+            let is_unknown = filled.is_empty() || host.paths.is_empty();
+            used.includes(host)
+                || if is_unknown {
+                    stored.includes(host)
+                } else {
+                    filled.iter().all(has)
+                }
+        };
+        let mut hosts = Vec::from_iter(eligible.hosts.iter().copied().filter(|host| belongs(host)));
+        if filled.is_empty() {
+            let missing = (self.planner.requirements[service].replicas as usize).saturating_sub(hosts.len());
+            let others = eligible
+                .hosts
+                .iter()
+                .copied()
+                .filter(|host| host.is_available && !belongs(host));
+            hosts.extend(others.take(missing));
+        }
+        hosts.sort_by(|one, other| one.name.cmp(&other.name));
+        hosts
     }
 }
 

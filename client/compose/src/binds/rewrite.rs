@@ -90,12 +90,11 @@ impl Decider<'_> {
             // A former ID still selects the host, and keeps the spec unchanged.
             let stored = required.stored_host.as_ref().filter(|id| host.former_ids.contains(id));
             outcome.host = Some(stored.unwrap_or(&host.id).clone());
+            let request = &self.planner.request;
+            let is_sent = !request.is_stack && host.is_available && host.id != request.status.asked_host();
+            outcome.container_host = is_sent.then(|| host.name.clone());
         } else if placement.is_narrowed {
-            let others = self
-                .eligible(required)
-                .into_iter()
-                .filter(|host| !placement.includes(host));
-            outcome.avoided_hosts = others.map(|host| host.id.clone()).collect();
+            outcome.hosts = placement.hosts.iter().map(|host| host.id.clone()).collect();
         }
         outcome
     }

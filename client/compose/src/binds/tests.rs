@@ -107,8 +107,8 @@ impl World {
         };
         let project = Project::load(&load, &*self)?;
         let asked = client.replace('l', "a").to_uppercase();
-        let status =
-            json!({ "host_id": asked, "is_cluster_socket": true, "services": self.services, "binds": self.record });
+        let status = json!({ "host_id": asked, "is_cluster_socket": true, "has_network": true,
+ "services": self.services, "binds": self.record });
         let status: StackStatus = serde_json::from_value(status).unwrap();
         let values = |prefix: &str| {
             Vec::from_iter(
@@ -145,6 +145,14 @@ impl World {
             let mounts = service.host.mounts.iter().flatten().map(|mount| mount.source.clone());
             let sources = Vec::from_iter(service.host.binds.iter().flatten().cloned().chain(mounts));
             output.extend((verb != "up").then(|| format!("[{name} {}]", sources.join(" "))));
+            output.extend(
+                service
+                    .mounts
+                    .decided
+                    .container_host
+                    .iter()
+                    .map(|host| format!("{name} is sent to {host}")),
+            );
             let pins = plan.project.bind_report(name).pins.into_iter();
             output.extend(pins.map(|pin| format!("{name} has {}: {}", pin.cause, pin.remedy)));
         }
@@ -179,6 +187,7 @@ impl World {
                 .iter()
                 .filter_map(|one| Some(one.strip_prefix("node.id")?.to_owned())),
         );
+        parts.extend(spec.labels.get(names::BIND_HOSTS_LABEL).cloned());
         format!("[{}]", parts.join(" "))
     }
 

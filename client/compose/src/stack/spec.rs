@@ -108,7 +108,9 @@ impl Project {
             };
             Some(format!("constraint:{key}{operator}{value}"))
         });
-        Ok(translated.collect())
+        let hosts = &service.mounts.decided.hosts;
+        let with_files = (!hosts.is_empty()).then(|| format!("constraint:node==/^({})$/", hosts.join("|")));
+        Ok(translated.chain(with_files).collect())
     }
 
     /// Checks the new services whose images are named after them, so that the cluster cannot recognize a rename.
@@ -270,6 +272,8 @@ impl Translator<'_> {
         let mut labels = self.service_labels(deployment, &group);
         let (constraints, host) = self.constraints(deployment, &group);
         labels.extend(host.map(|host| (PROJECT_HOST_LABEL.to_owned(), host)));
+        let hosts = &service.mounts.decided.hosts;
+        labels.extend((!hosts.is_empty()).then(|| (names::BIND_HOSTS_LABEL.to_owned(), hosts.join(","))));
         let mut request = self.request(deployment, image);
         let ports = take_ports(deployment, &mut request, self.warnings);
         let networks = attachments(self.project, service, &request);
@@ -298,7 +302,6 @@ impl Translator<'_> {
         if deployment.chooses_hosts() {
             let decided = &deployment.service.mounts.decided;
             constraints.extend(decided.host.iter().map(|host| format!("node.id=={host}")));
-            constraints.extend(decided.avoided_hosts.iter().map(|host| format!("node.id!={host}")));
             return (constraints, None);
         }
         let needs_host = group

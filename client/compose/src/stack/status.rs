@@ -23,7 +23,7 @@ pub struct StackStatus {
     /// Whether the request came through the cluster socket.
     pub is_cluster_socket: bool,
     /// Whether the cluster network is on.
-    pub(super) has_network: bool,
+    pub(crate) has_network: bool,
     /// Names the hosts that are too old for a Compose stack, if there are any.
     pub(super) unsupported: String,
     pub(super) services: Vec<StackService>,

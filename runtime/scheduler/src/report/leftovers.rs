@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::docker::{ContainerSummary, MountPoint};
+use berth_wire::labels::COMPOSE_HOSTS_LABEL;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Container, ReschedulePolicy, State};
@@ -171,7 +172,7 @@ pub fn bind_warning(state: &State, id: &str, spec: &ParsedSpec) -> Option<String
         ));
     }
     let is_free = settings.constraints.is_empty() || state.hosts.values().filter(|host| fits(host)).count() > 1;
-    (is_free && spec.task.volumes.is_empty()).then(|| {
+    (is_free && spec.task.volumes.is_empty() && !spec.spec.labels.contains_key(COMPOSE_HOSTS_LABEL)).then(|| {
         format!(
             "a task may start on another host, without the files in {paths}: add a constraint node.hostname==HOST, or \
              the label berth.stateless=true if every host has them"

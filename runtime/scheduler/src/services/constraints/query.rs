@@ -6,8 +6,9 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::forecast::{Obstacle, ObstacleKind};
+use berth_wire::labels::COMPOSE_HOSTS_LABEL;
 
-use crate::model::Feature;
+use crate::model::{Feature, former_ids};
 use crate::placement::{Candidates, Demand, HostUsage, ResourceLedger, TaskResources};
 use crate::services::{Revision, Service, Task, TaskRef};
 
@@ -161,6 +162,14 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
             let description = constraint.describe(self.ledger.state, self.service);
             candidates.about(ObstacleKind::Constraint, constraint);
             candidates.require(description, |usage| constraint.holds_on(self.ledger.state, usage.host));
+        }
+        // Constraints cannot list alternatives, and excluding the other hosts would miss those that join later.
+        if let Some(ids) = self.service.current.spec.labels.get(COMPOSE_HOSTS_LABEL) {
+            candidates.about(ObstacleKind::Constraint, format_args!("node.id=={ids}"));
+            candidates.require("had the files of its binds at the last compose up", |usage| {
+                ids.split(',')
+                    .any(|id| id == usage.host.id || former_ids(usage.host).any(|former| former == id))
+            });
         }
     }
 

@@ -119,3 +119,17 @@ fn drain_and_leave_name_the_bind_mount_that_ties_a_service() {
     web.update(|spec| spec.settings.constraints.clear());
     assert!(stranded_services(&web.cluster.state, "a").is_empty());
 }
+
+#[test]
+fn replicas_keep_to_the_hosts_of_their_binds() {
+    let mut web = Web::create(|spec| {
+        let mut document = serde_json::to_value(&spec.spec).unwrap();
+        document["Labels"] = serde_json::json!({ "berth.compose.hosts": "b,c" });
+        spec.spec = document.try_into().unwrap();
+        spec.settings.replicas = Some(2);
+    });
+    assert_eq!(web.hosts(), ["b", "c"]);
+    web.drain("b");
+    web.wait(60_000);
+    assert_eq!(web.hosts(), ["c", "c"]);
+}
