@@ -515,6 +515,31 @@ paths:
         '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/binds/{name}/local:
+    get:
+      operationId: getLocalBinds
+      tags: [engine]
+      x-role: admin
+      summary: Read the record of the binds of a Compose project that runs on this engine alone
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/BindRecord'}}}}
+        default: {$ref: '#/components/responses/EngineError'}
+    post:
+      operationId: storeLocalBinds
+      tags: [engine]
+      x-role: admin
+      summary: Replace this engine's record of a project's binds, or delete it with an empty one
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: '#/components/schemas/BindRecord'}}}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/BindRecord'}}}}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/plans:
     post:
       operationId: planDeploy

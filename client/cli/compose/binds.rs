@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::Path;
 
-use berth_compose::{BindPlanner, BindRequest, Checkout, CopyRequest, Project, UpOptions, service_name_of};
+use berth_compose::{
+    BindPlanner, BindRequest, Checkout, CopyRequest, Project, UpOptions, record_before_removal, service_name_of,
+};
 use berth_images::{path_digest, path_state};
-use berth_sdk::{Endpoint, EngineClient};
+use berth_sdk::{Endpoint, EngineClient, SdkError};
 use berth_wire::binds::{BindRecord, PathState, SurveyRequest, SurveyedHost};
 use berth_wire::docker::{ContainerSummary, Mount};
 use serde_json::json;
 
 use super::pack::{self, CopySource, MountPoint, PackedCopy};
-use super::state::{ProjectState, percent_encode};
+use super::state::{ProjectState, lacks_route, percent_encode};
 use crate::args::ContainerCreationArgs;
 use crate::exit::Failure;
 use crate::terminal::print_diagnostic;
@@ -23,6 +25,7 @@ pub(super) struct Binds {
     /// The project to deploy.
     pub(super) project: Project,
     record: Option<BindRecord>,
+    is_cluster: bool,
     warnings: Vec<String>,
     /// Those that the hosts may lack.
     copies: Vec<PackedCopy>,
@@ -160,6 +163,7 @@ pub(super) async fn for_one_off(
     .await?;
     binds.print_warnings();
     binds.upload(client).await?;
+    binds.remember(client).await?;
     Ok(binds.project)
 }
 
@@ -171,7 +175,14 @@ async fn resolve(
     command: Command<'_>,
 ) -> Result<Binds, Failure> {
     let (args, containers) = (command.args, state.containers());
+    let is_known = state.stack.exists() || state.stack.bind_record().is_some_and(|record| !record.binds.is_empty());
+    let earlier = if is_known {
+        None
+    } else {
+        engine_record(client, &project.name).await?
+    };
     let request = BindRequest {
+        engine_record: earlier.as_ref(),
         is_stack: command.is_stack,
         options: command.options,
         one_off_volumes: command.one_off_volumes,
@@ -183,7 +194,7 @@ async fn resolve(
     };
     let planner = BindPlanner::new(project, request)?;
     let survey = planner.survey(&LocalCheckout::default());
-    let hosts = ask_hosts(client, state, &survey).await?;
+    let mut hosts = ask_hosts(client, state, &survey).await?;
     let is_blind = !survey.paths.is_empty() && hosts.iter().all(|host| host.id.is_empty() && host.paths.is_empty());
     if is_blind && args.copy_binds {
         return Err(Failure::usage(
@@ -191,8 +202,13 @@ async fn resolve(
         ));
     }
     let checkout = LocalCheckout::default();
+    let is_local = matches!(client.endpoint(), Endpoint::Unix(path) if path.exists());
+    let directory = project.directory.to_string_lossy().into_owned();
+    if let Some(host) = hosts.first_mut().filter(|_| is_blind && is_local) {
+        host.paths.insert(directory.clone(), checkout.state(&directory));
+    }
     let mut plan = planner.decide(&hosts, &checkout)?;
-    if is_blind && !matches!(client.endpoint(), Endpoint::Unix(path) if path.exists()) {
+    if is_blind && !is_local {
         let paths = Vec::from_iter(survey.paths.into_keys()).join(", ");
         plan.warnings.push(format!(
             "without a newer berth on the host, nothing is copied, and these paths may be empty: {paths}"
@@ -202,6 +218,7 @@ async fn resolve(
     Ok(Binds {
         project: plan.project,
         record: plan.record,
+        is_cluster: state.stack.is_cluster_socket,
         warnings: plan.warnings,
         copies: copies.filter(|copy| !is_in_use(state, copy)).collect(),
     })
@@ -227,8 +244,7 @@ async fn ask_hosts(
     };
     match client.post_value("/berth/paths", &json!(survey.paths)).await {
         Ok(document) => host.paths = serde_json::from_value(document)?,
-        // Docker and older versions lack the route, and a proxy of the socket may deny it.
-        Err(error) if !error.may_pass() || error.engine_status() == Some(501) => {}
+        Err(error) if lacks_route(&error) => {}
         Err(error) => return Err(error.into()),
     }
     Ok(vec![host])
@@ -258,20 +274,63 @@ impl Binds {
 
     /// Stores the record if it has changed. This belongs after all checks, and before a service changes.
     pub(super) async fn remember(&self, client: &EngineClient) -> Result<(), Failure> {
-        match &self.record {
-            Some(record) => store(client, &self.project.name, record).await,
-            None => Ok(()),
+        let Some(record) = &self.record else {
+            return Ok(());
+        };
+        match store(client, &self.project.name, record, self.is_cluster).await {
+            // The containers show their binds, and `down` tries again.
+            Err(error) if !self.is_cluster && lacks_route(&error) => Ok(()),
+            stored => Ok(stored?),
         }
     }
 }
 
-/// `down --forget-binds`.
-pub(super) async fn forget(client: &EngineClient, project: &str) -> Result<(), Failure> {
-    store(client, project, &BindRecord::default()).await
+/// Records the data of plain containers before `down`, and returns the record. A full disk must not prevent a removal.
+pub(super) async fn before_down(client: &EngineClient, project: &str, state: &ProjectState) -> Option<BindRecord> {
+    let is_cluster = state.stack.is_cluster_socket;
+    let stored = if is_cluster {
+        state.stack.bind_record()?.clone()
+    } else {
+        engine_record(client, project).await.ok()??
+    };
+    let Some(record) = record_before_removal(&stored, &state.plain.containers, is_cluster) else {
+        return Some(stored);
+    };
+    if let Err(error) = store(client, project, &record, is_cluster).await {
+        print_diagnostic(&format!("warning: cannot record where the project's data is: {error}"));
+        return None;
+    }
+    Some(record)
 }
 
-async fn store(client: &EngineClient, project: &str, record: &BindRecord) -> Result<(), Failure> {
-    let path = format!("/berth/binds/{}", percent_encode(project));
-    client.post_value(&path, &json!(record)).await?;
+/// `down --forget-binds`. A cluster would otherwise take over the engine's record.
+pub(super) async fn forget(client: &EngineClient, project: &str, state: &ProjectState) -> Result<(), Failure> {
+    let empty = BindRecord::default();
+    if state.stack.bind_record().is_some() {
+        store(client, project, &empty, true).await?;
+    }
+    match store(client, project, &empty, false).await {
+        Err(error) if lacks_route(&error) => Ok(()),
+        stored => Ok(stored?),
+    }
+}
+
+fn record_path(project: &str, is_cluster: bool) -> String {
+    let suffix = if is_cluster { "" } else { "/local" };
+    format!("/berth/binds/{}{suffix}", percent_encode(project))
+}
+
+async fn engine_record(client: &EngineClient, project: &str) -> Result<Option<BindRecord>, Failure> {
+    match client.get_value(&record_path(project, false)).await {
+        Ok(document) => Ok(Some(serde_json::from_value(document)?)),
+        Err(error) if lacks_route(&error) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn store(client: &EngineClient, project: &str, record: &BindRecord, is_cluster: bool) -> Result<(), SdkError> {
+    client
+        .post_value(&record_path(project, is_cluster), &json!(record))
+        .await?;
     Ok(())
 }

@@ -27,6 +27,7 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     let project = context.project.as_ref().filter(|_| args.rmi.is_some());
     let mut state = ProjectState::fetch(&context.client, &context.name, project).await?;
     context.check_services(&args.services, &state)?;
+    let mut record = binds::before_down(&context.client, &context.name, &state).await;
     let mut rmi = args.rmi.as_deref();
     if state.stack.exists() || (state.stack.is_cluster_socket && !state.plain.has_service_containers()) {
         stack::down(context, &state, args).await?;
@@ -55,12 +56,11 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .with_stop_timeout(args.timeout)
         .execute(plan)
         .await?;
-    let has_record = state.stack.bind_record().is_some();
-    if has_record && args.forget_binds {
-        binds::forget(&context.client, &context.name).await?;
+    if args.forget_binds {
+        binds::forget(&context.client, &context.name, &state).await?;
+        record = None;
     }
-    let is_remembered = has_record && state.stack.exists() && !args.forget_binds;
-    for warning in host_path_warnings(&removed_containers(context, &state, args), is_remembered) {
+    for warning in host_path_warnings(&removed_containers(context, &state, args), record.as_ref()) {
         print_diagnostic(&format!("warning: {warning}"));
     }
     if args.volumes && args.services.is_empty() {

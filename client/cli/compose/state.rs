@@ -48,7 +48,7 @@ impl ProjectState {
         };
         let (mut stack, stack_error) = match stack {
             Ok(document) => (serde_json::from_value::<StackStatus>(document)?, None),
-            Err(error) if lacks_stacks(&error) => (StackStatus::default(), None),
+            Err(error) if lacks_route(&error) => (StackStatus::default(), None),
             Err(error) if tasks.is_empty() => (StackStatus::default(), Some(error)),
             Err(error) => return Err(error.into()),
         };
@@ -121,8 +121,8 @@ async fn stack_document(client: &EngineClient, name: &str) -> Result<Value, SdkE
         .await
 }
 
-/// Whether the engine has no route for stacks, or belongs to no cluster.
-fn lacks_stacks(error: &SdkError) -> bool {
+/// Whether the engine lacks or denies one of Berth's own routes, or belongs to no cluster.
+pub(super) fn lacks_route(error: &SdkError) -> bool {
     !error.may_pass()
         || error.engine_status() == Some(501)
         || matches!(ApiError::parse(&error.to_string()), Some(ApiError::NoCluster(_)))

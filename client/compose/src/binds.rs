@@ -26,6 +26,8 @@ use declared::{Bind, Origin};
 use hosts::Placement;
 use verdict::Verdict;
 
+pub use record::record_before_removal;
+
 /// The files that the client sees.
 pub trait Checkout {
     /// What is at a path, without a digest.
@@ -71,6 +73,8 @@ pub struct BindRequest<'a> {
     pub forgotten: &'a [String],
     /// The cluster's report, with the record.
     pub status: &'a StackStatus,
+    /// What the engine that is asked remembers of the project. A cluster without a record takes over its data.
+    pub engine_record: Option<&'a BindRecord>,
     /// The project's current containers.
     pub containers: &'a [ContainerSummary],
     /// By the names that services use.
@@ -107,6 +111,8 @@ struct Decider<'a> {
     planner: &'a BindPlanner<'a>,
     hosts: &'a [SurveyedHost],
     checkout: &'a dyn Checkout,
+    /// Whether a single engine sees the client's own directory. As with Docker, each working copy then has its own data.
+    is_local: bool,
 }
 
 /// The decision on one service.
@@ -172,6 +178,9 @@ impl<'a> BindPlanner<'a> {
                 .constraints
                 .extend(required.flat_map(|one| one.constraints.clone()));
         }
+        if !survey.paths.is_empty() && !self.request.status.is_cluster_socket {
+            survey.paths.entry(self.resolve(".")).or_default();
+        }
         survey
     }
 
@@ -181,8 +190,13 @@ impl<'a> BindPlanner<'a> {
     /// # Errors
     /// If a selected service would start without files that it should have. The message covers all such binds.
     pub fn decide(&self, hosts: &[SurveyedHost], checkout: &dyn Checkout) -> Result<BindPlan> {
+        let directory = self.resolve(".");
+        let identity = checkout.state(&directory).identity;
+        let mut states = hosts.iter().filter_map(|host| host.paths.get(&directory));
         let decider = Decider {
             planner: self,
+            is_local: !self.request.status.is_cluster_socket
+                && states.any(|state| !identity.is_empty() && state.identity == identity),
             hosts,
             checkout,
         };
@@ -201,7 +215,12 @@ impl<'a> BindPlanner<'a> {
         if !errors.is_empty() {
             return Err(ComposeError::Usage(errors.join("\n")));
         }
-        let is_recorded = self.request.status.bind_record().is_some() && self.request.one_off_volumes.is_none();
+        let is_recorded = self
+            .request
+            .status
+            .bind_record()
+            .or(self.request.engine_record)
+            .is_some();
         Ok(BindPlan {
             project: decider.rewrite(&decided),
             record: Some(decider.next_record(&decided)).filter(|next| is_recorded && self.is_worth_storing(next)),

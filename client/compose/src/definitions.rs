@@ -28,12 +28,7 @@ pub struct Volume {
 impl Volume {
     /// The host path of a volume with `o: bind`.
     pub(crate) fn bound_directory(&self) -> Option<&String> {
-        let options = &self.create.driver_opts;
-        let is_bind = options
-            .get("o")?
-            .split(',')
-            .any(|flag| matches!(flag, "bind" | "rbind"));
-        options.get("device").filter(|_| is_bind)
+        berth_wire::binds::bound_directory(&self.create.driver_opts)
     }
 }
 

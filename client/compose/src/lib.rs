@@ -29,7 +29,7 @@ mod top_level;
 mod tree;
 mod yaml;
 
-pub use binds::{BindPlan, BindPlanner, BindRequest, Checkout, CopyRequest};
+pub use binds::{BindPlan, BindPlanner, BindRequest, Checkout, CopyRequest, record_before_removal};
 pub use definitions::{ConfigOrSecret, ConfigOrSecretSource, Network, Volume};
 pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};

@@ -356,7 +356,20 @@ fn down_names_the_data_that_it_leaves_behind() {
         "Mounts": [{ "Type": "volume", "Name": anonymous }, { "Type": "bind", "Source": "/srv/db", "RW": true }],
     }))
     .unwrap();
-    let paths = berth_compose::host_path_warnings(&[&container], false);
+    let (empty, containers) = (berth_wire::binds::BindRecord::default(), [container.clone()]);
+    let record = berth_compose::record_before_removal(&empty, &containers, true).unwrap();
+    assert_eq!(berth_compose::record_before_removal(&record, &containers, true), None);
+    let mut moved = record.clone();
+    moved.binds[0].hosts = [("C".to_owned(), "c".to_owned())].into();
+    for (known, end) in [
+        (&record, "uses them again"),
+        (&moved, "stay on b"),
+        (&empty, "stay on b"),
+    ] {
+        let paths = berth_compose::host_path_warnings(&[&container], Some(known));
+        assert!(paths.first().unwrap().ends_with(end), "{paths:?}");
+    }
+    let paths = berth_compose::host_path_warnings(&[&container], None);
     assert!(paths.first().unwrap().contains("/srv/db stay on b"));
     for (name, owner, is_named) in [
         (anonymous.as_str(), "", true),

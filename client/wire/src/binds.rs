@@ -4,6 +4,30 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+/// Records outlive their projects. Beyond this number, a new one replaces another or is refused.
+pub const MAX_RECORDS: usize = 1_000;
+/// Enough for about a thousand binds. A larger record is refused.
+pub const MAX_RECORD_BYTES: usize = 256 << 10;
+/// A longer project name is refused, since it is part of a key or a file's name.
+const MAX_NAME_BYTES: usize = 250;
+
+/// Whether a project of this name can have a record.
+#[must_use]
+pub fn is_record_name(project: &str) -> bool {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    (1..=MAX_NAME_BYTES).contains(&project.len()) && project.bytes().all(is_valid)
+}
+
+/// The host path of a volume with these driver options, if they have `o=bind`.
+#[must_use]
+pub fn bound_directory(options: &BTreeMap<String, String>) -> Option<&String> {
+    let is_bind = options
+        .get("o")?
+        .split(',')
+        .any(|flag| matches!(flag, "bind" | "rbind"));
+    options.get("device").filter(|_| is_bind)
+}
+
 /// What is at a path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -92,7 +116,7 @@ pub enum BindUse {
 pub struct RecordedBind {
     /// The Compose service, which may be gone.
     pub service: String,
-    /// The path in the container.
+    /// The path in the container; empty once the service has another source there.
     pub target: String,
     /// The source relative to the project directory, which is the same in each checkout: `.`, `./data` or `../data`.
     /// Empty if the bind is known only from a spec or container.
@@ -109,13 +133,13 @@ pub struct RecordedBind {
     pub began_empty: bool,
 }
 
-/// What a cluster remembers of a project's binds, also after `down`.
+/// What a cluster or a single engine remembers of a project's binds, also after `down`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BindRecord {
     /// Whether `--copy-binds` is in effect.
     pub copies_binds: bool,
-    /// Oldest first, with at most one for each service and target.
+    /// Oldest first, with at most one for each service and non-empty target.
     pub binds: Vec<RecordedBind>,
 }
 

@@ -34,6 +34,7 @@ const JSON_TYPE: &str = "application/json";
 
 mod archive;
 mod attach;
+mod binds;
 mod body;
 mod build;
 mod buildkit;
@@ -176,9 +177,8 @@ pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Respo
 }
 
 async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
-    let path = percent_encoding::percent_decode_str(request.uri().path())
-        .decode_utf8_lossy()
-        .into_owned();
+    let uri = request.uri().clone();
+    let path = percent_encoding::percent_decode_str(uri.path()).decode_utf8_lossy();
     let (minor, path) = split_version(&path)?;
     let params = Params::parse(request.uri().query().unwrap_or(""));
     let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
@@ -189,6 +189,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["metrics"]) => metrics::metrics(&api).await,
         ("GET", ["berth", "crashed"]) => metrics::crashed_containers(&api).await,
         ("POST", ["berth", "paths"]) => paths::probe(request).await,
+        ("GET" | "POST", ["berth", "binds", name, "local"]) => binds::handle(&api, name, request).await,
         ("GET", ["system", "df"]) => disk::usage(&api).await,
         ("POST", ["build"]) => build::build(&api, &params, request).await,
         ("POST", ["build", "prune"]) => prune::prune_build_cache(&api, &params).await,

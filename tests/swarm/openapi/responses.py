@@ -172,6 +172,8 @@ def check_services_and_volumes():
     survey = {"paths": {"/etc": None}, "constraints": ["node.hostname==none", "constraint:node==none"]}
     call("surveyHosts", survey, until=lambda hosts: all(host["paths"] and len(host["unmet"]) == 2 for host in hosts))
     call("storeBinds", {"binds": [{"service": "db", "source": "/srv/data", "usage": "written"}]}, name="shop")
+    call("storeLocalBinds", {"copies_binds": True}, name="shop")
+    assert call("getLocalBinds", name="shop")["copies_binds"]
     call("getStack", name="shop", until=lambda stack: stack["services"])
     host = service["tasks"][-1]["host"]
     call("getDrain", host=host, leftovers="true")

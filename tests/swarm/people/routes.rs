@@ -34,7 +34,7 @@ const DENIED: &str = "
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/services/*/stop /berth/services/*/start
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
-    /berth/paths /berth/surveys /berth/binds/*
+    /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";
 
 /// Other spellings of denied paths.

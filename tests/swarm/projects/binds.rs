@@ -102,7 +102,8 @@ fn check_plain_project_on_one_engine(cluster: &Fixture) {
     compose(&first, "up -d").ok();
     compose(&first, "exec -T app busybox cp /run/secrets/key /data/note").ok();
     second.write("key", "two");
-    for _ in 0..2 {
+    for before in ["ps", "ps", "down"] {
+        compose(&second, before).ok();
         assert_prints(
             &compose(&second, "up -d"),
             0,

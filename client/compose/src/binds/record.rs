@@ -8,6 +8,7 @@ use berth_wire::docker::ContainerSummary;
 use berth_wire::host_paths::holds_files;
 
 use super::declared::{Bind, Origin, is_inside, is_written};
+use super::hosts::{has_content, kind_on};
 use super::verdict::Verdict;
 use super::{BindPlanner, BindRequest, Decided, Decider};
 use crate::error::{ComposeError, Result};
@@ -18,15 +19,48 @@ use crate::plan::{is_one_off, service_name_of};
 /// Of the binds that no service has any more, a record keeps this many. The oldest are forgotten.
 const MAX_FORMER_BINDS: usize = 100;
 
-/// The cluster's record, which covers services. Containers show the rest, and name their hosts in place of IDs.
+/// The stored record. A cluster's covers its services, and containers show the rest.
 pub(super) fn observe(request: &BindRequest<'_>) -> BindRecord {
     let stored = request.status.bind_record();
-    let mut record = stored.cloned().unwrap_or_default();
-    if stored.is_some() && request.is_stack {
-        return record;
+    let mut record = stored.or(request.engine_record).cloned().unwrap_or_default();
+    if let Some(earlier) = request.engine_record.filter(|_| record.binds.is_empty()) {
+        let host = request.status.asked_host();
+        let data = earlier.binds.iter().filter(|known| known.usage == BindUse::Written);
+        record.binds.extend(data.map(|known| RecordedBind {
+            hosts: BTreeMap::from([(host.to_owned(), host.to_owned())]),
+            ..known.clone()
+        }));
     }
-    for container in request.containers.iter().filter(|container| !is_one_off(container)) {
-        let host = container.labels.get(names::HOST_LABEL).filter(|_| stored.is_some());
+    if stored.is_none() || !request.is_stack {
+        observe_containers(&mut record, request.containers, stored.is_some());
+    }
+    record
+}
+
+/// The record to store before `down`, if plain containers show data that `stored` does not know.
+#[must_use]
+pub fn record_before_removal(
+    stored: &BindRecord,
+    containers: &[ContainerSummary],
+    is_cluster: bool,
+) -> Option<BindRecord> {
+    let mut record = stored.clone();
+    observe_containers(&mut record, containers, is_cluster);
+    let is_known = |bind: &RecordedBind| {
+        let known = stored.find(&bind.service, &bind.target);
+        known.is_some_and(|known| known.source == bind.source && known.hosts.values().eq(bind.hosts.values()))
+    };
+    let is_new = record
+        .binds
+        .iter()
+        .any(|bind| bind.usage == BindUse::Written && !is_known(bind));
+    is_new.then_some(record)
+}
+
+/// Containers name their hosts in place of IDs.
+fn observe_containers(record: &mut BindRecord, containers: &[ContainerSummary], is_cluster: bool) {
+    for container in containers.iter().filter(|container| !is_one_off(container)) {
+        let host = container.labels.get(names::HOST_LABEL).filter(|_| is_cluster);
         for mount in &container.mounts {
             let usage = match mount.kind.as_str() {
                 "image" => BindUse::Copied,
@@ -50,7 +84,6 @@ pub(super) fn observe(request: &BindRequest<'_>) -> BindRecord {
             });
         }
     }
-    record
 }
 
 impl BindPlanner<'_> {
@@ -165,6 +198,9 @@ impl BindPlanner<'_> {
 impl Decider<'_> {
     pub(super) fn next_record(&self, decided: &[Decided<'_>]) -> BindRecord {
         let planner = self.planner;
+        if planner.request.one_off_volumes.is_some() {
+            return self.record_after_run(decided);
+        }
         let mut record = planner.record.clone();
         record.copies_binds = planner.copies_binds();
         let mut written = Vec::new();
@@ -190,6 +226,29 @@ impl Decider<'_> {
             is_useful && former <= MAX_FORMER_BINDS
         });
         record.binds.reverse();
+        record
+    }
+
+    /// Adds the directories that a one-off container is the first to fill, if a later `up` would use them.
+    fn record_after_run(&self, decided: &[Decided<'_>]) -> BindRecord {
+        let planner = self.planner;
+        let mut record = planner.observed.clone();
+        for one in decided.iter().filter(|one| planner.selected.contains(one.service)) {
+            for (bind, verdict) in &one.verdicts {
+                let is_deployable = planner.binds.iter().any(|other| {
+                    other.origin != Origin::CommandLine
+                        && !planner.project.services[&other.service].has_profiles
+                        && overlaps(&other.source, &bind.source)
+                });
+                let mut kinds = one.placement.hosts.iter().map(|host| kind_on(host, &verdict.source));
+                let is_new = !bind.was(BindUse::Written)
+                    && record.find(&bind.service, &bind.target).is_none()
+                    && !kinds.any(|kind| kind.is_none_or(has_content));
+                if verdict.usage == BindUse::Written && bind.origin != Origin::CommandLine && is_deployable && is_new {
+                    record.set(self.entry(bind, verdict, one));
+                }
+            }
+        }
         record
     }
 

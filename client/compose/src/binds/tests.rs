@@ -18,6 +18,7 @@ struct World {
     /// The hosts that are `silent`, `removed` or `rejoined`.
     fates: BTreeMap<String, String>,
     record: BindRecord,
+    engine_record: BindRecord,
     services: Vec<Value>,
 }
 
@@ -97,19 +98,38 @@ impl World {
         })
     }
 
+    fn status(&self) -> StackStatus {
+        let status = json!({
+            "host_id": self.client.replace('l', "a").to_uppercase(), "is_cluster_socket": true, "has_network": true,
+            "services": self.services, "binds": self.record,
+        });
+        serde_json::from_value(status).unwrap()
+    }
+
+    fn hosts(&self, verb: &str, survey: &SurveyRequest) -> Vec<SurveyedHost> {
+        let mut hosts = Vec::from_iter(["a", "b", "c"].into_iter().filter_map(|name| self.host(name, survey)));
+        if verb == "single" {
+            hosts.truncate(1);
+            hosts[0].id.clear();
+        }
+        hosts
+    }
+
     fn command(&mut self, verb: &str, arguments: &[&str]) -> Result<String> {
         let (client, directory) = arguments[0].split_once(':').unwrap();
         self.client = client.to_owned();
         let load = LoadOptions {
             current_dir: directory.into(),
             name: Some("p".to_owned()),
+            profiles: Vec::from_iter((verb == "run").then(|| "inactive".to_owned())),
             ..LoadOptions::default()
         };
         let project = Project::load(&load, &*self)?;
-        let asked = client.replace('l', "a").to_uppercase();
-        let status = json!({ "host_id": asked, "is_cluster_socket": true, "has_network": true,
- "services": self.services, "binds": self.record });
-        let status: StackStatus = serde_json::from_value(status).unwrap();
+        let status = if verb == "single" {
+            StackStatus::default()
+        } else {
+            self.status()
+        };
         let values = |prefix: &str| {
             Vec::from_iter(
                 arguments
@@ -123,7 +143,8 @@ impl World {
             ..UpOptions::default()
         };
         let request = BindRequest {
-            is_stack: verb != "plain",
+            is_stack: matches!(verb, "up" | "run"),
+            engine_record: Some(&self.engine_record),
             options: &options,
             one_off_volumes: (verb == "run").then_some(&volumes[..]),
             copies: values("copy=").first().map(|value| value == "yes"),
@@ -133,29 +154,18 @@ impl World {
             images: &images,
         };
         let planner = BindPlanner::new(&project, request)?;
-        let survey = planner.survey(&*self);
-        let hosts = Vec::from_iter(["a", "b", "c"].into_iter().filter_map(|name| self.host(name, &survey)));
-        let plan = planner.decide(&hosts, &*self)?;
+        let plan = planner.decide(&self.hosts(verb, &planner.survey(&*self)), &*self)?;
         let mut output = Vec::from_iter(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
         if let Some(record) = plan.record {
-            self.record = record;
+            let stored = if verb == "single" {
+                &mut self.engine_record
+            } else {
+                &mut self.record
+            };
+            *stored = record;
             output.push("recorded".to_owned());
         }
-        for (name, service) in &plan.project.services {
-            let mounts = service.host.mounts.iter().flatten().map(|mount| mount.source.clone());
-            let sources = Vec::from_iter(service.host.binds.iter().flatten().cloned().chain(mounts));
-            output.extend((verb != "up").then(|| format!("[{name} {}]", sources.join(" "))));
-            output.extend(
-                service
-                    .mounts
-                    .decided
-                    .container_host
-                    .iter()
-                    .map(|host| format!("{name} is sent to {host}")),
-            );
-            let pins = plan.project.bind_report(name).pins.into_iter();
-            output.extend(pins.map(|pin| format!("{name} has {}: {}", pin.cause, pin.remedy)));
-        }
+        output.extend(describe(&plan.project, verb));
         if verb == "up" {
             self.services.clear();
             for service in plan
@@ -219,6 +229,20 @@ impl World {
             json!({ "services": services, "volumes": volumes, "secrets": secrets })
         );
     }
+}
+
+fn describe(project: &Project, verb: &str) -> Vec<String> {
+    let mut output = Vec::new();
+    for (name, service) in &project.services {
+        let mounts = service.host.mounts.iter().flatten().map(|mount| mount.source.clone());
+        let sources = Vec::from_iter(service.host.binds.iter().flatten().cloned().chain(mounts));
+        output.extend((verb != "up").then(|| format!("[{name} {}]", sources.join(" "))));
+        let host = service.mounts.decided.container_host.iter();
+        output.extend(host.map(|host| format!("{name} is sent to {host}")));
+        let pins = project.bind_report(name).pins.into_iter();
+        output.extend(pins.map(|pin| format!("{name} has {}: {}", pin.cause, pin.remedy)));
+    }
+    output
 }
 
 #[test]

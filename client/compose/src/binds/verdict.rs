@@ -74,7 +74,9 @@ impl Case<'_> {
         let was_copied = bind.was(BindUse::Copied) && planner.request.copies != Some(false);
         let is_changed = !was_copied && self.may_be_changed_on_host();
         let is_data = bind.is_writable() || is_changed;
-        let stays = if is_data {
+        let stays = if self.decider.is_local {
+            bind.earlier_source == bind.source
+        } else if is_data {
             self.data_stays()
         } else {
             self.earlier_source_will_do()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::binds::BindRecord;
 use berth_wire::docker::{ContainerSummary, CreateRequest, VolumeResource, is_anonymous_volume};
 use berth_wire::host_paths::holds_files;
 
@@ -88,15 +89,9 @@ pub(crate) fn slot_volume_warnings(
     warnings.collect()
 }
 
-/// For containers and tasks of a cluster that `down` has removed. `is_remembered` says whether the next `up`
-/// finds their hosts by itself.
+/// For containers and tasks of a cluster that `down` has removed. The next `up` finds what `record` has.
 #[must_use]
-pub fn host_path_warnings(removed: &[&ContainerSummary], is_remembered: bool) -> BTreeSet<String> {
-    let advice = if is_remembered {
-        ", where the next up uses them again"
-    } else {
-        ": run the next up there to use them again, or constrain the service to that host"
-    };
+pub fn host_path_warnings(removed: &[&ContainerSummary], record: Option<&BindRecord>) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
     for container in removed {
         let (service, Some(host)) = (service_name_of(container), container.labels.get(names::HOST_LABEL)) else {
@@ -107,6 +102,13 @@ pub fn host_path_warnings(removed: &[&ContainerSummary], is_remembered: bool) ->
             .iter()
             .filter(|mount| mount.kind == "bind" && mount.rw && holds_files(&mount.source));
         warnings.extend(written.map(|mount| {
+            let advice = match record.map(|record| record.find(service, &mount.destination)) {
+                Some(Some(known)) if known.source == mount.source && known.hosts.values().any(|name| name == host) => {
+                    ", where the next up uses them again"
+                }
+                Some(_) => "",
+                None => ": run the next up there to use them again, or constrain the service to that host",
+            };
             format!(
                 "service {service}: the files that it last used in {} stay on {host}{advice}",
                 mount.source

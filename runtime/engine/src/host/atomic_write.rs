@@ -8,7 +8,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// Fails on I/O errors; the previous contents are kept.
-pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("new");
     let write = || {
         let mut file = File::create(&temp_path)?;

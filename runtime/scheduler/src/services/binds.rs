@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use berth_wire::binds::{BindRecord, BindUse, RecordedBind};
+use berth_wire::binds::{
+    BindRecord, BindUse, MAX_RECORD_BYTES, MAX_RECORDS, RecordedBind, bound_directory, is_record_name,
+};
 use berth_wire::cluster::HostDocument;
 use berth_wire::host_paths::holds_files;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
@@ -16,12 +18,6 @@ use super::writers::is_data_path;
 use super::{Deployment, Service, ServiceError, error, keys};
 use crate::model::{State, TransactionBuilder, budget, to_json};
 
-/// Records outlive their projects. Beyond this number, a new one replaces one without data, or is refused.
-const MAX_RECORDS: usize = 1_000;
-/// Enough for about a thousand binds. A larger record is refused.
-const MAX_RECORD_BYTES: usize = 256 << 10;
-/// A longer project name is refused, since it is part of a key.
-const MAX_NAME_BYTES: usize = 255;
 pub(super) const RETURN_ADVICE: &str = "deploy the earlier files with compose up instead";
 const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 
@@ -31,10 +27,7 @@ fn label<'a>(deployment: &'a Deployment, name: &str) -> &'a str {
 
 fn services_of<'a>(state: &'a State, project: &'a str) -> impl Iterator<Item = &'a Service> {
     let services = state.services.live().map(|service| &*service.value);
-    services.filter(move |service| {
-        label(&service.current, COMPOSE_PROJECT_LABEL) == project
-            && service.name == format!("{project}_{}", label(&service.current, COMPOSE_SERVICE_LABEL))
-    })
+    services.filter(move |service| service.compose_project() == Some(project))
 }
 
 /// What is known of a project's binds, also if a version without records has deployed it.
@@ -62,15 +55,7 @@ pub(super) fn binds_of(deployment: &Deployment) -> Vec<RecordedBind> {
     let container = &deployment.spec.task_template.container_spec;
     let options = Options::parse(container).unwrap_or_default();
     let mounts = container.mounts.iter().filter_map(|mount| {
-        let options = mount.driver_options();
-        let is_bound = options
-            .get("o")
-            .is_some_and(|all| all.split(',').any(|flag| matches!(flag, "bind" | "rbind")));
-        let source = if is_bound {
-            options.get("device")?
-        } else {
-            &mount.source
-        };
+        let source = bound_directory(mount.driver_options()).unwrap_or(&mount.source);
         let is_listed = mount.is_image() || source.starts_with('/');
         is_listed.then_some((source.as_str(), mount.target.as_str(), mount.read_only))
     });
@@ -152,8 +137,7 @@ fn find_host<'a>(state: &'a State, id: &str) -> Option<&'a HostDocument> {
 /// # Errors
 /// If the name is invalid, or a limit is reached.
 pub fn store_record(state: &State, project: &str, record: &BindRecord) -> Result<Transaction, ServiceError> {
-    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    if !(1..=MAX_NAME_BYTES).contains(&project.len()) || !project.bytes().all(is_valid) {
+    if !is_record_name(project) {
         return Err(error(400, format!("invalid project name {project:?}")));
     }
     if to_json(record).len() > MAX_RECORD_BYTES {
