@@ -280,6 +280,10 @@ pub(super) async fn bring_services_up(
 ) -> Result<Project, Failure> {
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let work = ImageWork::for_containers(project, &selected, &state.images, args)?;
+    if !work.is_empty() {
+        // A refused bind should not wait for a build.
+        binds::for_containers(client, project, &state, options, args).await?;
+    }
     work.run(client, &mut state, args.quiet_pull).await?;
     let binds = binds::for_containers(client, project, &state, options, args).await?;
     binds.print_warnings();
@@ -292,7 +296,7 @@ pub(super) async fn bring_services_up(
     if creates && state.stack.is_cluster_socket {
         plain_forecast::refuse_impossible(client, &project.name, &plan).await?;
     }
-    if creates || args.copy_binds || args.no_copy_binds {
+    if creates || args.copy_binds || args.no_copy_binds || !args.forget_bind.is_empty() {
         binds.upload(client).await?;
         binds.remember(client).await?;
     }

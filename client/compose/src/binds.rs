@@ -111,7 +111,7 @@ struct Decider<'a> {
     planner: &'a BindPlanner<'a>,
     hosts: &'a [SurveyedHost],
     checkout: &'a dyn Checkout,
-    /// Whether a single engine sees the client's own directory. As with Docker, each working copy then has its own data.
+    /// Whether a single engine sees the client's own directory. As with Docker, each working copy has its own data.
     is_local: bool,
 }
 
@@ -178,6 +178,9 @@ impl<'a> BindPlanner<'a> {
                 .constraints
                 .extend(required.flat_map(|one| one.constraints.clone()));
         }
+        for known in self.displaced() {
+            survey.paths.entry(known.source.clone()).or_default();
+        }
         if !survey.paths.is_empty() && !self.request.status.is_cluster_socket {
             survey.paths.entry(self.resolve(".")).or_default();
         }
@@ -212,6 +215,8 @@ impl<'a> BindPlanner<'a> {
             warnings.extend(verdict.warnings.iter().map(describe));
             errors.extend(verdict.error.iter().map(describe));
         }
+        let messages = if decider.is_local { &mut warnings } else { &mut errors };
+        messages.extend(self.displaced().filter_map(|known| decider.describe_displaced(known)));
         if !errors.is_empty() {
             return Err(ComposeError::Usage(errors.join("\n")));
         }

@@ -171,7 +171,8 @@ impl BindPlanner<'_> {
             !is_same && !other.is_read_only && other.origin != Origin::CommandLine
         });
         let orphans = self.record.binds.iter().filter(|known| {
-            let is_kept = self.is_deployed(&known.service) && !self.request.options.remove_orphans;
+            let is_kept =
+                self.is_deployed(&known.service) && !known.target.is_empty() && !self.request.options.remove_orphans;
             known.usage == BindUse::Written && !self.project.defines(&known.service) && is_kept
         });
         let mut written = Vec::from_iter(others.map(|other| (&other.service, other.source.clone())));

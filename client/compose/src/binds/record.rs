@@ -125,8 +125,22 @@ impl BindPlanner<'_> {
         Path::new(&self.resolve(inner)).starts_with(self.resolve(outer))
     }
 
-    fn forgets(&self, name: &str) -> bool {
+    pub(super) fn forgets(&self, name: &str) -> bool {
         self.request.forgotten.iter().any(|path| self.is_within(name, path))
+    }
+
+    /// The written binds at whose targets this command would mount volumes.
+    pub(super) fn displaced(&self) -> impl Iterator<Item = &RecordedBind> {
+        self.record.binds.iter().filter(move |known| {
+            let service = self.project.services.get(&known.service).into_iter();
+            let mut mounts = service.flat_map(|service| &service.mounts.volumes);
+            known.usage == BindUse::Written
+                && self.request.one_off_volumes.is_none()
+                && self.selected.contains(&known.service)
+                && mounts.any(|(mount, _)| mount.kind == "volume" && mount.target == known.target)
+                && self.binds_of(&known.service).all(|bind| bind.target != known.target)
+                && !self.forgets(&known.name)
+        })
     }
 
     pub(super) fn containers_of<'b>(&'b self, service: &'b str) -> impl Iterator<Item = &'b ContainerSummary> {
@@ -165,12 +179,15 @@ impl BindPlanner<'_> {
 
     /// The record that says most about a bind's files, and the source that follows from it.
     fn memory_of(&self, bind: &Bind) -> Option<(&RecordedBind, String)> {
-        if bind.is_forgotten || bind.origin == Origin::CommandLine {
+        if bind.is_forgotten {
             return None;
         }
         let related = self.record.binds.iter().rev().filter_map(|known| {
             let is_own = known.service == bind.service && known.target == bind.target;
             let is_exact = known.name == bind.name || known.source == bind.source;
+            if bind.origin == Origin::CommandLine && (!is_exact || known.usage != BindUse::Written) {
+                return None;
+            }
             let is_copy = known.usage == BindUse::Copied;
             let (here, may_nest) = (self.resolve(&known.name), bind.is_writable() && !is_copy);
             let is_nested = may_nest && bind.is_inside() && is_inside(&known.name) && overlaps(&here, &bind.source);
@@ -204,13 +221,22 @@ impl Decider<'_> {
         let mut record = planner.record.clone();
         record.copies_binds = planner.copies_binds();
         let mut written = Vec::new();
+        let mut replaced = Vec::from_iter(planner.displaced());
+        record.binds.retain(|known| !replaced.contains(&known));
         for one in decided.iter().filter(|one| planner.selected.contains(one.service)) {
             for (bind, verdict) in &one.verdicts {
                 let entry = self.entry(bind, verdict, one);
                 written.extend((entry.usage == BindUse::Written).then(|| entry.name.clone()));
+                let last = planner.record.find(&bind.service, &bind.target);
+                replaced.extend(last.filter(|last| last.name != entry.name && last.source != entry.source));
                 record.set(entry);
             }
         }
+        // The files may return to these, as after a typo.
+        record.binds.extend(replaced.into_iter().map(|known| RecordedBind {
+            target: String::new(),
+            ..known.clone()
+        }));
         let mut former = 0;
         record.binds.reverse();
         record.binds.retain(|known| {

@@ -1,5 +1,6 @@
 //! Writes the decisions into the project's services.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use berth_wire::binds::PathKind;
@@ -25,10 +26,17 @@ impl Project {
 }
 
 impl Decided<'_> {
-    fn pins(&self, suffix: &str) -> Vec<BindPin> {
-        let live = self.verdicts.iter().filter(|(_, verdict)| verdict.copy.is_none());
+    /// Omits the binds in `seen`, which other services of a volume have too.
+    fn pins(&self, suffix: &str, seen: &mut BTreeSet<String>) -> Vec<BindPin> {
+        let live = self
+            .verdicts
+            .iter()
+            .filter(|(bind, verdict)| verdict.copy.is_none() && seen.insert(bind.name.clone()));
         let pins = live.map(|(bind, verdict)| BindPin {
-            cause: format!("bind {}{suffix}", bind.shown()),
+            cause: format!(
+                "bind {}{suffix}",
+                if bind.is_inside() { &bind.name } else { &verdict.source }
+            ),
             remedy: verdict.remedy.clone(),
         });
         pins.collect()
@@ -72,8 +80,9 @@ impl Decider<'_> {
             .iter()
             .filter(|other| required.partners.contains(other.service) && is_tied(other.service));
         let partners = partners.map(|other| (other, format!(" of {}", other.service)));
+        let mut seen = BTreeSet::new();
         for (member, suffix) in std::iter::once((one, String::new())).chain(partners) {
-            outcome.report.pins.extend(member.pins(&suffix));
+            outcome.report.pins.extend(member.pins(&suffix, &mut seen));
             outcome
                 .report
                 .pins

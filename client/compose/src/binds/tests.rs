@@ -15,7 +15,7 @@ struct World {
     files: BTreeMap<String, String>,
     yaml: String,
     client: String,
-    /// The hosts that are `silent`, `removed` or `rejoined`.
+    /// The hosts that are `silent`, `old`, `drained`, `removed` or `rejoined`.
     fates: BTreeMap<String, String>,
     record: BindRecord,
     engine_record: BindRecord,
@@ -64,6 +64,9 @@ impl World {
         let Some(content) = self.files.get(&identity).filter(|content| !content.is_empty()) else {
             return PathState::default();
         };
+        if content.starts_with('/') {
+            return self.state_on(machine, content, with_digest);
+        }
         PathState {
             kind: match content.trim_end_matches(char::is_numeric) {
                 "hollow" => PathKind::EmptyDirectory,
@@ -81,7 +84,7 @@ impl World {
     fn host(&self, name: &str, survey: &SurveyRequest) -> Option<SurveyedHost> {
         let fate = self.fates.get(name).map_or("", String::as_str);
         let is_unmet = |text: &&String| text.ends_with(name) == text.contains("!=");
-        let paths = survey.paths.iter().filter(|_| fate != "silent");
+        let paths = survey.paths.iter().filter(|_| !matches!(fate, "silent" | "old"));
         (fate != "removed").then(|| SurveyedHost {
             id: if fate == "rejoined" {
                 "new".to_owned()
@@ -90,7 +93,7 @@ impl World {
             },
             name: name.to_owned(),
             former_ids: Vec::from_iter((fate == "rejoined").then(|| name.to_uppercase())),
-            is_available: fate != "silent",
+            is_available: !matches!(fate, "silent" | "drained"),
             unmet: survey.constraints.iter().filter(is_unmet).cloned().collect(),
             paths: paths
                 .map(|(path, query)| (path.clone(), self.state_on(name, path, query.is_some())))

@@ -10,6 +10,11 @@ use super::Decider;
 use super::declared::{Bind, Origin};
 use super::hosts::{Placement, has_content, is_remote, kind_on};
 
+/// Frees a service from files that the checkout does not have.
+const SHARE_DATA: &str = "put it on network storage, and choose its hosts in a stack's deploy.placement.constraints";
+/// The extensions of SQLite's files.
+const DATABASE_EXTENSIONS: [&str; 3] = ["db", "sqlite", "sqlite3"];
+
 /// What becomes of a bind.
 #[derive(Default)]
 pub(super) struct Verdict {
@@ -44,18 +49,57 @@ fn names(hosts: &[&SurveyedHost]) -> String {
     Vec::from_iter(hosts.iter().map(|host| host.name.as_str())).join(", ")
 }
 
-/// Such as `/srv/shop/data on a`.
-fn location(known: &RecordedBind) -> String {
-    match Vec::from_iter(known.hosts.values().map(String::as_str))
-        .join(", ")
-        .as_str()
-    {
-        "" => known.source.clone(),
-        hosts => format!("{} on {hosts}", known.source),
-    }
+fn describe_lack(path: &str, hosts: &[&SurveyedHost]) -> String {
+    format!(
+        "there are no files at {path} on {}, so the service gets an empty directory",
+        names(hosts)
+    )
 }
 
 impl Decider<'_> {
+    /// Such as `/srv/shop/data on a`.
+    fn location(&self, known: &RecordedBind) -> String {
+        let hosts = known
+            .hosts
+            .iter()
+            .map(|(id, name)| self.host(id).map_or(name, |host| &host.name).as_str());
+        match Vec::from_iter(hosts).join(", ").as_str() {
+            "" => known.source.clone(),
+            hosts => format!("{} on {hosts}", known.source),
+        }
+    }
+
+    /// What to say of a bind whose place a volume takes, unless it has no files.
+    pub(super) fn describe_displaced(&self, known: &RecordedBind) -> Option<String> {
+        let hosts = if known.hosts.is_empty() {
+            Vec::from_iter(self.hosts)
+        } else {
+            self.hosts_of(known)
+        };
+        let RecordedBind {
+            service,
+            source,
+            target,
+            name,
+            ..
+        } = known;
+        let mut text = format!(
+            "service {service}: the data of {target} is in {}, and does not move to the volume",
+            self.location(known)
+        );
+        if !self.is_local {
+            text = format!(
+                "{text}: stop the service, copy the data through that host with compose run --rm --no-deps -u 0 \
+                 -v {source}:/old --entrypoint cp {service} -a /old/. {target}, and confirm with \
+                 up --forget-bind {name}"
+            );
+        }
+        hosts
+            .iter()
+            .any(|host| kind_on(host, source).is_none_or(has_content))
+            .then_some(text)
+    }
+
     pub(super) fn judge(&self, bind: &Bind, placement: &Placement<'_>) -> Verdict {
         let local = self.checkout.state(&bind.source);
         Case {
@@ -74,21 +118,23 @@ impl Case<'_> {
         let was_copied = bind.was(BindUse::Copied) && planner.request.copies != Some(false);
         let is_changed = !was_copied && self.may_be_changed_on_host();
         let is_data = bind.is_writable() || is_changed;
-        let stays = if self.decider.is_local {
-            bind.earlier_source == bind.source
-        } else if is_data {
-            self.data_stays()
-        } else {
-            self.earlier_source_will_do()
-        };
+        let stays = self.stays(is_data);
         let is_written = !bind.is_read_only || is_changed && stays && bind.writer.is_none();
         let mut verdict = Verdict {
             source: if stays { &bind.earlier_source } else { &bind.source }.clone(),
             usage: if is_written { BindUse::Written } else { BindUse::Read },
             ..Verdict::default()
         };
-        let lacking = self.hosts_where(|host| self.lacks(host, &verdict.source));
-        let mut obstacle = self.obstacle(was_copied, is_changed);
+        let mut lacking = self.hosts_where(|host| self.lacks(host, &verdict.source));
+        if !lacking.is_empty() && self.works_without(&lacking, &verdict.source) {
+            verdict
+                .warnings
+                .extend((!is_data).then(|| describe_lack(&verdict.source, &lacking)));
+            lacking.clear();
+        }
+        let mut obstacle = self
+            .obstacle(was_copied, is_changed)
+            .or_else(|| self.hollowness(was_copied));
         if obstacle.is_none() && (was_copied || planner.copies_binds() || !lacking.is_empty()) {
             match self.copy() {
                 Ok(copied) => return copied,
@@ -100,17 +146,19 @@ impl Case<'_> {
         }
         verdict.remedy = match &obstacle {
             None => "pass --copy-binds".to_owned(),
+            Some(_) if is_data && !has_content(self.local.kind) => SHARE_DATA.to_owned(),
             Some(Obstacle { advice, .. }) if planner.copies_binds() => advice.clone(),
             Some(Obstacle { advice, .. }) => format!("pass --copy-binds, and {advice}"),
         };
         if let Some(obstacle) = &obstacle {
             let is_expected = planner.request.copies == Some(true) && (bind.is_read_only || self.is_file());
-            if was_copied && self.local.kind == PathKind::Missing {
-                let advice = "restore it, or use the host's path with";
-                verdict.error = Some(format!(
-                    "it was copied, and this checkout lacks it: {advice} {}",
-                    self.flag()
-                ));
+            let last = planner
+                .record
+                .find(&bind.service, &bind.target)
+                .filter(|_| !bind.is_forgotten);
+            let replaces_copy = last.is_some_and(|last| last.usage == BindUse::Copied) && !lacking.is_empty();
+            if (was_copied || replaces_copy) && self.local.kind == PathKind::Missing {
+                verdict.error = Some(self.describe_lost_copy());
                 return verdict;
             } else if was_copied || is_expected && bind.is_inside() {
                 verdict
@@ -129,6 +177,85 @@ impl Case<'_> {
 
     fn flag(&self) -> String {
         format!("up --forget-bind {}", self.bind.shown())
+    }
+
+    fn describe_lost_copy(&self) -> String {
+        let (target, flag) = (&self.bind.target, self.flag());
+        format!("the content of {target} was copied, and this checkout lacks it: restore it, or do without by {flag}")
+    }
+
+    /// Whether two paths lead to the same files.
+    fn is_one_place(&self, one: &str, other: &str) -> bool {
+        let is_linked = |host: &&SurveyedHost| {
+            let states = host.paths.get(one).zip(host.paths.get(other));
+            states.is_some_and(|(one, other)| !one.identity.is_empty() && one.identity == other.identity)
+        };
+        one == other || !self.placement.hosts.is_empty() && self.placement.hosts.iter().all(is_linked)
+    }
+
+    /// Whether the bind keeps the path of an earlier checkout.
+    fn stays(&self, is_data: bool) -> bool {
+        let bind = self.bind;
+        if bind.earlier_source == bind.source {
+            true
+        } else if self.decider.is_local || self.is_one_place(&bind.earlier_source, &bind.source) {
+            // Release directories link to shared files, and the older ones get deleted.
+            false
+        } else if is_data {
+            self.data_stays()
+        } else {
+            self.earlier_source_will_do()
+        }
+    }
+
+    /// Whether a deployed live bind stays as it is although these hosts lack it: they run nothing, or a copy would
+    /// replace what another host has.
+    fn works_without(&self, lacking: &[&SurveyedHost], path: &str) -> bool {
+        let (bind, planner) = (self.bind, self.decider.planner);
+        let last = planner
+            .record
+            .find(&bind.service, &bind.target)
+            .filter(|_| !bind.is_forgotten);
+        let mut states = self.placement.hosts.iter().filter_map(|host| host.paths.get(path));
+        let are_idle = lacking.iter().all(|host| !host.is_available);
+        planner.is_deployed(&bind.service)
+            && last.is_some_and(|last| last.source == path)
+            && states.any(|state| has_content(state.kind) && (are_idle || !self.is_equal(state)))
+    }
+
+    /// Unlike the source of a bind, the device of a volume is not created.
+    fn lacks_device(&self, path: &str) -> bool {
+        let mut hosts = self.placement.hosts.iter();
+        matches!(self.bind.origin, Origin::Volume(_))
+            && self.bind.writer.is_none()
+            && !self.decider.planner.is_deployed(&self.bind.service)
+            && hosts.all(|host| kind_on(host, path) == Some(PathKind::Missing))
+    }
+
+    /// Whether the source is in the project directory, which `$PWD` may name through a link.
+    fn is_in_project(&self) -> bool {
+        let identity = |path: &Path| self.decider.checkout.state(&path.to_string_lossy()).identity;
+        self.bind.is_inside() || {
+            let own = identity(&self.decider.planner.project.directory);
+            !own.is_empty()
+                && Path::new(&self.bind.source)
+                    .ancestors()
+                    .any(|path| identity(path) == own)
+        }
+    }
+
+    /// Keeps a directory of placeholders from replacing a host's files.
+    fn hollowness(&self, was_copied: bool) -> Option<Obstacle> {
+        let filled = self.hosts_where(|host| kind_on(host, &self.bind.earlier_source).is_some_and(has_content));
+        (self.local.kind == PathKind::EmptyDirectory && !was_copied && !filled.is_empty()).then(|| Obstacle {
+            reason: "this checkout has no files there".to_owned(),
+            advice: "deploy from a checkout that has its files".to_owned(),
+        })
+    }
+
+    fn is_database(&self) -> bool {
+        let extension = Path::new(&self.bind.source).extension().unwrap_or_default();
+        self.local.resembles_data && DATABASE_EXTENSIONS.iter().any(|known| extension == *known)
     }
 
     fn is_file(&self) -> bool {
@@ -172,8 +299,8 @@ impl Case<'_> {
             return false;
         }
         let Some(state) = host.paths.get(path) else {
-            // A host that is down is not trusted with a path that it has never mounted.
-            return !host.is_available && self.bind.earlier_source != path;
+            // A host that is down or too old to respond is not trusted with the path of another checkout.
+            return !host.id.is_empty() && self.bind.earlier_source != path;
         };
         let is_hollow = state.kind == PathKind::EmptyDirectory && self.local.kind != PathKind::EmptyDirectory;
         (state.kind == PathKind::Missing || is_hollow) && !self.is_same(state)
@@ -199,21 +326,15 @@ impl Case<'_> {
 
     /// Whether data stays in the checkout that has it. All binds that follow one record get the same result.
     fn data_stays(&self) -> bool {
-        let Some(known) = self
-            .bind
-            .memory
-            .as_ref()
-            .filter(|_| self.bind.earlier_source != self.bind.source)
-        else {
+        let Some(known) = &self.bind.memory else {
             return true;
         };
         let here = self.decider.planner.resolve(&known.name);
         let mut kinds = self.recorded_kinds(known, &here).into_iter();
         let is_filled = kinds.any(|kind| has_content(kind.unwrap_or_else(|| self.decider.checkout.state(&here).kind)));
         if self.decider.planner.request.is_stack {
-            // The project's directory may have been renamed.
-            let mut old = self.recorded_kinds(known, &known.source).into_iter();
-            !is_filled || old.any(|kind| kind != Some(PathKind::Missing))
+            // The data may have been moved, or the project's directory renamed.
+            !is_filled || self.may_have_files(known)
         } else {
             // As with Docker, a second working copy brings its own source code.
             !is_filled && self.may_have_files(known)
@@ -230,7 +351,7 @@ impl Case<'_> {
                     || self.decider.planner.is_deployed(&bind.service) && self.is_equal(state)
             })
         };
-        bind.earlier_source == bind.source || self.placement.hosts.iter().all(will_do)
+        self.placement.hosts.iter().all(will_do)
     }
 
     fn obstacle(&self, was_copied: bool, is_changed: bool) -> Option<Obstacle> {
@@ -248,12 +369,12 @@ impl Case<'_> {
                 "it is the device of a volume",
                 "bind it directly with :ro if the service only reads it",
             )
-        } else if !bind.is_inside() && bind.origin != Origin::File {
+        } else if bind.origin != Origin::File && !self.is_in_project() {
             of(
                 "it is outside the project",
                 "move it into the project with :ro if the service only reads it",
             )
-        } else if !bind.is_read_only && !self.is_file() {
+        } else if !bind.is_read_only && !self.is_file() && bind.writer.is_none() {
             of("it is a writable directory", &for_data)
         } else if let Some(writer) = &bind.writer {
             let reason = format!("service {writer} can write it through another mount");
@@ -270,9 +391,9 @@ impl Case<'_> {
                 "a service may have written the host's",
                 &format!("{first}replace the host's with {}", self.flag()),
             )
-        } else if !bind.is_read_only && kind == PathKind::EmptyFile && !was_copied {
+        } else if !bind.is_read_only && (kind == PathKind::EmptyFile || self.is_database()) && !was_copied {
             of(
-                "it is an empty writable file, which the service probably fills",
+                "it is a database or an empty writable file, which the service probably writes",
                 &for_data,
             )
         } else {
@@ -287,16 +408,21 @@ impl Case<'_> {
         } else {
             (Mount::image("", "", &bind.target), Vec::new())
         };
-        if !bind.is_read_only {
-            let advice = "add :ro to confirm that, or keep the file in a named volume if the service writes it";
-            warnings.push(format!("it is copied, and the copy is read-only: {advice}"));
-        }
-        if self.local.kind == PathKind::EmptyDirectory {
+        let is_new = bind.memory.as_ref().is_none_or(|known| known.source != mount.source);
+        let is_empty = self.local.kind == PathKind::EmptyDirectory;
+        if !is_new {
+            warnings.clear();
+        } else if is_empty {
             warnings.push("it has no files in this checkout, so its copy is empty".to_owned());
+        }
+        if !bind.is_read_only {
+            let advice = "add :ro to confirm that, or keep its directory in a named volume if the service writes it";
+            warnings.push(format!("it is copied, and the copy is read-only: {advice}"));
         }
         Ok(Verdict {
             copy: Some(mount),
             usage: BindUse::Copied,
+            error: (is_empty && is_new && bind.was(BindUse::Copied)).then(|| self.describe_lost_copy()),
             warnings,
             ..Verdict::default()
         })
@@ -315,9 +441,10 @@ impl Case<'_> {
                 "the service would get an empty directory on {hosts}, and it cannot be copied, since {reason}: \
                  {advice}, or put it at {path} there yourself"
             ));
+        } else if self.lacks_device(path) {
+            verdict.error = Some(format!("the device of a volume must exist: create {path} on {hosts}"));
         } else if has_files || !bind.is_writable() {
-            let warning = format!("there are no files at {path} on {hosts}, so the service gets an empty directory");
-            verdict.warnings.push(warning);
+            verdict.warnings.push(describe_lack(path, lacking));
         }
     }
 
@@ -352,13 +479,14 @@ impl Case<'_> {
         let Some(known) = known.filter(|known| !known.hosts.is_empty() && self.may_have_files(known)) else {
             return;
         };
-        let (recorded, old) = (Placement::on(decider.hosts_of(known)), location(known));
+        let (recorded, old) = (Placement::on(decider.hosts_of(known)), decider.location(known));
         let is_empty = |kind: PathKind| !has_content(kind) && !path.contains("{{");
         let empty = self.hosts_where(|host| !recorded.includes(host) && kind_on(host, path).is_some_and(is_empty));
         let (is_own, hosts) = (decider.own_data(self.bind).is_some(), names(&placement.hosts));
         if !is_own || placement.hosts.is_empty() || decider.includes_host_of(placement, known) {
             let is_held = decider.planner.requirements[&self.bind.service].has_volume;
-            if !empty.is_empty() && (is_own && !is_held || self.bind.is_read_only) && !is_remote(placement, path) {
+            let expects_files = is_own && !is_held || self.bind.is_read_only || self.bind.origin == Origin::CommandLine;
+            if !empty.is_empty() && expects_files && !is_remote(placement, path) {
                 let empty = names(&empty);
                 verdict.warnings.push(format!(
                     "its files are in {old}, and on {empty} it would start without them"
@@ -369,36 +497,44 @@ impl Case<'_> {
                 "it now uses the files on {hosts}, and no longer those in {old}"
             ));
         } else {
+            let request = &decider.planner.request;
+            let advice = if request.is_stack && request.one_off_volumes.is_none() {
+                "constrain it to"
+            } else {
+                "run the command through"
+            };
             let gone = if recorded.hosts.is_empty() {
                 ", which has left the cluster"
             } else {
                 ""
             };
             verdict.error = Some(format!(
-                "its data is in {old}{gone}, but the service would run on {hosts}: constrain it to a host that has \
-                 the data at that path, copying it first if need be, or start without it by {}",
+                "its data is in {old}{gone}, but the service would run on {hosts}: {advice} a host that has the \
+                 data at that path, copying it first if need be, or start without it by {}",
                 self.flag()
             ));
         }
     }
 
-    /// For a mount point whose source has changed. From another directory, a variable or `~` may be the only cause.
+    /// For a mount point whose source has changed. A variable or `~` may be the only cause.
     fn check_former_source(&self, verdict: &mut Verdict) {
         let (bind, planner, path) = (self.bind, self.decider.planner, &verdict.source);
-        let former = planner.record.find(&bind.service, &bind.target);
+        let renamed = bind.memory.as_ref().filter(|known| known.name == bind.name);
+        let former = planner.record.find(&bind.service, &bind.target).or(renamed);
         let Some(former) = former.filter(|one| one.usage == BindUse::Written && bind.origin != Origin::CommandLine)
         else {
             return;
         };
         let has_left = bind.is_forgotten && !self.decider.includes_host_of(self.placement, former);
-        if former.source == *path && !has_left || !self.may_have_files(former) {
+        if self.is_one_place(&former.source, path) && !has_left || !self.may_have_files(former) {
             return;
         }
         let is_empty = self
             .hosts_where(|host| kind_on(host, path).is_none_or(has_content))
             .is_empty();
-        let (old, hosts) = (location(former), names(&self.placement.hosts));
-        if is_empty && !bind.is_forgotten && former.directory != planner.resolve(".") {
+        let (old, hosts) = (self.decider.location(former), names(&self.placement.hosts));
+        let is_meant = bind.is_forgotten || planner.forgets(&former.name) || planner.request.one_off_volumes.is_some();
+        if is_empty && !is_meant && !self.decider.is_local {
             verdict.error = Some(format!(
                 "the data of {} is in {old}, and {path} is empty: name that path, move the data, or start without it \
                  by {}",
@@ -416,10 +552,14 @@ impl Case<'_> {
     fn describe_source(&self, path: &str, is_data: bool) -> Option<String> {
         let (bind, hosts) = (self.bind, names(&self.placement.hosts));
         if path != bind.source {
+            let is_empty = self
+                .hosts_where(|host| kind_on(host, path).is_none_or(has_content))
+                .is_empty();
             let why = match (is_data, has_content(self.local.kind)) {
+                (true, _) if is_empty => "which has no files: any data that it had was moved or deleted",
                 (true, true) => "where its data is, and not this checkout's files",
                 (true, false) => "where its data is",
-                (false, true) => "which has the same content",
+                (false, true) => "which has the same content and must not be deleted (--copy-binds needs no checkout)",
                 (false, false) => "since this checkout has no files there",
             };
             return Some(format!(
@@ -444,7 +584,8 @@ impl Case<'_> {
         } else {
             "; --copy-binds deploys this one"
         };
-        (bind.is_inside() && !others.is_empty()).then(|| {
+        let is_expected = bind.was(BindUse::Written) && !has_content(self.local.kind);
+        (bind.is_inside() && !others.is_empty() && !is_expected).then(|| {
             format!(
                 "it uses {path} on {}, and not this machine's{detail}{advice}",
                 names(&others)
