@@ -1,8 +1,8 @@
 //! Gathers what the decision on a project's binds needs, and carries it out.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use berth_compose::{
@@ -74,6 +74,7 @@ impl Checkout for LocalCheckout {
             path: request.source,
             mount_points: points.map(|(path, is_file)| (path, kind(is_file))).collect(),
             user: request.user,
+            is_single_use: request.is_single_use,
         };
         let mut copies = self.copies.borrow_mut();
         let copy = match copies.entry(source) {
@@ -301,6 +302,33 @@ pub(super) async fn before_down(client: &EngineClient, project: &str, state: &Pr
         return None;
     }
     Some(record)
+}
+
+/// Removes copies of secrets at once. One that cannot be removed yet goes later, like any unused copy.
+pub(super) async fn remove_copies(client: &EngineClient, ids: BTreeSet<&String>) {
+    for id in ids {
+        drop(client.remove_image(id, false).await);
+    }
+}
+
+/// The IDs of the copies of secrets that these containers mount.
+pub(super) fn secret_copies<'a>(
+    project: Option<&Project>,
+    containers: &[&'a ContainerSummary],
+) -> BTreeSet<&'a String> {
+    let mut ids = BTreeSet::new();
+    for &container in containers {
+        let service = project.and_then(|project| project.services.get(service_name_of(container)));
+        for mount in container.mounts.iter().filter(|mount| mount.kind == "image") {
+            let target = &mount.destination;
+            if service.map_or(target.starts_with("/run/secrets/"), |service| {
+                service.has_secret_at(target)
+            }) {
+                ids.insert(&mount.source);
+            }
+        }
+    }
+    ids
 }
 
 /// `down --forget-binds`. A cluster would otherwise take over the engine's record.

@@ -60,7 +60,13 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         binds::forget(&context.client, &context.name, &state).await?;
         record = None;
     }
-    for warning in host_path_warnings(&removed_containers(context, &state, args), record.as_ref()) {
+    let removed = removed_containers(context, &state, args);
+    binds::remove_copies(
+        &context.client,
+        binds::secret_copies(context.project.as_ref(), &removed),
+    )
+    .await;
+    for warning in host_path_warnings(&removed, record.as_ref()) {
         print_diagnostic(&format!("warning: {warning}"));
     }
     if args.volumes && args.services.is_empty() {

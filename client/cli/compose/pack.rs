@@ -26,6 +26,8 @@ pub(super) struct CopySource {
     pub(super) mount_points: BTreeMap<PathBuf, MountPoint>,
     /// The service's `user`.
     pub(super) user: Option<String>,
+    /// As [`berth_compose::CopyRequest::is_single_use`].
+    pub(super) is_single_use: bool,
 }
 
 /// A copy that is ready for [`upload`].
@@ -35,18 +37,23 @@ pub(super) struct PackedCopy {
     pub(super) id: String,
     /// How the service may notice that it is not a live bind.
     pub(super) warnings: Vec<String>,
+    /// What messages call it.
+    path: PathBuf,
     image: Arc<CopyImage>,
 }
 
 /// Reads the files, without any request.
 pub(super) fn pack(source: &CopySource) -> Result<PackedCopy, CopyError> {
     let owner = source.user.as_deref().and_then(numeric_owner);
-    let image = CopyImage::read(
+    let mut image = CopyImage::read(
         &source.project_dir,
         &source.path,
         &source.mount_points,
         owner.unwrap_or_default(),
     )?;
+    if source.is_single_use {
+        image = image.salted(std::fs::read_to_string("/proc/sys/kernel/random/uuid")?)?;
+    }
     // The image's user would not settle it: many start as root and then change to another.
     let private = describe(image.private()).filter(|_| owner.is_none()).map(|entries| {
         format!(
@@ -59,6 +66,11 @@ pub(super) fn pack(source: &CopySource) -> Result<PackedCopy, CopyError> {
     Ok(PackedCopy {
         id: image.id(),
         warnings: private.into_iter().chain(omitted).collect(),
+        path: source
+            .project_dir
+            .parent()
+            .map_or(source.path.as_path(), |_| image.path())
+            .to_owned(),
         image: Arc::new(image),
     })
 }
@@ -80,12 +92,12 @@ fn describe(entries: &EntryCount) -> Option<String> {
 
 /// Loads the copies that the engine or cluster lacks. It takes one round trip if there are none.
 pub(super) async fn upload(client: &EngineClient, copies: &[&PackedCopy]) -> Result<(), Failure> {
-    let mut images: BTreeMap<_, _> = copies.iter().map(|copy| (copy.id.clone(), &copy.image)).collect();
+    let mut images: BTreeMap<_, _> = copies.iter().map(|copy| (copy.id.clone(), *copy)).collect();
     let present = inspect_all(client, images.keys().cloned().collect()).await?;
     images.retain(|id, _| !present.contains_key(id));
     let mut progress = Progress::new(false);
-    for image in images.into_values() {
-        let path = image.path().display().to_string();
+    for PackedCopy { path, image, .. } in images.into_values() {
+        let path = path.display().to_string();
         let title = format!("Files {path}");
         progress.show_pending(&title, "Uploading");
         load(client, Arc::clone(image)).await.map_err(|failure| Failure {

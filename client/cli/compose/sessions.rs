@@ -105,7 +105,11 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     session.interactive = true;
     session.tty = request.config.tty;
     session.more.sig_proxy = true;
-    plain::run_in_foreground(client, &created.id, &session, DetachKeys::parse("")?).await
+    let outcome = plain::run_in_foreground(client, &created.id, &session, DetachKeys::parse("")?).await;
+    let mounts = request.host_config.mounts.iter().flatten();
+    let secrets = mounts.filter(|mount| args.rm && mount.is_image() && service.has_secret_at(&mount.target));
+    binds::remove_copies(client, secrets.map(|mount| &mount.source).collect()).await;
+    outcome
 }
 
 /// Gets the image of a one-off container and brings up its dependencies. Returns the state after that.

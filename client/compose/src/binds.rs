@@ -56,6 +56,8 @@ pub struct CopyRequest {
     pub mount_points: BTreeMap<PathBuf, bool>,
     /// The service's `user`.
     pub user: Option<String>,
+    /// Whether it is the secret of a one-off container, whose copy gets a random ID.
+    pub is_single_use: bool,
 }
 
 /// A command, and what exists of its project.

@@ -18,6 +18,7 @@ use crate::pack::{PackMode, end_archive, file_header, open_entry, pack_text_file
 #[derive(Debug)]
 pub struct CopyImage {
     tree: PortableTree,
+    salt: String,
     diff_id: String,
     layer_bytes: u64,
 }
@@ -34,11 +35,24 @@ impl CopyImage {
         owner: (u32, u32),
     ) -> Result<Self, CopyError> {
         let tree = PortableTree::list(project, source, mount_points, owner)?;
+        Self::of(tree, String::new())
+    }
+
+    /// The same content under digests that reveal nothing of it, if `salt` is random.
+    ///
+    /// # Errors
+    /// If the files cannot be read again.
+    pub fn salted(self, salt: String) -> Result<Self, CopyError> {
+        Self::of(self.tree, salt)
+    }
+
+    fn of(tree: PortableTree, salt: String) -> Result<Self, CopyError> {
         let mut layer = digest::Writer::new(io::sink());
-        tree.write(&mut layer)?;
+        write_layer(&tree, &salt, &mut layer)?;
         let (diff_id, layer_bytes, _) = layer.finish();
         Ok(Self {
             tree,
+            salt,
             diff_id,
             layer_bytes,
         })
@@ -83,7 +97,7 @@ impl CopyImage {
         let mut archive = GzipWriter::new(writer)?;
         archive.write_all(&file_header("layer.tar", self.layer_bytes))?;
         let mut layer = digest::Writer::new(&mut archive);
-        self.tree.write(&mut layer)?;
+        write_layer(&self.tree, &self.salt, &mut layer)?;
         if layer.finish().0 != self.diff_id {
             return Err(CopyError::Changed(self.tree.path.clone()));
         }
@@ -93,6 +107,13 @@ impl CopyImage {
         end_archive(&mut archive)?;
         Ok(archive.finish()?.flush()?)
     }
+}
+
+fn write_layer(tree: &PortableTree, salt: &str, layer: &mut dyn Write) -> Result<(), CopyError> {
+    if !salt.is_empty() {
+        pack_text_file("salt", salt, layer)?;
+    }
+    tree.write(layer)
 }
 
 /// Gives an unpacked copy the current time, as a checkout would. With the archive's constant time, a web server would

@@ -8,6 +8,7 @@ use super::*;
 
 const STACK: &str = "
 name: shop
+secrets: {key: {file: ./key}}
 x-idle: &idle {image: app, command: sleep 10000, stop_signal: SIGKILL}
 services:
   web:
@@ -18,6 +19,7 @@ services:
     <<: *idle
     volumes: ['./data:/data']
     deploy: {update_config: {monitor: 500ms}}
+  tool: {<<: *idle, profiles: [tools], secrets: [key]}
 ";
 
 const PLAIN: &str = "
@@ -42,6 +44,21 @@ fn from_laptop(cluster: &Fixture, project: &Project, socket: &str, line: &str) -
         command.arg("compose").args(line.split(' ')).stdin(Stdio::null()),
         3 * TIMEOUT,
     )
+}
+
+fn expect_no_copy_of(cluster: &Fixture, secret: &str) {
+    let layers = [0, 1, 2].map(|host| cluster.hosts().path(host, "data/engine/images"));
+    assert!(layers.iter().all(|path| path.exists()), "{layers:?}");
+    let search = || {
+        run(
+            Command::new("grep")
+                .args(["-rl", "--include=content", secret])
+                .args(&layers),
+            TIMEOUT,
+        )
+        .stdout
+    };
+    expect_eq(search, "");
 }
 
 #[test]
@@ -77,6 +94,9 @@ fn files_are_copied_and_data_stays() {
     assert_eq!(cluster.expect_running("shop_db", 1), db);
     assert_eq!(laptop("run --rm -T web cat /site/page").ok(), "two");
     assert_eq!(laptop("run --rm -T db cat /data/rows").ok(), "orders");
+    second.write("key", "open sesame");
+    assert_eq!(laptop("run --rm -T tool cat /run/secrets/key").ok(), "open sesame");
+    expect_no_copy_of(&cluster, "open sesame");
 
     assert_prints(&first.compose("down"), 0, &["where the next up uses them again"]);
     laptop("up -d db").ok();
@@ -114,4 +134,8 @@ fn check_plain_project_on_one_engine(cluster: &Fixture) {
             "onetwo"
         );
     }
+    second.write("key", "last secret");
+    compose(&second, "up -d").ok();
+    compose(&second, "down").ok();
+    expect_no_copy_of(cluster, "last secret");
 }

@@ -25,6 +25,15 @@ impl Project {
     }
 }
 
+impl Service {
+    /// Whether one of its `secrets` has this path in the container.
+    #[must_use]
+    pub fn has_secret_at(&self, target: &str) -> bool {
+        let mut files = self.mounts.files.iter();
+        files.any(|file| file.target == target && file.definition.section == "secrets")
+    }
+}
+
 impl Decided<'_> {
     /// Omits the binds in `seen`, which other services of a volume have too.
     fn pins(&self, suffix: &str, seen: &mut BTreeSet<String>) -> Vec<BindPin> {
@@ -156,6 +165,7 @@ impl Decider<'_> {
             },
             source: PathBuf::from(&bind.source),
             target: bind.target.clone(),
+            is_single_use: self.planner.request.one_off_volumes.is_some() && service.has_secret_at(&bind.target),
             mount_points: points.chain(files).collect(),
             user: Some(service.config.user.clone()).filter(|user| !user.is_empty()),
         }

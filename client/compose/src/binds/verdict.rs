@@ -412,6 +412,8 @@ impl Case<'_> {
         let is_empty = self.local.kind == PathKind::EmptyDirectory;
         if !is_new {
             warnings.clear();
+        } else if decider.planner.project.services[&bind.service].has_secret_at(&bind.target) {
+            warnings.push("the secret is on the host's disk, unencrypted, while this container exists".to_owned());
         } else if is_empty {
             warnings.push("it has no files in this checkout, so its copy is empty".to_owned());
         }
