@@ -61,6 +61,8 @@ pub(super) async fn up(
     let binds = binds::for_stack(client, project, &state, options, args).await?;
     binds.print_warnings();
     let project = &binds.project;
+    // Only now are the paths of data those that an orphan has.
+    project.check_stack_renames(&state.stack, &state.tasks, options)?;
     let plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
     let proposal = Proposal::new(project, &state, &plan, options);
     let (mut verdict, request) = (proposal.check(client, None).await?, proposal.request());

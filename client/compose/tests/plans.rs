@@ -519,6 +519,13 @@ fn renamed_service_never_runs_beside_its_orphan() {
         let messages = up_messages(file(keys, target), &engine.resources);
         assert_eq!(messages.is_err(), fails, "{keys} {target}: {messages:?}");
     }
+    let configured = load_project(file("image: db", "/data', './conf:/conf:ro").leak());
+    let (status, tasks) = (StackStatus::default(), &engine.resources.containers);
+    assert!(
+        configured
+            .check_stack_renames(&status, tasks, &UpOptions::default())
+            .is_err()
+    );
     "shop-db".clone_into(&mut engine.container("shop-db-1").image);
     let (renamed, mut options) = (load_project(file("build: .", "/data").leak()), UpOptions::default());
     for removes in [false, true] {

@@ -113,7 +113,8 @@ impl Project {
         Ok(translated.chain(with_files).collect())
     }
 
-    /// Checks the new services whose images are named after them, so that the cluster cannot recognize a rename.
+    /// Checks the new services whose rename the cluster cannot recognize: their images are named after them, or they
+    /// mount files whose sources change with each edit or checkout.
     ///
     /// # Errors
     /// If one would write the data of an orphan among `tasks`.
@@ -129,7 +130,12 @@ impl Project {
             .filter(|name| !options.remove_orphans && status.service(name).is_none());
         for service in new.filter_map(|name| self.services.get(name)) {
             let deployment = Deployment::read(self, service, None, &Warnings::default())?;
-            if !self.has_explicit_image_name(service) && !deployment.is_stateless() && !deployment.mode.is_job {
+            let mut mounts = service.mounts.volumes.iter().map(|(mount, _)| mount);
+            let has_files = mounts.any(|mount| mount.is_image() || mount.kind == "bind" && mount.read_only);
+            if (has_files || !self.has_explicit_image_name(service))
+                && !deployment.is_stateless()
+                && !deployment.mode.is_job
+            {
                 // A stopped service writes again after `start`.
                 let writers = tasks.iter().filter(|task| {
                     is_running(task) || status.service(service_name_of(task)).is_some_and(|old| old.is_stopped)
