@@ -8,6 +8,7 @@ use berth_wire::labels::COMPOSE_HOSTS_LABEL;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Container, ReschedulePolicy, State};
+use crate::services::binds::data_on;
 use crate::services::constraints::restart::{exit_reason, has_given_up, has_succeeded};
 use crate::services::parse::ParsedSpec;
 use crate::services::writers::{is_data_path, written_sources};
@@ -104,7 +105,11 @@ fn describe_losses(state: &State, service: &Service, task: &Task, mounts: &[Moun
 }
 
 fn describe_remaining(state: &State, host: &str, volumes: &[String]) -> Vec<String> {
+    let binds = data_on(state, host);
     let mut kinds: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (_, bind) in &binds {
+        kinds.entry("host paths").or_default().insert(&bind.source);
+    }
     for name in volumes {
         let kind = match original_name(name) {
             Some(_) => "old copies",

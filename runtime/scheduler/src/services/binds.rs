@@ -1,7 +1,7 @@
 //! The record of a Compose project's binds. While a service exists, its spec and tasks override what is stored, so no
 //! rollback or manual update can make the record false. Its removal stores what they showed last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use berth_wire::binds::{
@@ -48,6 +48,35 @@ pub fn current_record(state: &State, project: &str) -> BindRecord {
         }
     }
     record
+}
+
+/// The binds whose written files are on this host, each with its service's name in the cluster.
+pub(crate) fn data_on(state: &State, host: &str) -> Vec<(String, RecordedBind)> {
+    let deployed = state.services.live().filter_map(|service| service.compose_project());
+    let mut found = Vec::new();
+    for project in BTreeSet::from_iter(state.services.binds.keys().map(String::as_str).chain(deployed)) {
+        let binds = current_record(state, project).binds.into_iter();
+        let written = binds.filter(|bind| bind.usage == BindUse::Written && bind.hosts.contains_key(host));
+        found.extend(written.map(|bind| (format!("{project}_{}", bind.service), bind)));
+    }
+    found
+}
+
+/// Describes a stopped service whose files only this host has. No task shows that it needs the host.
+pub(crate) fn stopped_writer_on(state: &State, host: &str) -> Option<String> {
+    data_on(state, host).into_iter().find_map(|(name, bind)| {
+        let service = state.services.find(&name).ok()?;
+        let is_mounted = binds_of(&service.current).iter().any(|own| own.source == bind.source);
+        (service.is_stopped && is_mounted && bind.hosts.len() == 1 && !service.current.settings.is_stateless).then(
+            || {
+                format!(
+                    "the stopped service {name} has its files in {} on {}",
+                    bind.source,
+                    state.host_name(host)
+                )
+            },
+        )
+    })
 }
 
 /// The host paths and copies that a spec mounts.
@@ -288,6 +317,26 @@ mod tests {
         let used = budget::used_bytes(&store.state);
         assert!(store.write(&store_record(&store.state, "shop", &BindRecord::default()).unwrap()));
         assert!(store.state.services.binds.is_empty() && budget::used_bytes(&store.state) < used);
+    }
+
+    #[test]
+    fn a_host_is_known_to_have_the_files_of_a_stopped_or_removed_service() {
+        let mut store = deployed();
+        assert_eq!(stopped_writer_on(&store.state, "a"), None);
+        store.put(
+            "services/s",
+            &Service {
+                is_stopped: true,
+                ..database("/one/data", "a")
+            },
+        );
+        assert!(
+            stopped_writer_on(&store.state, "a")
+                .unwrap()
+                .contains("shop_db has its files in /one/data")
+        );
+        assert!(store.write(&remove_service(&store.state, "s", 1).unwrap()));
+        assert_eq!(["a", "b"].map(|host| data_on(&store.state, host).len()), [1, 0]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use super::records::Records;
 use super::users::users_of;
 use super::{VolumeCopy, original_name};
 use crate::model::{Feature, State, TransactionBuilder};
+use crate::services::binds::stopped_writer_on;
 use crate::services::constraints::{bound_replica_on, pinning_volumes, task_volumes};
 use crate::services::{Desired, ServiceError, TaskState, error};
 
@@ -255,6 +256,7 @@ pub fn check_joint_removal(
             .any(VolumeCopy::has_replica);
     let Some(user) = replica
         .or_else(idle_user)
+        .or_else(|| stopped_writer_on(state, id))
         .filter(|_| !force && state.successor_of(id).is_none())
     else {
         return Ok(());
