@@ -183,6 +183,7 @@ pub(super) async fn restart(
     let services = in_start_order(stack, names.iter())?;
     check_stop_timeout(client, &services, timeout).await?;
     releases::refuse_rejected(client, project, &services).await?;
+    stopping::check_data(client, stack, &services).await?;
     for service in services {
         let target = Target {
             is_forced: true,

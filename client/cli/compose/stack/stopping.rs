@@ -1,13 +1,17 @@
 //! `berth compose stop` and `start`. They send no spec, so they deploy nothing.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use berth_compose::has_unknown_state;
 use berth_compose::stack::{StackService, StackStatus, Transition, removal_order};
 use berth_sdk::EngineClient;
-use serde_json::json;
+use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyRequest, SurveyedHost};
+use berth_wire::host_paths::docker_data_subpath;
+use serde_json::{Value, json};
 
+use super::changes::stored_spec;
 use super::check_stop_timeout;
 use crate::args::ComposeStopArgs;
 use crate::compose::ProjectContext;
@@ -87,6 +91,7 @@ pub(in crate::compose) async fn start(context: &ProjectContext, stack: &StackSta
     for batch in &mut batches {
         batch.retain(|service| !service.has_run_ended());
     }
+    check_data(&context.client, stack, &batches.concat()).await?;
     START.apply(&context.client, &context.name, &batches).await.map(|()| 0)
 }
 
@@ -102,6 +107,7 @@ pub(in crate::compose) async fn resume(
     for batch in &mut batches {
         batch.retain(|service| service.is_stopped && names.contains(service.compose_name()));
     }
+    check_data(client, stack, &batches.concat()).await?;
     START.apply(client, project, &batches).await
 }
 
@@ -111,6 +117,64 @@ pub(super) async fn resume_partly(client: &EngineClient, service: Option<&StackS
         Some(service) => START.send(client, service).await,
         None => Ok(()),
     }
+}
+
+/// Fails if a stopped one of `services` would start on a new, empty directory, as when a disk is not mounted.
+pub(super) async fn check_data(
+    client: &EngineClient,
+    stack: &StackStatus,
+    services: &[&StackService],
+) -> Result<(), Failure> {
+    let mut written = Vec::new();
+    for bind in stack.bind_record().into_iter().flat_map(|record| &record.binds) {
+        let stopped = services
+            .iter()
+            .find(|one| one.is_stopped && one.compose_name() == bind.service);
+        written.extend(
+            stopped
+                .filter(|_| bind.usage == BindUse::Written)
+                .map(|one| (&one.id, bind)),
+        );
+    }
+    if written.is_empty() {
+        return Ok(());
+    }
+    let request = SurveyRequest {
+        paths: written.iter().map(|(_, bind)| (bind.source.clone(), None)).collect(),
+        ..SurveyRequest::default()
+    };
+    let hosts: Vec<SurveyedHost> = serde_json::from_value(client.post_value("/berth/surveys", &json!(request)).await?)?;
+    for (id, bind) in written {
+        let Some(host) = hosts.iter().find(|host| has_lost(host, bind)) else {
+            continue;
+        };
+        // The record also has the binds of earlier specs.
+        let spec = stored_spec(client, id).await?;
+        let mounts = spec
+            .pointer("/TaskTemplate/ContainerSpec/Mounts")
+            .and_then(Value::as_array);
+        let mut sources = mounts
+            .into_iter()
+            .flatten()
+            .filter_map(|mount| mount.get("Source")?.as_str());
+        if sources.any(|source| source == bind.source) {
+            return Err(Failure::usage(format!(
+                "service {}: its data in {} has vanished from {}: put it back, or create that path to start empty",
+                bind.service, bind.source, host.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn has_lost(host: &SurveyedHost, bind: &RecordedBind) -> bool {
+    let is_literal = !bind.source.contains("{{") && docker_data_subpath(Path::new(&bind.source)).is_none();
+    is_literal
+        && bind.hosts.contains_key(&host.id)
+        && host
+            .paths
+            .get(&bind.source)
+            .is_some_and(|found| found.kind == PathKind::Missing)
 }
 
 /// The `named` services, or else all. The order also holds across a dependency that is not named.
@@ -208,5 +272,24 @@ impl Direction {
             }
         };
         Ok(Some(cause))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_is_lost_only_if_its_own_host_says_so() {
+        let bind: RecordedBind = serde_json::from_value(json!({ "source": "/d", "hosts": { "a": "a" } })).unwrap();
+        for (id, paths, expected) in [
+            ("a", json!({ "/d": { "kind": "missing" } }), true),
+            ("b", json!({ "/d": { "kind": "missing" } }), false),
+            ("a", json!({ "/d": { "kind": "empty-directory" } }), false),
+            ("a", json!({}), false),
+        ] {
+            let host: SurveyedHost = serde_json::from_value(json!({ "id": id, "paths": paths })).unwrap();
+            assert_eq!(has_lost(&host, &bind), expected, "{id} {paths}");
+        }
     }
 }
