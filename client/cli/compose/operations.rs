@@ -58,9 +58,9 @@ pub(super) fn container_display_name(container: &ContainerSummary) -> &str {
 pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses: bool) -> Outcome {
     let project = context.state(services).await?;
     if pauses {
-        project.refuse_on_stack("pause", "use scale SERVICE=0")?;
+        project.refuse_on_stack("pause", "use stop")?;
     } else {
-        project.refuse_on_stack("unpause", "use up or restart")?;
+        project.refuse_on_stack("unpause", "use start")?;
     }
     let containers = project.containers();
     let state = if pauses { "running" } else { "paused" };

@@ -69,14 +69,17 @@ fn stopped_stack_keeps_everything_and_starts_as_it_was() {
 
     shop.write("compose.yaml", &file.replace("web-up", "edited"));
     shop.compose("start").ok();
-    assert_eq!(shop.compose("ps -q").ok().lines().count(), 5);
+    expect_that(|| shop.compose("ps -q").ok().to_owned(), |ids| ids.lines().count() == 5);
     expect_log(&shop, "db-up setup web-up web-down db-down db-up web-up");
     assert_eq!(cluster.inspect("shop_db"), before);
 
     shop.write("compose.yaml", &file);
     for (command, starts) in [("up -d", "xxx"), ("restart db", "xxxx"), ("scale db=1", "xxxxx")] {
         shop.compose("stop db").ok();
-        assert_eq!(sorted_lines(shop.compose("ps --services").ok()), ["agent", "web"]);
+        expect_eq(
+            || sorted_lines(shop.compose("ps --services").ok()).join(" "),
+            "agent web",
+        );
         shop.compose(command).ok();
         assert_eq!(shop.compose("exec -T db cat /data/starts").ok(), starts);
     }
@@ -87,7 +90,7 @@ fn stopped_stack_keeps_everything_and_starts_as_it_was() {
 }
 
 fn check_stopped_status(cluster: &Fixture, shop: &Project) {
-    assert_eq!(shop.compose("ps -q").ok(), "");
+    expect_eq(|| shop.compose("ps -q").ok().to_owned(), "");
     assert_prints(&shop.compose("ls -a"), 0, &["stopped(5)"]);
     cluster.expect_lines("service ls -f name=shop_db --format {{.Replicas}}", &["0/0"]);
     cluster.expect_lines("service ps --format {{.DesiredState}} shop_db", &["Shutdown"]);

@@ -81,8 +81,13 @@ pub(in crate::compose) async fn start(context: &ProjectContext, stack: &StackSta
     let mut batches = stop_order(stack, named);
     batches.reverse();
     for service in named.iter().filter_map(|name| stack.service(name)) {
+        let name = service.compose_name();
+        if service.has_no_replicas() {
+            return Err(Failure::usage(format!(
+                "service {name} is scaled to 0: use up or scale"
+            )));
+        }
         if service.has_run_ended() {
-            let name = service.compose_name();
             print_diagnostic(&format!(
                 "note: job {name} has ended: compose restart {name} runs it again"
             ));

@@ -31,6 +31,12 @@ impl StackService {
         self.is_job() && matches!(self.state, ServiceState::Completed | ServiceState::Failed)
     }
 
+    /// Whether a start would run nothing, since it is scaled to 0.
+    #[must_use]
+    pub fn has_no_replicas(&self) -> bool {
+        self.mode == "replicated" && !self.is_stopped && self.desired == 0
+    }
+
     /// Whether it must wait for `other`, whose start has failed. One replica that runs is enough.
     #[must_use]
     pub fn is_held_up_by(&self, other: &Self) -> bool {
