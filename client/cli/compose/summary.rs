@@ -78,13 +78,8 @@ async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, files: 
 
 /// `files` is the project with its decided binds. Images that are not among the `known` ones are inspected.
 pub(super) async fn print(client: &EngineClient, forecast: &Forecast, files: Option<&Project>, known: &Images) {
-    let services = || {
-        forecast
-            .services
-            .iter()
-            .filter(|one| one.workload != Workload::Containers)
-    };
-    if forecast.host_count == 1 && services().next().is_none() {
+    let services = || forecast.services.iter();
+    if forecast.host_count == 1 && services().all(|one| one.workload == Workload::Containers) {
         return;
     }
     let mut missing = BTreeSet::from_iter(services().map(|service| service.image.clone()));

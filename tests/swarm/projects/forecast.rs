@@ -20,7 +20,8 @@ const IMPOSSIBLE: &str = r#"
 const PLAIN: &str = "
 services:
   idle: {image: app, command: sleep 10000, stop_signal: SIGKILL, volumes: ['data:/data']}
-  web: {image: app, command: sleep 10000, stop_signal: SIGKILL, ports: ['8099:80'], scale: 2, restart: always}
+  tied: {image: app, command: sleep 10000, stop_signal: SIGKILL, environment: ['constraint:node==host0']}
+  web: {image: cache, command: sleep 10000, stop_signal: SIGKILL, ports: ['8099:80'], scale: 2, restart: always}
 volumes: {data: {}}
 ";
 
@@ -37,8 +38,10 @@ fn check_plain_project(cluster: &Fixture) {
     }
     assert_eq!(cluster.get("/networks/plain_default").status, 404);
     plain.write("compose.yaml", PLAIN);
-    for command in commands.into_iter().chain(["up --dry-run --force-recreate"]) {
+    for command in commands.into_iter().chain(["up --dry-run --force-recreate -V"]) {
         let summary = [
+            "stops if host0 is lost: constraint:node==host0, no restart policy",
+            "a failover empties /cache",
             "web   2/2  on host0, host",
             "is lost: volume plain_data, no restart policy",
         ];

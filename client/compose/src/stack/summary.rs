@@ -13,6 +13,7 @@ use serde::Deserialize as _;
 use super::deploy::has_health_check;
 use crate::mounts::BindReport;
 use crate::project::Project;
+use crate::service::Service;
 use causes::Causes;
 
 /// Keeps a line readable. Further hosts, causes and copied binds are only counted.
@@ -31,12 +32,17 @@ struct Row<'a> {
     spec: ServiceSpec,
     image: Option<&'a ImageConfig>,
     binds: BindReport,
+    declared: Option<&'a Service>,
 }
 
 impl<'a> Summary<'a> {
     /// Without the `project` that has the decided binds, they are described by the paths in the specs.
     #[must_use]
-    pub fn new(forecast: &'a Forecast, project: Option<&Project>, images: &'a BTreeMap<String, ImageInspect>) -> Self {
+    pub fn new(
+        forecast: &'a Forecast,
+        project: Option<&'a Project>,
+        images: &'a BTreeMap<String, ImageInspect>,
+    ) -> Self {
         let row = |service: &'a ServiceForecast| Row {
             service,
             spec: ServiceSpec::deserialize(&service.spec).unwrap_or_default(),
@@ -44,6 +50,7 @@ impl<'a> Summary<'a> {
                 .values()
                 .find(|image| image.id == service.image)
                 .map(|image| &image.config),
+            declared: project.and_then(|project| project.services.get(&service.name)),
             binds: project
                 .map(|project| project.bind_report(&service.name))
                 .unwrap_or_default(),
@@ -169,6 +176,32 @@ impl Row<'_> {
         let source = &self.service.image_source;
         if !source.is_empty() && host_count > 1 {
             notes.push(format!("needs {source} until a second host has fetched its image"));
+        }
+        if let Some(declared) = self.declared
+            && self.service.workload == Workload::Containers
+            && self.service.losses.is_empty()
+            && !self.service.hosts.is_empty()
+        {
+            notes.extend(self.failover_notes(declared));
+        }
+        notes
+    }
+
+    /// What a plain container leaves behind on a lost host.
+    fn failover_notes(&self, declared: &Service) -> Vec<String> {
+        let of_image = self.image.iter().flat_map(|image| image.volumes.keys());
+        let mut paths = BTreeSet::from_iter(of_image.map(|path| path.trim_end_matches('/')));
+        paths.retain(|path| !declared.host.tmpfs.contains_key(*path));
+        for (mount, _) in &declared.mounts.volumes {
+            paths.remove(mount.target.as_str());
+            paths.extend((mount.kind == "volume").then_some(mount.target.as_str()));
+        }
+        let (paths, mut notes) = (listed(&Vec::from_iter(paths), ", "), Vec::new());
+        if !paths.is_empty() {
+            notes.push(format!("a failover empties {paths}: keep data in a named volume"));
+        }
+        if !declared.host.port_bindings.is_empty() {
+            notes.push("a failover moves its ports to another host".to_owned());
         }
         notes
     }

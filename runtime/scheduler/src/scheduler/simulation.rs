@@ -10,6 +10,7 @@ use super::round::SchedulingRound;
 use super::services::SlotOutcome;
 use super::timers::{HostLosses, Timers};
 use crate::containers::group::{ColocationGroup, groups_on};
+use crate::containers::host_selection::meets_constraints;
 use crate::model::{self, ContainerReport, ContainerStatus, Placement, Request, State, Stored, to_json};
 use crate::services::constraints::task_volumes;
 use crate::services::jobs::cron_of;
@@ -176,6 +177,11 @@ fn stopped_members(after: &State, group: &ColocationGroup<'_>, lost: &str) -> Ve
             obstacles.insert(ObstacleKind::RestartPolicy.of(""));
         } else if obstacles.is_empty() {
             obstacles.insert(ObstacleKind::Other.of(format!("it {}", plan.waits)));
+        }
+        let mut others = after.hosts.keys().filter(|host| *host != lost);
+        if !others.any(|host| meets_constraints(after, host, member.request)) {
+            let hard = member.request.constraints.iter().filter(|rule| !rule.is_soft());
+            obstacles.extend(hard.map(|rule| ObstacleKind::Pin.of(format!("constraint:{rule}"))));
         }
         Some((member.id.to_owned(), obstacles))
     });
