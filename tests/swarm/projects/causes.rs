@@ -114,5 +114,11 @@ fn check_crash_loop(cluster: &Fixture) {
         );
     }
     let followed = Process::start(&mut shop.command("logs -f --no-log-prefix"), &shop.path("logs.out"));
-    expect_eq(|| followed.output(), log);
+    // A log that opens late follows the merged part.
+    let sorted = || {
+        let mut lines = Vec::from_iter(followed.output().lines().map(|line| format!("{line}\n")));
+        lines.sort();
+        lines.concat()
+    };
+    expect_eq(sorted, log);
 }

@@ -25,6 +25,16 @@ services:
 volumes: {data: {}}
 ";
 
+/// An image that is still spreading, or a member that responds late, adds to a summary for a while.
+fn expect_summary(project: &Project, command: &str, parts: &[&str]) {
+    let run = || {
+        let output = project.compose(command);
+        assert_prints(&output, 0, &[]);
+        output.stderr
+    };
+    expect_that(run, |text| parts.iter().all(|part| text.contains(part)));
+}
+
 fn check_plain_project(cluster: &Fixture) {
     let bridged = format!("{PLAIN}networks: {{default: {{driver: bridge}}}}");
     let plain = Project::new(cluster.hosts(), "plain", &bridged);
@@ -45,7 +55,7 @@ fn check_plain_project(cluster: &Fixture) {
             "web   2/2  on host0, host",
             "is lost: volume plain_data, no restart policy",
         ];
-        assert_prints(&plain.compose(command), 0, &summary);
+        expect_summary(&plain, command, &summary);
     }
 }
 
@@ -81,7 +91,7 @@ fn up_refuses_the_impossible_and_predicts_a_power_loss() {
         "no health check in web: ",
     ];
     for command in ["up -d", "up -d", "up --dry-run"] {
-        assert_prints(&site.compose(command), 0, &summary);
+        expect_summary(&site, command, &summary);
     }
     check_plain_project(&cluster);
 
