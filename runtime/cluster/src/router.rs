@@ -90,6 +90,8 @@ pub(crate) struct Router {
     unresponsive_hosts: Mutex<HashMap<String, tokio::time::Instant>>,
     /// The hosts that the last list at a project socket had to leave out, although they hold their lease.
     silent_hosts: Mutex<HashSet<String>>,
+    /// The last response to each read for a project socket, by host ID and target.
+    project_reads: Mutex<HashMap<(String, String), BufferedResponse>>,
 }
 
 /// Where to route a request.
@@ -120,6 +122,7 @@ impl Router {
             requested_volumes: Mutex::default(),
             unresponsive_hosts: Mutex::default(),
             silent_hosts: Mutex::default(),
+            project_reads: Mutex::default(),
         }
     }
 

@@ -147,6 +147,19 @@ fn proxy_finds_its_project_on_all_hosts_and_agent_only_its_host() {
     cluster.swarm.hosts().power_off(2);
     assert!(events.any(|event| event == format!("die {last}")));
     expect_that(|| backends(proxy), |ids| ids.len() == 2 && !ids.contains(last));
+    check_loss_of_quorum(&mut cluster, proxy, &other_proxy, &other_web);
+}
+
+/// Of the containers on the second host, only the `sole` one of its service stays listed.
+fn check_loss_of_quorum(cluster: &mut Fixture, proxy: &str, other_proxy: &str, sole: &str) {
+    let finds = || {
+        let found = get(other_proxy, &format!("/containers/{sole}/json")).unwrap_or_default();
+        found["Id"] == sole && backends(other_proxy).contains(sole)
+    };
+    expect_eq(finds, true);
+    cluster.swarm.hosts().power_off(1);
+    expect_eq(|| backends(proxy).len(), 1);
+    expect_eq(finds, true);
 }
 
 #[test]

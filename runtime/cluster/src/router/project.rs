@@ -9,7 +9,7 @@ use std::time::Duration;
 use berth_scheduler::State;
 use berth_wire::cluster::HostDocument;
 use berth_wire::docker::{ContainerInspect, ContainerSummary, EndpointSettings};
-use berth_wire::labels::COMPOSE_PROJECT_LABEL;
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
 use http::StatusCode;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -27,6 +27,8 @@ use crate::transport::http::BufferedResponse;
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between the attempts of such a read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Limits the responses that are kept for silent hosts. Beyond it, all are dropped.
+const MAX_KEPT_BYTES: usize = 8 << 20;
 
 /// The container behind a project socket.
 #[derive(Debug, Clone)]
@@ -109,9 +111,7 @@ impl Router {
             return None;
         }
         let (host, id) = self.find_container(reference).await.ok()?;
-        let response = self
-            .read_from_live_host(&host, &format!("/containers/{id}/json"))
-            .await?;
+        let (response, _) = self.read_or_recall(&host, &format!("/containers/{id}/json")).await?;
         let found: ContainerInspect = response.error_for_status().ok()?.json().ok()?;
         let host = Arc::clone(self.store.snapshot().hosts.get(&host)?);
         caller.shares_project(&found.config.labels).then_some((host, found))
@@ -124,7 +124,7 @@ impl Router {
         for host in self.hosts().into_iter().filter(|host| host.id != self.identity.id) {
             let (router, target) = (Arc::clone(self), target.clone());
             requests.spawn(async move {
-                let response = router.read_from_live_host(&host.id, &target).await?;
+                let response = router.read_or_recall(&host.id, &target).await?;
                 Some((host, response))
             });
         }
@@ -132,10 +132,12 @@ impl Router {
         let own = self.engines.get(&self.identity.id, &head.target, LOCAL_TIMEOUT).await?;
         let mut all: Vec<ContainerSummary> = own.error_for_status()?.json().unwrap_or_default();
         let (view, mut lists) = (self.store.snapshot(), Vec::new());
-        for (host, response) in responses.iter().flatten() {
+        let mut recalled = HashSet::new();
+        for (host, (response, is_recalled)) in responses.iter().flatten() {
             let mut rows: Vec<ContainerSummary> = response.json().unwrap_or_default();
             rows.retain(|row| !is_evicted_or_moved(&view, &host.id, &row.id));
             for row in &mut rows {
+                recalled.extend(is_recalled.then(|| row.id.clone()));
                 keep_reachable(&view, &mut row.network_settings.networks);
             }
             lists.push(HostContainers { host, rows });
@@ -145,6 +147,13 @@ impl Router {
         });
         all.extend(merge::merge_containers(lists, &view, None));
         all.retain(|row| !caller.must_avoid(&view, row));
+        // A silent host may be dead, so its containers stand in only for services that have no other.
+        let service = |row: &ContainerSummary| row.labels.get(COMPOSE_SERVICE_LABEL).cloned();
+        let running = all
+            .iter()
+            .filter(|row| row.state == "running" && caller.shares_project(&row.labels));
+        let served: HashSet<_> = running.filter(|row| !recalled.contains(&row.id)).map(service).collect();
+        all.retain(|row| !recalled.contains(&row.id) || !served.contains(&service(row)));
         all.sort_by_key(|row| Reverse(row.created));
         let limit = head.parameter("limit").and_then(|limit| limit.parse::<usize>().ok());
         all.truncate(limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX));
@@ -153,6 +162,24 @@ impl Router {
 
     pub(super) fn lock_silent_hosts(&self) -> MutexGuard<'_, HashSet<String>> {
         self.silent_hosts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a silent host's last response, and `true`, until it is lost. Without a quorum nothing replaces its
+    /// containers, which may well be running.
+    async fn read_or_recall(&self, host: &str, target: &str) -> Option<(BufferedResponse, bool)> {
+        let response = self.read_from_live_host(host, target).await;
+        let (view, key) = (self.store.snapshot(), (host.to_owned(), target.to_owned()));
+        let mut kept = self.project_reads.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.retain(|(host, _), _| !view.is_host_lost(host));
+        let Some(response) = response else {
+            return Some((kept.get(&key)?.clone(), true));
+        };
+        let sizes = kept.iter().map(|((_, target), one)| target.len() + one.body.len());
+        if sizes.sum::<usize>() > MAX_KEPT_BYTES {
+            kept.clear();
+        }
+        kept.insert(key, response.clone());
+        Some((response, false))
     }
 
     /// Repeats a GET until the host responds, is lost, or counts as silent.
