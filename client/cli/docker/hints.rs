@@ -79,8 +79,16 @@ fn connection_error_hint(error: &SdkError) -> Option<String> {
         if matches!(endpoint, Endpoint::Tcp { port: 2379 | 4001, .. }) {
             return STORE_HINT.to_owned();
         }
-        "is the engine running? As root, `systemctl start berth` or `berth serve` starts it".to_owned()
+        engine_hint(|name| std::env::var(name).is_ok_and(|value| !value.is_empty()))
     })
+}
+
+fn engine_hint(is_set: impl Fn(&str) -> bool) -> String {
+    let hint = "is the engine running? As root, `systemctl start berth` or `berth serve` starts it";
+    match ["DOCKER_HOST", "DOCKER_CONTEXT"].into_iter().find(|name| is_set(name)) {
+        Some(name) if !is_set("BERTH_HOST") => format!("{hint}. Instead of {name}, use -H, BERTH_HOST or --context"),
+        _ => hint.to_owned(),
+    }
 }
 
 /// Describes which users may access a Unix socket, for an error hint. Assumes the `docker` group if `stat`
@@ -105,6 +113,12 @@ mod tests {
         let endpoint = Endpoint::parse(endpoint, None).expect("an endpoint");
         let source = io::Error::from(kind);
         with_hint(&Error::new(SdkError::Connect { endpoint, source }).context("looking"))
+    }
+
+    #[test]
+    fn dockers_variables_get_their_counterparts() {
+        assert!(engine_hint(|name| name == "DOCKER_CONTEXT").ends_with("--context"));
+        assert_eq!(engine_hint(|_| true), engine_hint(|_| false));
     }
 
     #[test]
