@@ -495,6 +495,18 @@ fn a_crash_loop_from_an_earlier_deploy_gets_one_more_attempt() {
 }
 
 #[test]
+fn a_rejection_from_before_a_deploy_does_not_fail_it() {
+    let mut web = service("web", 1, "deploying");
+    let rollout = &mut rollout(&web_with("scale: 1"), &[&web], &[]);
+    for (state, failures, failed) in [("rejected", 5, 0), ("starting", 6, 0), ("starting", 7, 1)] {
+        web["tasks"][0]["state"] = json!(state);
+        web["tasks"][0]["failures"] = json!(failures);
+        assert_eq!(poll(rollout, &[&web]), "");
+        assert_eq!(rollout.failures().count(), failed);
+    }
+}
+
+#[test]
 fn a_service_between_two_crashes_gets_a_warning() {
     for (failures, is_current, now, warns) in [
         (2, true, 9, true),

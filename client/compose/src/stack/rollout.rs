@@ -299,7 +299,9 @@ impl Entry {
         self.progress = format!("Updating 0/{}", stored.desired);
         if !is_forced && matches!(self.target.action, DeployAction::None | DeployAction::Scale) {
             // The same tasks get another attempt, since the fix may be in a dependency.
-            self.watch.earlier_failures = failures_in_a_row(stored);
+            // A rejection is counted only once its task is replaced.
+            let is_rejected = stored.active_tasks().any(|task| task.state == "rejected");
+            self.watch.earlier_failures = failures_in_a_row(stored).saturating_add(u32::from(is_rejected));
         }
         let is_same =
             !is_forced && self.target.action == DeployAction::None && self.target.version == Some(stored.version);
