@@ -146,6 +146,10 @@ impl Case<'_> {
         }
         verdict.remedy = match &obstacle {
             None => "pass --copy-binds".to_owned(),
+            // Outside the project, the client's lack of files does not tell data from configuration.
+            Some(Obstacle { advice, .. }) if is_data && !bind.is_inside() => {
+                format!("{SHARE_DATA}; or pass --copy-binds, and {advice}")
+            }
             Some(_) if is_data && !has_content(self.local.kind) => SHARE_DATA.to_owned(),
             Some(Obstacle { advice, .. }) if planner.copies_binds() => advice.clone(),
             Some(Obstacle { advice, .. }) => format!("pass --copy-binds, and {advice}"),
