@@ -59,7 +59,7 @@ pub(crate) struct DecidedBinds {
     pub(crate) host: Option<String>,
     /// If several have them, their IDs.
     pub(crate) hosts: Vec<String>,
-    /// The name of the host to which its plain containers must be sent, since that has its files.
+    /// The name of the host to which its plain containers are sent, after a `~` if it is only preferred.
     pub(crate) container_host: Option<String>,
     pub(crate) report: BindReport,
 }

@@ -293,7 +293,12 @@ impl<'a> Decider<'a> {
         } else {
             Vec::new()
         };
-        if hosts.is_empty() || eligible.hosts.len() == 1 {
+        // A label that only one host has may be given to another.
+        let is_named = required.constraints.iter().any(|text| {
+            text.split_once("==")
+                .is_some_and(|(key, _)| matches!(key.trim(), "node.id" | "node.hostname"))
+        });
+        if hosts.is_empty() || eligible.hosts.len() == 1 && (is_named || required.has_volume) {
             return eligible;
         }
         Placement {

@@ -10,6 +10,7 @@ use super::declared::{Bind, Origin, split_bind};
 use super::verdict::Verdict;
 use super::{CopyRequest, Decided, Decider};
 use crate::mounts::{BindPin, BindReport, DecidedBinds};
+use crate::names::HOST_LABEL;
 use crate::paths::clean_path;
 use crate::project::Project;
 use crate::service::Service;
@@ -82,6 +83,9 @@ impl Decider<'_> {
         let (required, mut outcome) = (&requirements[one.service], DecidedBinds::default());
         let copied = one.verdicts.iter().filter(|(_, verdict)| verdict.copy.is_some());
         outcome.report.copied = copied.map(|(bind, _)| bind.shown().to_owned()).collect();
+        if !outcome.report.copied.is_empty() {
+            outcome.container_host = self.publishing_host(one.service).map(|host| format!("~{host}"));
+        }
         if !is_tied(one.service) && !placement.is_narrowed {
             return outcome;
         }
@@ -115,6 +119,22 @@ impl Decider<'_> {
             outcome.hosts = placement.hosts.iter().map(|host| host.id.clone()).collect();
         }
         outcome
+    }
+
+    /// The host at whose ports a plain service is reached. An edit of a copied file should not change that.
+    fn publishing_host<'b>(&'b self, service: &'b str) -> Option<&'b String> {
+        let (planner, request) = (self.planner, &self.planner.request);
+        let is_placed = !request.is_stack && request.status.is_cluster_socket && request.one_off_volumes.is_none();
+        let publishes = !planner.project.services[service].host.port_bindings.is_empty();
+        let hosts = BTreeSet::from_iter(
+            planner
+                .containers_of(service)
+                .filter_map(|one| one.labels.get(HOST_LABEL)),
+        );
+        hosts
+            .first()
+            .copied()
+            .filter(|_| is_placed && publishes && hosts.len() == 1)
     }
 
     /// A copy is read-only, so it must bring the mount points of everything that is mounted below it.

@@ -20,6 +20,7 @@ struct World {
     record: BindRecord,
     engine_record: BindRecord,
     services: Vec<Value>,
+    containers: Vec<ContainerSummary>,
 }
 
 impl LoadEnvironment for World {
@@ -153,7 +154,7 @@ impl World {
             copies: values("copy=").first().map(|value| value == "yes"),
             forgotten: &forgotten,
             status: &status,
-            containers: &[],
+            containers: &self.containers,
             images: &images,
         };
         let planner = BindPlanner::new(&project, request)?;
@@ -215,6 +216,7 @@ impl World {
                     "global" => service["deploy"]["mode"] = json!(key),
                     "twice" => service["scale"] = json!(2),
                     "inactive" => service["profiles"] = json!([key]),
+                    "port" => service["ports"] = json!(["80:80"]),
                     "secret" => service["secrets"] = json!(["key"]),
                     _ => service["deploy"]["placement"] = json!({ "constraints": [format!("node.hostname{key}")] }),
                 }
@@ -263,6 +265,11 @@ fn scenarios() {
             "hosts" => world.fates.extend(pairs),
             "define" => world.define(rest),
             "down" => world.services.clear(),
+            "container" => {
+                let labels = json!({ names::SERVICE_LABEL: arguments[0], names::HOST_LABEL: arguments[1] });
+                let mounts = Vec::from_iter(arguments.get(2).map(|path| json!({ "Type": "bind", "Source": path })));
+                world.containers = serde_json::from_value(json!([{ "Labels": labels, "Mounts": mounts }])).unwrap();
+            }
             "unnamed" => {
                 for bind in &mut world.record.binds {
                     (bind.name, bind.directory) = (String::new(), rest.to_owned());
