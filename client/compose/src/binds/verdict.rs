@@ -9,6 +9,7 @@ use berth_wire::host_paths::docker_data_subpath;
 use super::Decider;
 use super::declared::{Bind, Origin};
 use super::hosts::{Placement, has_content, is_remote, kind_on};
+use crate::names::HOST_LABEL;
 
 /// Frees a service from files that the checkout does not have.
 const SHARE_DATA: &str = "put it on network storage, and choose its hosts in a stack's deploy.placement.constraints";
@@ -139,7 +140,7 @@ impl Case<'_> {
             match self.copy() {
                 Ok(copied) => return copied,
                 Err(reason) => {
-                    let advice = "bind only the project's own files that it needs, or build them into the image".into();
+                    let advice = "bind only readable project files that it needs, or build them into the image".into();
                     obstacle = Some(Obstacle { reason, advice });
                 }
             }
@@ -174,6 +175,7 @@ impl Case<'_> {
         if is_data {
             self.check_hosts(&mut verdict);
             self.check_former_source(&mut verdict);
+            self.check_vanished(&mut verdict);
         }
         verdict.warnings.extend(self.describe_source(&verdict.source, is_data));
         verdict
@@ -340,8 +342,8 @@ impl Case<'_> {
             // The data may have been moved, or the project's directory renamed.
             !is_filled || self.may_have_files(known)
         } else {
-            // As with Docker, a second working copy brings its own source code.
-            !is_filled && self.may_have_files(known)
+            // As with Docker, a second working copy that binds itself brings its own source code.
+            self.may_have_files(known) && !(is_filled && known.name == ".")
         }
     }
 
@@ -518,6 +520,26 @@ impl Case<'_> {
                 "its data is in {old}{gone}, but the service would run on {hosts}: {advice} a host that has the \
                  data at that path, copying it first if need be, or start without it by {}",
                 self.flag()
+            ));
+        }
+    }
+
+    /// For a path that a container has mounted, and whose checkout was deleted or whose disk is not mounted.
+    fn check_vanished(&self, verdict: &mut Verdict) {
+        let (decider, path) = (self.decider, &verdict.source);
+        let gone = self.hosts_where(|host| {
+            let has_used = decider.planner.containers_of(&self.bind.service).any(|one| {
+                one.state != "created"
+                    && (host.id.is_empty() || one.labels.get(HOST_LABEL) == Some(&host.name))
+                    && one.mounts.iter().any(|mount| mount.source == *path)
+            });
+            has_used && kind_on(host, path) == Some(PathKind::Missing) && self.lacks(host, path)
+        });
+        let is_up = decider.planner.request.one_off_volumes.is_none();
+        if !gone.is_empty() && is_up && self.bind.was(BindUse::Written) && !decider.is_local {
+            let (hosts, flag) = (names(&gone), self.flag());
+            verdict.error = Some(format!(
+                "{path} has vanished from {hosts}: restore it, or start without it by {flag}"
             ));
         }
     }
