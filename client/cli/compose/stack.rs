@@ -176,7 +176,11 @@ pub(super) async fn restart(
 ) -> Outcome {
     let mut names = named.to_vec();
     if names.is_empty() {
-        let services = stack.services().filter(|service| !service.is_job());
+        let rejected = releases::fetch(client, project).await?.unwrap_or_default().rejected;
+        let is_left_behind = |service: &StackService| service.is_job_or_finished() && rejected.contains(&service.name);
+        let services = stack
+            .services()
+            .filter(|service| !service.is_job() && !is_left_behind(service));
         names.extend(services.map(|service| service.compose_name().to_owned()));
     }
     let mut deploy = Deploy::new(client, project);

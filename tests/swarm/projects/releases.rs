@@ -11,6 +11,7 @@ secrets:
   token: {file: ./token}
 services:
   migrate: {build: ./web, command: grep -v unmigrated /www/index.html}
+  seed: {image: app, command: "true", restart: "no", secrets: [token], deploy: {update_config: {monitor: 200ms}}}
   shell: {image: app, profiles: [tools], depends_on: [web]}
   report:
     image: blog-web
@@ -44,6 +45,10 @@ fn assert_runs(cluster: &Fixture, version: &str) {
     );
 }
 
+fn job_versions(cluster: &Fixture) -> [Value; 2] {
+    ["blog_migrate", "blog_seed"].map(|name| cluster.inspect(name)["Version"].clone())
+}
+
 fn releases(site: &Project) -> Vec<Value> {
     serde_json::from_str(site.compose("releases -o json").ok()).unwrap()
 }
@@ -67,7 +72,7 @@ fn a_stack_returns_to_its_earlier_releases() {
     site.write("compose.yaml", &format!("{SITE}{EXTRA}"));
     site.compose("restart migrate").assert_fails("rolled back");
     write_version(&site, "one");
-    let migration = cluster.inspect("blog_migrate")["Version"].clone();
+    let jobs = job_versions(&cluster);
     let again = assert_up(
         &site,
         0,
@@ -78,7 +83,7 @@ fn a_stack_returns_to_its_earlier_releases() {
         ],
     );
     assert!(!again.stderr.contains("Building"), "{again:?}");
-    assert_eq!(cluster.inspect("blog_migrate")["Version"], migration);
+    assert_eq!(job_versions(&cluster), jobs);
     site.compose("stop web").ok();
     assert_prints(
         &site.compose("run --rm -T shell true"),
@@ -112,7 +117,7 @@ fn reject_two_releases(cluster: &Fixture, site: &Project) {
 }
 
 fn roll_back_twice(cluster: &Fixture, site: &Project) {
-    let migration = cluster.inspect("blog_migrate")["Version"].clone();
+    let jobs = job_versions(cluster);
     site.write("compose.yaml", &format!("{SITE}  broken: ["));
     assert_prints(&site.compose("rollback"), 0, &["release 5 (rollback to 2)"]);
     assert_runs(cluster, "two");
@@ -128,7 +133,7 @@ fn roll_back_twice(cluster: &Fixture, site: &Project) {
         );
     });
     assert_runs(cluster, "one");
-    assert_eq!(cluster.inspect("blog_migrate")["Version"], migration);
+    assert_eq!(job_versions(cluster), jobs);
     let statuses = ["extra", "added"].map(|name| cluster.get(&format!("/services/blog_{name}")).status);
     assert_eq!(statuses, [200, 404]);
     let outcomes = Value::from_iter(releases(site).iter().map(|row| row["outcome"].clone()));

@@ -178,7 +178,7 @@ pub(super) fn path(project: &str) -> String {
 }
 
 /// `None` if the daemon is too old for releases.
-async fn fetch(client: &EngineClient, project: &str) -> Result<Option<ReleaseList>, Failure> {
+pub(super) async fn fetch(client: &EngineClient, project: &str) -> Result<Option<ReleaseList>, Failure> {
     match client.get_value(&path(project)).await {
         Ok(document) => Ok(Some(serde_json::from_value(document)?)),
         Err(error) if error.engine_status() == Some(404) => Ok(None),
@@ -257,7 +257,7 @@ pub(super) async fn refuse_rejected(
             continue;
         }
         let (name, command) = (service.compose_name(), compose_command(project));
-        if service.is_job() {
+        if service.is_job_or_finished() {
             return Err(Failure::usage(format!(
                 "job {name} is that of a release that was rolled back: {command} up --force-recreate --no-deps \
                  {name} runs the one in the files"

@@ -31,6 +31,12 @@ impl StackService {
         self.is_job() && matches!(self.state, ServiceState::Completed | ServiceState::Failed)
     }
 
+    /// Whether it is a job, or a script whose tasks have all completed.
+    #[must_use]
+    pub fn is_job_or_finished(&self) -> bool {
+        self.is_job() || self.running == 0 && self.completed > 0
+    }
+
     /// Whether a start would run nothing, since it is scaled to 0.
     #[must_use]
     pub fn has_no_replicas(&self) -> bool {

@@ -17,10 +17,11 @@ pub use self::mounts::paths_to_survey;
 pub use self::record::{Beginning, Ending, Step, begin, delete_all, delete_unused, finish, has_unused};
 pub use self::rollback::{RollbackPlan, RollbackService, plan_rollback, restore_service, unreported_images};
 pub use super::ReleaseOutcome;
+use super::constraints::restart::covers_exit;
 use super::parse::json::remove;
 use super::{
     Change, Deployment, History, Phase, Release, ReleasedService, Revision, Service, ServiceError, Settings, TaskSpec,
-    error,
+    TaskState, error,
 };
 use crate::model::State;
 
@@ -114,7 +115,10 @@ pub fn list(state: &State, name: &str) -> ReleaseList {
 /// Whether `job`, as a deploy has written it `after` this state, is the one-time job of a release to which a rollback
 /// has returned. It ran for that release, and an old migration may fail on a newer database.
 pub(crate) fn has_job_run(state: &State, after: &State, job: &Service) -> bool {
-    let Some(project) = job.compose_project().filter(|_| runs_once(&job.current)) else {
+    let Some(project) = job
+        .compose_project()
+        .filter(|_| !covers_exit(&job.current.settings, false))
+    else {
         return false;
     };
     let stack = Stack::read(state, project);
@@ -176,6 +180,24 @@ impl<'a> Stack<'a> {
             .filter_map(move |name| Some((name.as_str(), self.released(release, name)?)))
     }
 
+    /// Whether each update runs it again, as with a migration: a job without a schedule, or a service that is known to
+    /// finish.
+    fn runs_once(&self, deployment: &Deployment) -> bool {
+        if let Some(job) = &deployment.settings.job {
+            return job.cron.is_none();
+        }
+        let name = deployment.spec.name.as_str();
+        let mut good = self.history.releases.iter().rev().filter(|release| release.is_good());
+        !covers_exit(&deployment.settings, false)
+            && (self
+                .services
+                .get(name)
+                .is_some_and(|service| has_finished(self.state, service))
+                || good
+                    .find_map(|release| self.released(release, name))
+                    .is_some_and(|kept| kept.has_finished))
+    }
+
     /// Changes with each deploy of the service. Empty if there is none.
     fn stamp(&self, name: &str) -> String {
         let service = self.services.get(name);
@@ -218,10 +240,14 @@ impl<'a> Stack<'a> {
             .map(String::as_str)
             .chain(self.services.keys().copied());
         let changed = BTreeSet::from_iter(names).into_iter().filter(|name| {
-            let now = self.services.get(*name).filter(|service| !runs_once(&service.current));
+            let now = self
+                .services
+                .get(*name)
+                .filter(|service| !self.runs_once(&service.current));
             match (
                 now,
-                self.released(release, name).filter(|kept| !runs_once(&kept.deployment)),
+                self.released(release, name)
+                    .filter(|kept| !self.runs_once(&kept.deployment)),
             ) {
                 (Some(service), Some(kept)) => !self.runs(service, kept),
                 (now, then) => now.is_some() || then.is_some(),
@@ -251,8 +277,9 @@ impl<'a> Stack<'a> {
     fn is_rejected(&self, service: &Service) -> bool {
         let (state, last) = (self.state, self.history.releases.last());
         let is_as_recorded = |last: &Release| self.released(last, &service.name).map(|kept| self.runs(service, kept));
-        if service.current.settings.job.is_some() {
-            return self.earlier_jobs().contains_key(&service.name);
+        let is_left_behind = self.earlier_jobs().contains_key(&service.name);
+        if is_left_behind || service.current.settings.job.is_some() {
+            return is_left_behind;
         }
         // An update completes once it has no replicas left to fail.
         if service.current.settings.replicas == Some(0) {
@@ -269,9 +296,14 @@ impl<'a> Stack<'a> {
     }
 }
 
-/// Whether it is a job that each update runs again, such as a migration.
-fn runs_once(deployment: &Deployment) -> bool {
-    deployment.settings.job.as_ref().is_some_and(|job| job.cron.is_none())
+/// Whether all of its tasks have exited with 0, and none has replaced a server.
+fn has_finished(state: &State, service: &Service) -> bool {
+    let mut active = state
+        .services
+        .tasks_of(&service.id)
+        .filter(|one| !one.task.is_retired())
+        .peekable();
+    active.peek().is_some() && active.all(|one| one.state() == TaskState::Complete && !one.task.must_keep_running)
 }
 
 /// Whether the service's spec is known to work.

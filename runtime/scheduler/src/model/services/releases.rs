@@ -13,6 +13,9 @@ pub struct ReleasedService {
     pub deployment: Deployment,
     /// What its tasks ran.
     pub revision: Revision,
+    /// Whether they had all exited with 0, like a script.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_finished: bool,
 }
 
 /// How a deploy has ended.

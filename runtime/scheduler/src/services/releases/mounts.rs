@@ -8,7 +8,7 @@ use berth_wire::binds::{BindUse, PathKind, PathQueries, SurveyedHost};
 use berth_wire::cluster::HostDocument;
 use berth_wire::host_paths::docker_data_subpath;
 
-use super::{Stack, is_changing_tasks, runs_once};
+use super::{Stack, is_changing_tasks};
 use crate::model::State;
 use crate::services::binds::{RETURN_ADVICE, binds_of, check_return, current_record};
 use crate::services::writers::written_sources;
@@ -153,7 +153,7 @@ impl Stack<'_> {
         let record = current_record(self.state, self.name);
         let services = self
             .services_of(release)
-            .filter(|(_, kept)| !runs_once(&kept.deployment));
+            .filter(|(_, kept)| !self.runs_once(&kept.deployment));
         let live = services
             .flat_map(|(_, kept)| binds_of(&kept.deployment))
             .filter(|bind| {

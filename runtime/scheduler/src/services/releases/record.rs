@@ -7,7 +7,7 @@ use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
 
-use super::{Stack, is_changing_tasks, is_settled, runs_once};
+use super::{Stack, has_finished, is_changing_tasks, is_settled};
 use crate::model::{State, TransactionBuilder, budget, to_json};
 use crate::services::commands::revision_of;
 use crate::services::ownership::{needed_versions, released_versions};
@@ -88,7 +88,7 @@ pub fn begin(state: &State, name: &str, request: &Beginning, now: i64) -> Result
         let is_well = stack
             .services
             .values()
-            .all(|one| runs_once(&one.current) || is_settled(state, one));
+            .all(|one| stack.runs_once(&one.current) || is_settled(state, one));
         let outcome = if is_well {
             ReleaseOutcome::Found
         } else {
@@ -240,7 +240,7 @@ impl Stack<'_> {
             !release.unsettled.contains(name)
                 && self
                     .released(release, name)
-                    .is_some_and(|kept| runs_once(&kept.deployment))
+                    .is_some_and(|kept| self.runs_once(&kept.deployment))
         });
         jobs
     }
@@ -257,7 +257,7 @@ impl Stack<'_> {
         release.services = jobs;
         let (mut all, mut batch, mut bytes) = (TransactionBuilder::default(), TransactionBuilder::default(), 0);
         for service in self.services.values() {
-            let is_job = runs_once(&service.current);
+            let is_job = self.runs_once(&service.current);
             if is_job && (!has_other_jobs || release.services.contains_key(&service.name)) {
                 continue;
             }
@@ -274,6 +274,7 @@ impl Stack<'_> {
                 let kept = ReleasedService {
                     deployment: service.current.clone(),
                     revision: revision_of(state, service)?.clone(),
+                    has_finished: has_finished(state, service),
                 };
                 all.set(keys::releases(&id), &kept);
                 bytes += to_json(&kept).len();

@@ -9,7 +9,7 @@ use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Stack, has_tasks_of, is_settled, runs_once};
+use super::{Stack, has_tasks_of, is_settled};
 use crate::model::{Image, State};
 use crate::services::commands::{Deploy, create_service, remove_service, revision_of, update_with_order};
 use crate::services::parse::{Options, ParsedSpec, mode_name, read};
@@ -89,7 +89,7 @@ pub fn plan_rollback(
     for (service, kept) in stack.services_of(release) {
         plan.images
             .insert(kept.revision.image.name.clone(), kept.revision.image.id.clone());
-        if !runs_once(&kept.deployment) {
+        if !stack.runs_once(&kept.deployment) {
             stack.plan_update(release, service, kept, &mut plan);
         }
     }
@@ -158,7 +158,7 @@ pub fn restore_service(
     let stack = Stack::read(state, name);
     let kept = stack
         .released(stack.release(number)?, service)
-        .filter(|kept| !runs_once(&kept.deployment));
+        .filter(|kept| !stack.runs_once(&kept.deployment));
     let kept = kept.ok_or_else(|| error(404, format!("release {number} has no service {service} to return to")))?;
     if let Some(file) = kept.revision.spec.files.iter().find(|file| {
         !state.services.secrets.contains_key(&file.secret) || !state.services.secret_data.contains_key(&file.version)
@@ -268,12 +268,12 @@ impl Stack<'_> {
 
     fn plan_removal(&self, release: &Release, service: &Service, plan: &mut RollbackPlan) {
         let (name, kept) = (service.name.clone(), self.released(release, &service.name));
-        if runs_once(&service.current) && kept.is_none_or(|kept| runs_once(&kept.deployment)) {
+        if self.runs_once(&service.current) && kept.is_none_or(|kept| self.runs_once(&kept.deployment)) {
             if kept.is_none_or(|kept| !self.runs(service, kept)) {
                 self.plan_later_job(service, kept.is_none(), plan);
             }
         } else if let Some(ReleasedService { deployment, .. }) = kept {
-            if runs_once(deployment) || mode_name(&deployment.settings) != mode_name(&service.current.settings) {
+            if self.runs_once(deployment) || mode_name(&deployment.settings) != mode_name(&service.current.settings) {
                 plan.remove_first.push(name);
             }
         } else {
@@ -329,7 +329,7 @@ impl Stack<'_> {
         if self
             .services
             .values()
-            .any(|service| !service.is_stopped && !runs_once(&service.current))
+            .any(|service| !service.is_stopped && !self.runs_once(&service.current))
         {
             let changed = plan.services.iter().filter(|one| !only_starts(&one.name));
             let needed = changed
