@@ -315,16 +315,18 @@ fn is_settled(state: &State, service: &Service) -> bool {
     })
 }
 
+/// Whether the service is in an update that has failed or not ended.
+fn is_unproven(state: &State, service: &Service) -> bool {
+    service.change == Change::Update && !service.is_repeat && !is_settled(state, service)
+}
+
 /// Whether the service is in an update that is more than a restart, and has failed or not ended.
 fn is_changing_tasks(state: &State, service: &Service) -> bool {
     let previous = service
         .previous
         .as_ref()
         .and_then(|one| state.services.revision(&one.revision));
-    service.change == Change::Update
-        && !service.is_repeat
-        && !is_settled(state, service)
-        && previous.is_some_and(|previous| !has_tasks_of(state, &service.current, previous))
+    is_unproven(state, service) && previous.is_some_and(|previous| !has_tasks_of(state, &service.current, previous))
 }
 
 /// Whether a deployment's tasks are those of `revision`, however often they were restarted.

@@ -8,7 +8,7 @@ use berth_wire::binds::{BindUse, PathKind, PathQueries, SurveyedHost};
 use berth_wire::cluster::HostDocument;
 use berth_wire::host_paths::docker_data_subpath;
 
-use super::{Stack, is_changing_tasks};
+use super::{Stack, is_unproven};
 use crate::model::State;
 use crate::services::binds::{RETURN_ADVICE, binds_of, check_return, current_record};
 use crate::services::writers::written_sources;
@@ -70,7 +70,7 @@ fn last_working<'a>(state: &State, service: &'a Service) -> &'a Deployment {
     service
         .previous
         .as_ref()
-        .filter(|_| is_changing_tasks(state, service))
+        .filter(|_| is_unproven(state, service))
         .unwrap_or(&service.current)
 }
 
@@ -133,7 +133,13 @@ impl Stack<'_> {
                 ));
             }
         }
-        check_return(state, earlier, loses_nothing).map_err(|error| error.message)?;
+        // The record follows even a move to another host that has failed.
+        let is_where_it_worked = working.is_some_and(|working| {
+            working.settings.constraints == earlier.settings.constraints && host_paths(working) == host_paths(earlier)
+        });
+        if !(is_where_it_worked && present.is_some_and(|service| is_unproven(state, service))) {
+            check_return(state, earlier, loses_nothing).map_err(|error| error.message)?;
+        }
         let is_gone = |path: &String| {
             let lacks = |host: &SurveyedHost| {
                 host.paths

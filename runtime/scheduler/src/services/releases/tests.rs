@@ -519,3 +519,18 @@ fn releases_end_with_a_stack_that_an_older_host_has_removed() {
     assert_eq!(shop.rows(), "");
     assert_eq!((shop.up("v3", true), shop.0.services.released.len()), (1, 1));
 }
+
+#[test]
+fn only_a_failed_move_to_another_host_is_rolled_back() {
+    for has_failed in [false, true] {
+        let mut shop = Shop::with(&[]);
+        for constraint in ["node.id==id-a", "node.id==id-b"] {
+            let mounts = json!([{ "Type": "bind", "Source": "/srv/data", "Target": "/data" }]);
+            let mut fields = json!({ "TaskTemplate.ContainerSpec.Mounts": mounts });
+            fields["TaskTemplate.Placement.Constraints"] = json!([constraint]);
+            shop.release(true, |shop| shop.deploy("web", "v1", &fields));
+        }
+        shop.end_update("shop_web", has_failed);
+        assert_eq!(shop.plan(1).is_ok(), has_failed);
+    }
+}
