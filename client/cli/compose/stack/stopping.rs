@@ -95,6 +95,12 @@ pub(in crate::compose) async fn start(context: &ProjectContext, stack: &StackSta
     }
     for batch in &mut batches {
         batch.retain(|service| !service.has_run_ended());
+        for job in batch.extract_if(.., |service| named.is_empty() && service.is_interrupted_job()) {
+            let name = job.compose_name();
+            print_diagnostic(&format!(
+                "warning: job {name} stays stopped, since it may have done its work: start {name} or up runs it again"
+            ));
+        }
     }
     check_data(&context.client, stack, &batches.concat()).await?;
     START.apply(&context.client, &context.name, &batches).await.map(|()| 0)
@@ -110,7 +116,9 @@ pub(in crate::compose) async fn resume(
     let mut batches = stop_order(stack, &[]);
     batches.reverse();
     for batch in &mut batches {
-        batch.retain(|service| service.is_stopped && names.contains(service.compose_name()));
+        batch.retain(|service| {
+            service.is_stopped && !service.is_interrupted_job() && names.contains(service.compose_name())
+        });
     }
     check_data(client, stack, &batches.concat()).await?;
     START.apply(client, project, &batches).await

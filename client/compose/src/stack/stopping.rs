@@ -37,6 +37,12 @@ impl StackService {
         self.is_job() || self.running == 0 && self.completed > 0
     }
 
+    /// Whether it is a one-time job that a stop has reached. It may have done its work within its grace period.
+    #[must_use]
+    pub fn is_interrupted_job(&self) -> bool {
+        self.is_stopped && self.is_job() && self.label("berth.cron").is_empty()
+    }
+
     /// Whether a start would run nothing, since it is scaled to 0.
     #[must_use]
     pub fn has_no_replicas(&self) -> bool {
@@ -136,6 +142,16 @@ mod tests {
         assert!(web.is_held_up_by(&api));
         (api.running, api.desired) = (2, 3);
         assert!(!web.is_held_up_by(&api));
+    }
+
+    #[test]
+    fn only_a_stopped_job_without_a_schedule_is_interrupted() {
+        let mut job = service(true, json!({ "state": "pending" }));
+        assert!(!job.is_interrupted_job());
+        "replicated-job".clone_into(&mut job.mode);
+        assert!(job.is_interrupted_job());
+        job.labels.insert("berth.cron".to_owned(), "* * * * *".to_owned());
+        assert!(!job.is_interrupted_job());
     }
 
     #[test]
