@@ -6,7 +6,7 @@
 //!
 //! The result is an ordinary [`Project`], so stacks, plain containers and `run` need no rules of their own.
 
-pub(crate) mod declared;
+mod declared;
 mod hosts;
 mod record;
 mod rewrite;

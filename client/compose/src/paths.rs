@@ -41,6 +41,11 @@ pub(crate) fn overlaps(one: &str, other: &str) -> bool {
     Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }
 
+/// A socket is mounted writable, but holds no data.
+pub(crate) fn is_written(source: &str, is_read_only: bool) -> bool {
+    !is_read_only && !source.ends_with(".sock")
+}
+
 /// Whether a volume source is a host path rather than a volume name.
 pub(crate) fn is_host_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])

@@ -9,7 +9,7 @@ use berth_wire::host_paths::holds_files;
 use super::BindPlanner;
 use crate::definitions::ConfigOrSecretSource;
 use crate::fields::parse_bool;
-use crate::paths::{clean_path, overlaps, relative_path};
+use crate::paths::{clean_path, is_written, overlaps, relative_path};
 use crate::service::Service;
 use crate::tree::{Node, Value};
 
@@ -49,11 +49,6 @@ pub(super) struct Bind {
 /// Whether a bind of this name is in the project directory.
 pub(super) fn is_inside(name: &str) -> bool {
     !Path::new(name).starts_with("..")
-}
-
-/// A socket is mounted writable, but holds no data.
-pub(crate) fn is_written(source: &str, is_read_only: bool) -> bool {
-    !is_read_only && !source.ends_with(".sock")
 }
 
 impl Bind {

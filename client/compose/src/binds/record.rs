@@ -7,13 +7,13 @@ use berth_wire::binds::{BindRecord, BindUse, PathKind, RecordedBind};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::host_paths::holds_files;
 
-use super::declared::{Bind, Origin, is_inside, is_written};
+use super::declared::{Bind, Origin, is_inside};
 use super::hosts::{has_content, kind_on};
 use super::verdict::Verdict;
 use super::{BindPlanner, BindRequest, Decided, Decider};
 use crate::error::{ComposeError, Result};
 use crate::names;
-use crate::paths::{clean_path, overlaps, relative_path};
+use crate::paths::{clean_path, is_written, overlaps, relative_path};
 use crate::plan::{is_one_off, service_name_of};
 
 /// Of the binds that no service has any more, a record keeps this many. The oldest are forgotten.

@@ -8,9 +8,8 @@ use berth_wire::host_paths::holds_files;
 use berth_wire::reasons::Pin;
 
 use super::{Row, Summary, listed};
-use crate::binds::declared::is_written;
 use crate::names::PROJECT_HOST_LABEL;
-use crate::paths::overlaps;
+use crate::paths::{is_written, overlaps};
 use crate::stack::deploy::is_stateless;
 use crate::stack::storage::SLOT_TEMPLATE;
 
