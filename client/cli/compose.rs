@@ -165,7 +165,8 @@ async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, comman
         ComposeCommand::Restart(args) => context.restart(&args).await,
         ComposeCommand::Kill(args) => {
             let state = context.state(&args.services).await?;
-            state.refuse_on_stack("kill", "use stop or restart, or berth -H cluster kill for one task")?;
+            let berth = crate::remote::cluster_command();
+            state.refuse_on_stack("kill", &format!("use stop or restart, or {berth} kill for one task"))?;
             let executor = executor.with_kill_signal(args.signal.as_deref());
             context
                 .apply(&executor, &state, &args.services, ContainerAction::Kill)
