@@ -69,6 +69,8 @@ fn files_and_directories_of_an_image_stay_mounted_read_only() {
         let mounts = mounts.map(|(subpath, target)| mount(subpath, target)).join(" ");
         let line = format!("run -d --name web {mounts} -v /srv/cache --tmpfs /srv/a/b app sleep 10000");
         client(&bench, &line).ok();
+        let copied = bench.docker.run(&["cp", "/etc/passwd", "web:/file"]);
+        copied.assert_fails("would replace a mount point");
         assert_content(&bench);
         assert_copies_only_out(&bench);
         let shown = [

@@ -249,7 +249,7 @@ impl EntryWriter {
         if self.keep_files {
             return Err(EntryError::Rejected("is a directory that would replace a file"));
         }
-        unlinkat(self.current_dir(), name, AtFlags::empty())?;
+        self.remove_existing(name)?;
         mkdirat(self.current_dir(), name, mode)?;
         if is_whiteout(&existing) {
             // A directory that replaces a whiteout must be opaque, to keep the lower contents hidden.
@@ -426,8 +426,18 @@ impl EntryWriter {
         )?)
     }
 
+    fn is_mount_point(&self, name: &[u8]) -> bool {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        !self.resolve.contains(ResolveFlags::NO_XDEV)
+            && openat2(self.current_dir(), name, flags, Mode::empty(), ResolveFlags::NO_XDEV).err() == Some(Errno::XDEV)
+    }
+
     /// Unlinks any existing file of that name, so that the last archive entry wins.
     fn remove_existing(&self, name: &[u8]) -> Result<(), EntryError> {
+        if self.is_mount_point(name) {
+            // The kernel refuses this only within the container's namespace. From outside, it detaches the mount.
+            return Err(EntryError::Rejected("would replace a mount point"));
+        }
         match unlinkat(self.current_dir(), name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(Errno::ISDIR) => Err(EntryError::Rejected("would replace a directory")),
