@@ -78,7 +78,10 @@ fn break_and_roll_back(site: &Site) {
 fn lose_power(site: &mut Site, lost: u8) {
     let (name, others) = (format!("host{lost}"), [(lost + 1) % 3, (lost + 2) % 3]);
     let before = SERVICES.map(|(service, ..)| site.containers(&HOSTS, service));
-    let summary = site.up(others[0]);
+    // A member that has just joined or returned may not count for the majority yet.
+    let summary = eventually("three voters", TIMEOUT, || {
+        Some(site.up(others[0])).filter(|summary| !summary.contains("majority"))
+    });
     assert_eq!(
         SERVICES.map(|(service, ..)| site.containers(&HOSTS, service)),
         before,

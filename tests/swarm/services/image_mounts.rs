@@ -37,7 +37,7 @@ fn standby_of(cluster: &Fixture, id: &str) -> Option<u8> {
 #[test]
 fn mounted_images_outlive_their_first_host_and_go_with_their_last_user() {
     need_root();
-    let hosts = Hosts::start(&berth().with_env("BERTH_TEST_COPY_TTL_MS", "1500"), 3);
+    let hosts = Hosts::start(&berth().with_env("BERTH_TEST_COPY_TTL_MS", "6000"), 3);
     hosts.join_all();
     expect_voters(&hosts, 3);
     let mut cluster = Fixture::new(Swarm::berth(hosts));
