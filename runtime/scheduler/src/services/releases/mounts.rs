@@ -11,8 +11,12 @@ use berth_wire::host_paths::docker_data_subpath;
 use super::{Stack, is_unproven};
 use crate::model::State;
 use crate::services::binds::{RETURN_ADVICE, binds_of, check_return, current_record};
+use crate::services::constraints::allows_host;
 use crate::services::writers::written_sources;
-use crate::services::{Deployment, Release, Service};
+use crate::services::{Deployment, Release, Service, Task, TaskState};
+
+/// A task that fails after running this long has probably stored something.
+const MIN_WORKING_NANOS: i64 = 30_000_000_000;
 
 /// The host paths that a plan for the return to this release needs to know.
 #[must_use]
@@ -65,12 +69,36 @@ fn data_sources(state: &State, deployment: &Deployment) -> BTreeMap<String, Stri
     sources
 }
 
-/// The last deployment of the service that is not a failed or unfinished update.
+/// Whether the service is in an update whose tasks have not come up. It stays paused even if a restart succeeds.
+fn has_never_worked(state: &State, service: &Service) -> bool {
+    // A change of constraints keeps the revision.
+    let is_of = |deployment: &Deployment, task: &Task| {
+        task.revision == deployment.revision && allows_host(state, deployment, &task.host)
+    };
+    let tasks = state.services.tasks_of(&service.id);
+    let mut reports = tasks
+        .filter(|one| is_of(&service.current, one.task))
+        .filter(|one| {
+            service
+                .previous
+                .as_ref()
+                .is_none_or(|previous| !is_of(previous, one.task))
+        })
+        .filter_map(|one| one.report);
+    is_unproven(state, service)
+        && reports.all(|report| {
+            report.running_since == 0
+                || report.state == TaskState::Failed
+                    && report.time.saturating_sub(report.running_since) < MIN_WORKING_NANOS
+        })
+}
+
+/// The last deployment of the service that may have stored something.
 fn last_working<'a>(state: &State, service: &'a Service) -> &'a Deployment {
     service
         .previous
         .as_ref()
-        .filter(|_| is_unproven(state, service))
+        .filter(|_| has_never_worked(state, service))
         .unwrap_or(&service.current)
 }
 
@@ -137,7 +165,7 @@ impl Stack<'_> {
         let is_where_it_worked = working.is_some_and(|working| {
             working.settings.constraints == earlier.settings.constraints && host_paths(working) == host_paths(earlier)
         });
-        if !(is_where_it_worked && present.is_some_and(|service| is_unproven(state, service))) {
+        if !(is_where_it_worked && present.is_some_and(|service| has_never_worked(state, service))) {
             check_return(state, earlier, loses_nothing).map_err(|error| error.message)?;
         }
         let is_gone = |path: &String| {
@@ -152,6 +180,28 @@ impl Stack<'_> {
             Some(path) => Err(format!("its host path {path} no longer exists: {RETURN_ADVICE}")),
             None => Ok(()),
         }
+    }
+
+    /// Names the written files on hosts that the service leaves, if it returns to `earlier`.
+    pub(super) fn left_host_warnings(&self, name: &str, earlier: &Deployment) -> Vec<String> {
+        let (record, mut warnings) = (current_record(self.state, self.name), Vec::new());
+        for old in binds_of(earlier) {
+            let Some(now) = record
+                .find(&old.service, &old.target)
+                .filter(|now| now.usage == BindUse::Written)
+            else {
+                continue;
+            };
+            for (id, host) in &now.hosts {
+                if self.state.hosts.contains_key(id) && !allows_host(self.state, earlier, id) {
+                    warnings.push(format!(
+                        "service {name} leaves {host}: its files in {} stay there",
+                        now.source
+                    ));
+                }
+            }
+        }
+        warnings
     }
 
     /// Names the project's files that the release reads through live binds.

@@ -99,6 +99,7 @@ pub fn plan_rollback(
         if let Some(kept) = stack.released(release, name) {
             let result = stack.check_mounts(name, &kept.deployment, hosts);
             result.map_err(|cause| cannot_return(name, number, &cause))?;
+            plan.warnings.extend(stack.left_host_warnings(name, &kept.deployment));
         }
     }
     plan.warnings.extend(stack.live_bind_warning(release));

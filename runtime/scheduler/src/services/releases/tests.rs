@@ -12,7 +12,7 @@ use crate::services::commands::{create_service, remove_service, update_service};
 use crate::services::ownership::{Owned, image_owner, released_versions};
 use crate::services::parse::tests::{cluster, put, set, spec_with};
 use crate::services::standby::StandbyImages;
-use crate::services::{ServiceStatus, keys};
+use crate::services::{ServiceStatus, Task, TaskReport, keys};
 
 struct Shop(State);
 
@@ -520,17 +520,57 @@ fn releases_end_with_a_stack_that_an_older_host_has_removed() {
     assert_eq!((shop.up("v3", true), shop.0.services.released.len()), (1, 1));
 }
 
+/// One release of a service that writes a host path for each constraint.
+fn writer_with(constraints: [&str; 2]) -> Shop {
+    let mut shop = Shop::with(&[]);
+    for constraint in constraints {
+        let mounts = json!([{ "Type": "bind", "Source": "/srv/data", "Target": "/data" }]);
+        let mut fields = json!({ "TaskTemplate.ContainerSpec.Mounts": mounts });
+        fields["TaskTemplate.Placement.Constraints"] = json!([constraint]);
+        shop.release(true, |shop| shop.deploy("web", "v1", &fields));
+    }
+    shop
+}
+
 #[test]
 fn only_a_failed_move_to_another_host_is_rolled_back() {
-    for has_failed in [false, true] {
-        let mut shop = Shop::with(&[]);
-        for constraint in ["node.id==id-a", "node.id==id-b"] {
-            let mounts = json!([{ "Type": "bind", "Source": "/srv/data", "Target": "/data" }]);
-            let mut fields = json!({ "TaskTemplate.ContainerSpec.Mounts": mounts });
-            fields["TaskTemplate.Placement.Constraints"] = json!([constraint]);
-            shop.release(true, |shop| shop.deploy("web", "v1", &fields));
-        }
-        shop.end_update("shop_web", has_failed);
-        assert_eq!(shop.plan(1).is_ok(), has_failed);
+    let mut shop = writer_with(["node.id==id-a", "node.id==id-b"]);
+    assert!(shop.plan(1).is_err());
+    shop.end_update("shop_web", true);
+    assert_eq!(
+        shop.plan(1).unwrap().warnings,
+        ["service shop_web leaves b: its files in /srv/data stay there"]
+    );
+}
+
+#[test]
+fn a_failed_move_is_not_rolled_back_once_a_task_has_worked() {
+    for (host, state, seconds, may_return) in [
+        ("id-a", TaskState::Shutdown, 60_i64, true),
+        ("id-b", TaskState::Failed, 1, true),
+        ("id-b", TaskState::Failed, 60, false),
+        ("id-b", TaskState::Running, 0, false),
+        ("id-b", TaskState::Shutdown, 1, false),
+    ] {
+        let mut shop = writer_with(["node.id==id-a", "node.id==id-b"]);
+        shop.end_update("shop_web", true);
+        let web = shop.0.services.find("shop_web").unwrap();
+        let task = Task {
+            id: "t".to_owned(),
+            service: web.id.clone(),
+            revision: web.current.revision.clone(),
+            host: host.to_owned(),
+            slot: 1,
+            ..Task::default()
+        };
+        let report = TaskReport {
+            state,
+            running_since: 1,
+            time: 1 + seconds * 1_000_000_000,
+            ..TaskReport::default()
+        };
+        put(&mut shop.0, &keys::task("t"), &json!(task));
+        put(&mut shop.0, &keys::report("t"), &json!(report));
+        assert_eq!(shop.plan(1).is_ok(), may_return, "{host} {report:?}");
     }
 }
