@@ -29,7 +29,15 @@ pub fn paths_to_survey(state: &State, name: &str, number: u64) -> PathQueries {
         .flat_map(|release| stack.services_of(release))
     {
         let present = stack.services.get(service).map(|present| host_paths(&present.current));
-        paths.extend(&host_paths(&kept.deployment) ^ &present.unwrap_or_default());
+        let earlier = host_paths(&kept.deployment);
+        paths.extend(&earlier ^ &present.unwrap_or_default());
+        // A path of data that has vanished would be created anew, empty.
+        if !kept.deployment.settings.is_stateless && kept.deployment.settings.replicas != Some(0) {
+            let written = binds_of(&kept.deployment)
+                .into_iter()
+                .filter(|bind| bind.usage == BindUse::Written);
+            paths.extend(written.map(|bind| bind.source).filter(|path| earlier.contains(path)));
+        }
     }
     paths.into_iter().map(|path| (path, None)).collect()
 }

@@ -574,3 +574,10 @@ fn a_failed_move_is_not_rolled_back_once_a_task_has_worked() {
         assert_eq!(shop.plan(1).is_ok(), may_return, "{host} {report:?}");
     }
 }
+
+#[test]
+fn a_rollback_needs_the_written_path_that_both_releases_have() {
+    let check = |path| return_to_mount(path, ("v2", path), false);
+    assert!(check("/a/missing").unwrap_err().contains("/a/missing no longer exists"));
+    assert_eq!(check("/a/directory").unwrap(), "");
+}
