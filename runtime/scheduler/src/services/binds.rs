@@ -247,11 +247,20 @@ pub(super) fn check_return(
             continue;
         };
         let may_move = now.hosts.is_empty() || settings.is_stateless || settings.replicas.is_none();
+        let own = Vec::from_iter(
+            now.hosts
+                .keys()
+                .filter_map(|id| find_host(state, id))
+                .filter(|host| fits(host)),
+        );
+        // While its hosts are away, any other that fits would get the task.
+        let stays = own.iter().any(|host| state.is_host_ready(&host.id))
+            || !own.is_empty() && state.hosts.values().filter(|host| fits(host)).count() <= own.len();
         let earlier = match old.usage {
             _ if old.source != now.source && loses_nothing(&now.source, &old.source) => continue,
             BindUse::Copied => "a copy",
             BindUse::Written | BindUse::Read if old.source != now.source => old.source.as_str(),
-            _ if may_move || now.hosts.keys().any(|id| find_host(state, id).is_some_and(fits)) => continue,
+            _ if may_move || stays => continue,
             BindUse::Written | BindUse::Read => "another host",
         };
         let hosts = Vec::from_iter(now.hosts.values().map(String::as_str)).join(", ");

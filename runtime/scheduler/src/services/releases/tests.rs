@@ -581,3 +581,13 @@ fn a_rollback_needs_the_written_path_that_both_releases_have() {
     assert!(check("/a/missing").unwrap_err().contains("/a/missing no longer exists"));
     assert_eq!(check("/a/directory").unwrap(), "");
 }
+
+#[test]
+fn a_rollback_does_not_untie_a_service_from_its_lost_host() {
+    for (earlier, may_return) in [("node.hostname!=c", false), ("node.hostname==b", true)] {
+        let mut shop = writer_with([earlier, "node.id==id-b"]);
+        shop.plan(1).unwrap();
+        shop.0.apply(&document_key("leases", "id-b"), None, shop.0.index + 1);
+        assert_eq!(shop.plan(1).is_ok(), may_return, "{earlier}");
+    }
+}
