@@ -84,6 +84,7 @@ pub(super) async fn up(
         if verdict.stuck.contains_key(&service.target.name) {
             stopping::resume_partly(client, state.stack.service(&service.target.name)).await?;
         } else if !change.is_skipped {
+            stopping::warn_of_rerun(state.stack.service(&service.target.name));
             deploy.add(service.target, Some(service.spec));
         }
     }

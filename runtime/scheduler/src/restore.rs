@@ -84,7 +84,7 @@ fn mark_schedules(state: &State, writes: &mut TransactionBuilder) {
     }
 }
 
-/// Names the services that the restore of `backup` may start again, and the jobs whose runs it skips.
+/// Names the services that the restore of `backup` may start again, and the jobs whose runs it skips or forgets.
 #[must_use]
 pub fn restore_warnings(backup: &BTreeMap<String, String>) -> Vec<String> {
     let state = read_state(backup);
@@ -105,9 +105,40 @@ pub fn restore_warnings(backup: &BTreeMap<String, String>) -> Vec<String> {
     };
     let restarted = "these services may run again, even if they were removed or scaled to 0 since the backup";
     let skipped = "these jobs will not make up the runs that were due since the backup";
+    let forgotten =
+        "the next compose up reruns any one-time job, such as a migration, that was deployed after the backup";
+    let has_stack = state.services.live().any(|service| service.compose_project().is_some());
     let warnings = [
         warning(restarted, &starts),
         warning(skipped, &|service| cron_of(service).is_some()),
+        has_stack.then(|| forgotten.to_owned()),
     ];
     warnings.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::to_json;
+
+    #[test]
+    fn the_restore_of_a_stack_warns_of_later_jobs() {
+        for (name, expected) in [("shop_web", true), ("web", false)] {
+            let mut service = Service {
+                id: "s".to_owned(),
+                name: name.to_owned(),
+                ..Service::default()
+            };
+            let labels = json!({ COMPOSE_PROJECT_LABEL: "shop", COMPOSE_SERVICE_LABEL: "web" });
+            service.current.spec = json!({ "Name": name, "Labels": labels }).try_into().unwrap();
+            let backup = BTreeMap::from([(services::keys::service("s"), to_json(&service))]);
+            assert_eq!(
+                restore_warnings(&backup).concat().contains("compose up reruns"),
+                expected
+            );
+        }
+    }
 }

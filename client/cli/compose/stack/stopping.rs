@@ -124,6 +124,16 @@ pub(in crate::compose) async fn resume(
     START.apply(client, project, &batches).await
 }
 
+/// Warns if a service that `up` deploys is a one-time job that a stop has interrupted.
+pub(super) fn warn_of_rerun(service: Option<&StackService>) {
+    if let Some(job) = service.filter(|service| service.is_interrupted_job() && !service.has_run_ended()) {
+        let name = job.compose_name();
+        print_diagnostic(&format!(
+            "warning: job {name} runs again, although it may have done its work while it was being stopped"
+        ));
+    }
+}
+
 /// Starts the replicas that get a host, if the service is stopped, and waits for none.
 pub(super) async fn resume_partly(client: &EngineClient, service: Option<&StackService>) -> Result<(), Failure> {
     match service.filter(|service| service.is_stopped && !service.is_job()) {
