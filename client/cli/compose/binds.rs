@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
 use berth_compose::{
@@ -19,6 +19,9 @@ use super::state::{ProjectState, lacks_route, percent_encode};
 use crate::args::ContainerCreationArgs;
 use crate::exit::Failure;
 use crate::terminal::print_diagnostic;
+
+/// How many entries of a tree are read to tell what it holds.
+const SAMPLED_ENTRIES: usize = 2_000;
 
 /// The decision on a project's binds. Nothing has changed or been printed yet.
 pub(super) struct Binds {
@@ -60,6 +63,27 @@ impl Checkout for LocalCheckout {
             .clone()
     }
 
+    fn file_names(&self, root: &Path) -> Vec<String> {
+        let (mut names, mut pending) = (Vec::new(), VecDeque::from([root.to_owned()]));
+        let mut left = SAMPLED_ENTRIES;
+        while let Some(directory) = pending.pop_front() {
+            let entries = std::fs::read_dir(directory).into_iter().flatten().flatten().take(left);
+            for entry in entries.filter(|entry| entry.file_name() != ".git") {
+                left -= 1;
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    pending.push_back(entry.path());
+                } else {
+                    names.push(entry.file_name().to_string_lossy().into_owned());
+                }
+            }
+        }
+        names
+    }
+
+    fn mount(&self, id: &str, target: &str) -> Mount {
+        Mount::image(id, pack::SUBPATH, target)
+    }
+
     fn copy(&self, request: CopyRequest) -> Result<(Mount, Vec<String>), String> {
         let kind = |is_file| {
             if is_file {
@@ -84,10 +108,7 @@ impl Checkout for LocalCheckout {
                 entry.insert(copy)
             }
         };
-        Ok((
-            Mount::image(&copy.id, pack::SUBPATH, &request.target),
-            copy.warnings.clone(),
-        ))
+        Ok((self.mount(&copy.id, &request.target), copy.warnings.clone()))
     }
 }
 

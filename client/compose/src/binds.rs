@@ -6,6 +6,7 @@
 //!
 //! The result is an ordinary [`Project`], so stacks, plain containers and `run` need no rules of their own.
 
+mod content;
 mod declared;
 mod hosts;
 mod record;
@@ -13,9 +14,9 @@ mod rewrite;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use berth_wire::binds::{BindRecord, BindUse, PathKind, PathState, SurveyRequest, SurveyedHost};
+use berth_wire::binds::{BindRecord, BindUse, PathState, SurveyRequest, SurveyedHost};
 use berth_wire::docker::{ContainerSummary, ImageInspect, Mount};
 
 use crate::error::{ComposeError, Result};
@@ -35,6 +36,12 @@ pub trait Checkout {
 
     /// The digest that a host reports for the same content; empty if there is none.
     fn digest(&self, path: &str) -> String;
+
+    /// The names of the files in a tree. Of a large one, those nearest to its root are enough.
+    fn file_names(&self, root: &Path) -> Vec<String>;
+
+    /// The mount of the copy with this ID.
+    fn mount(&self, id: &str, target: &str) -> Mount;
 
     /// Prepares a copy, and returns its mount with any warnings.
     ///
@@ -157,10 +164,7 @@ impl<'a> BindPlanner<'a> {
         let mut survey = SurveyRequest::default();
         for bind in &self.binds {
             let local = checkout.state(&bind.source);
-            let is_compared = (bind.is_read_only || local.kind == PathKind::File)
-                && local.kind != PathKind::Missing
-                && (bind.is_inside() || bind.earlier_source != bind.source)
-                && (!bind.was(BindUse::Copied) || self.request.copies == Some(false));
+            let is_compared = self.is_compared(bind, checkout);
             for path in [&bind.source, &bind.earlier_source] {
                 let query = survey.paths.entry(path.clone()).or_default();
                 *query = query.take().or_else(|| is_compared.then(|| local.identity.clone()));

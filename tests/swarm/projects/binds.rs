@@ -87,7 +87,8 @@ fn files_are_copied_and_data_stays() {
     assert_eq!(cluster.expect_running("shop_web", 3), web);
 
     second.write("site/page", "two");
-    laptop("up -d").ok();
+    laptop("up -d").assert_fails("to deploy them, pass --copy-binds");
+    laptop("up -d --copy-binds").ok();
     let web = cluster.expect_replaced("shop_web", &web);
     assert!(web.iter().all(|task| task.read("/site/page") == "two"));
     assert!(web.iter().any(|task| task.host != Some(0)), "{web:?}");

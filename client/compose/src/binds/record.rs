@@ -295,7 +295,8 @@ impl Decider<'_> {
             _ => last.map(|last| last.hosts.clone()).unwrap_or_default(),
         };
         let mut states = service.placement.hosts.iter().filter_map(|host| host.paths.get(source));
-        let is_empty = verdict.usage == BindUse::Written && states.any(|state| state.kind == PathKind::EmptyFile);
+        let is_empty = verdict.usage == BindUse::Written && states.any(|state| state.kind == PathKind::EmptyFile)
+            || verdict.copy.is_some() && self.checkout.state(&bind.source).kind == PathKind::EmptyDirectory;
         RecordedBind {
             service: bind.service.clone(),
             target: bind.target.clone(),

@@ -1,8 +1,8 @@
 //! Runs the scenarios of `tests.txt`, which also describes their format.
 
 use std::io;
-use std::path::Path;
 
+use berth_wire::binds::PathKind;
 use berth_wire::docker::service::ServiceSpec;
 use serde_json::{Value, json};
 
@@ -41,6 +41,15 @@ impl Checkout for World {
 
     fn digest(&self, path: &str) -> String {
         self.state_on(&self.client, path, true).digest
+    }
+
+    fn file_names(&self, root: &Path) -> Vec<String> {
+        let content = self.digest(&root.to_string_lossy());
+        content.split(',').map(str::to_owned).collect()
+    }
+
+    fn mount(&self, id: &str, target: &str) -> Mount {
+        Mount::image(id, "", target)
     }
 
     fn copy(&self, request: CopyRequest) -> std::result::Result<(Mount, Vec<String>), String> {

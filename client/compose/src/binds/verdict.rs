@@ -7,6 +7,7 @@ use berth_wire::docker::Mount;
 use berth_wire::host_paths::docker_data_subpath;
 
 use super::Decider;
+use super::content::has_sources;
 use super::declared::{Bind, Origin};
 use super::hosts::{Placement, has_content, is_remote, kind_on};
 use crate::names::HOST_LABEL;
@@ -89,10 +90,14 @@ impl Decider<'_> {
             self.location(known)
         );
         if !self.is_local {
+            let host = hosts
+                .first()
+                .filter(|host| !host.id.is_empty() && !known.hosts.is_empty());
+            let through = host.map_or_else(String::new, |host| format!("berth -H ssh://root@{} ", host.name));
             text = format!(
-                "{text}: stop the service, copy the data through that host with compose run --rm --no-deps -u 0 \
-                 -v {source}:/old --entrypoint cp {service} -a /old/. {target}, and confirm with \
-                 up --forget-bind {name}"
+                "{text}: stop the service, copy the data through that host with {through}compose run --rm --no-deps \
+                 -u 0 -v {source}:/old --entrypoint cp {service} -a /old/. {target}, and once that has succeeded, \
+                 confirm with up --forget-bind {name}"
             );
         }
         hosts
@@ -117,6 +122,14 @@ impl Case<'_> {
     fn judge(&self) -> Verdict {
         let (bind, planner) = (self.bind, self.decider.planner);
         let was_copied = bind.was(BindUse::Copied) && planner.request.copies != Some(false);
+        let is_kept = was_copied && !bind.is_writable() && planner.is_deployed(&bind.service);
+        if let Some(id) = self.empty_copy().filter(|_| is_kept) {
+            return Verdict {
+                copy: Some(self.decider.checkout.mount(id, &bind.target)),
+                usage: BindUse::Copied,
+                ..Verdict::default()
+            };
+        }
         let is_changed = !was_copied && self.may_be_changed_on_host();
         let is_data = bind.is_writable() || is_changed;
         let stays = self.stays(is_data);
@@ -145,16 +158,7 @@ impl Case<'_> {
                 }
             }
         }
-        verdict.remedy = match &obstacle {
-            None => "pass --copy-binds".to_owned(),
-            // Outside the project, the client's lack of files does not tell data from configuration.
-            Some(Obstacle { advice, .. }) if is_data && !bind.is_inside() => {
-                format!("{SHARE_DATA}; or pass --copy-binds, and {advice}")
-            }
-            Some(_) if is_data && !has_content(self.local.kind) => SHARE_DATA.to_owned(),
-            Some(Obstacle { advice, .. }) if planner.copies_binds() => advice.clone(),
-            Some(Obstacle { advice, .. }) => format!("pass --copy-binds, and {advice}"),
-        };
+        verdict.remedy = self.remedy(obstacle.as_ref(), is_data);
         if let Some(obstacle) = &obstacle {
             let is_expected = planner.request.copies == Some(true) && (bind.is_read_only || self.is_file());
             let last = planner
@@ -162,7 +166,7 @@ impl Case<'_> {
                 .find(&bind.service, &bind.target)
                 .filter(|_| !bind.is_forgotten);
             let replaces_copy = last.is_some_and(|last| last.usage == BindUse::Copied) && !lacking.is_empty();
-            if (was_copied || replaces_copy) && self.local.kind == PathKind::Missing {
+            if (was_copied || replaces_copy) && self.local.kind == PathKind::Missing && self.empty_copy().is_none() {
                 verdict.error = Some(self.describe_lost_copy());
                 return verdict;
             } else if was_copied || is_expected && bind.is_inside() {
@@ -177,8 +181,103 @@ impl Case<'_> {
             self.check_former_source(&mut verdict);
             self.check_vanished(&mut verdict);
         }
+        if verdict.error.is_none() && self.is_undeployed(&verdict.source) {
+            verdict.error = Some(self.describe_undeployed(&verdict, is_data));
+        }
         verdict.warnings.extend(self.describe_source(&verdict.source, is_data));
         verdict
+    }
+
+    fn remedy(&self, obstacle: Option<&Obstacle>, is_data: bool) -> String {
+        let (bind, planner) = (self.bind, self.decider.planner);
+        match obstacle {
+            None => "pass --copy-binds".to_owned(),
+            // Outside the project, the client's lack of files does not tell data from configuration.
+            Some(Obstacle { advice, .. }) if is_data && !bind.is_inside() => {
+                format!("{SHARE_DATA}; or pass --copy-binds, and {advice}")
+            }
+            Some(_) if is_data && !has_content(self.local.kind) => SHARE_DATA.to_owned(),
+            Some(Obstacle { advice, .. }) if planner.copies_binds() => advice.clone(),
+            Some(Obstacle { advice, .. }) => format!("pass --copy-binds, and {advice}"),
+        }
+    }
+
+    /// The ID of the last copy, if that is of an empty directory which this checkout lacks, as a clone does.
+    fn empty_copy(&self) -> Option<&str> {
+        let known = self.bind.memory.as_ref()?;
+        (known.usage == BindUse::Copied && known.began_empty && self.local.kind == PathKind::Missing)
+            .then_some(known.source.as_str())
+    }
+
+    /// Whether a host has content at this path that is not known to equal the client's.
+    fn differs(&self, path: &str) -> bool {
+        let mut states = self.placement.hosts.iter().filter_map(|host| host.paths.get(path));
+        states.any(|state| has_content(state.kind) && !self.is_equal(state))
+    }
+
+    /// Whether a copy that nobody asked for would replace the other content of a live bind.
+    fn would_be_replaced(&self) -> bool {
+        let (bind, planner) = (self.bind, self.decider.planner);
+        planner.request.one_off_volumes.is_none()
+            && !(planner.copies_binds() && self.hollowness(false).is_none())
+            && (has_content(self.local.kind) || self.is_file())
+            && self.placement.hosts.iter().any(|host| self.lacks(host, &bind.source))
+            && self.differs(&bind.earlier_source)
+    }
+
+    /// Whether `up` would leave out the client's source code or configuration by using this path.
+    fn is_undeployed(&self, path: &str) -> bool {
+        let (bind, planner, checkout) = (self.bind, self.decider.planner, self.decider.checkout);
+        let began_empty = bind.memory.as_ref().is_some_and(|known| known.began_empty);
+        let will_do = |state: &PathState| {
+            bind.is_writable() && (began_empty || state.resembles_data)
+                || path == bind.source && has_content(state.kind) && state.digest.is_empty()
+                || self.is_equal(state)
+        };
+        let mut states = self.placement.hosts.iter().filter_map(|host| host.paths.get(path));
+        planner.request.one_off_volumes.is_none()
+            && planner.request.copies != Some(false)
+            && self.differs(path)
+            && !states.any(will_do)
+            && planner.is_compared(bind, checkout)
+            && has_sources(bind, checkout)
+    }
+
+    fn describe_undeployed(&self, verdict: &Verdict, is_data: bool) -> String {
+        let (bind, path, flag) = (self.bind, &verdict.source, self.flag());
+        let is_on_hosts = *path != bind.source && self.hosts_where(|host| self.lacks(host, &bind.source)).is_empty();
+        let mut advice = if !is_data {
+            verdict.remedy.clone()
+        } else if is_on_hosts {
+            format!("run {flag}")
+        } else if !bind.is_inside() {
+            "put them there yourself".to_owned()
+        } else if bind.is_writable() {
+            format!("add :ro to its mounts if no service writes it, and run {flag} --copy-binds")
+        } else {
+            format!("run {flag} --copy-binds")
+        };
+        let is_below = |other: &&Bind| other.name != bind.name && Path::new(&other.source).starts_with(&bind.source);
+        let mut below = self.decider.planner.binds.iter().filter(is_below);
+        if let Some(other) = below.find(|other| is_data && other.was(BindUse::Written)) {
+            advice = format!(
+                "{advice} (forgetting it also leaves the data below it, such as {})",
+                other.shown()
+            );
+        }
+        format!(
+            "this checkout's files would not be deployed, since it uses other ones in {path} on {}: to deploy them, \
+             {advice}; to keep the host's, pass --no-copy-binds",
+            names(&self.placement.hosts)
+        )
+    }
+
+    /// Whether a record's path is missing while its service is down.
+    fn is_gone(&self, known: &RecordedBind) -> bool {
+        let kinds = self.recorded_kinds(known, &known.source);
+        !self.decider.planner.is_deployed(&known.service)
+            && !self.may_have_files(known)
+            && kinds.iter().all(|kind| *kind == Some(PathKind::Missing))
     }
 
     fn flag(&self) -> String {
@@ -210,7 +309,7 @@ impl Case<'_> {
         } else if is_data {
             self.data_stays()
         } else {
-            self.earlier_source_will_do()
+            self.earlier_source_will_do() || self.would_be_replaced()
         }
     }
 
@@ -250,10 +349,16 @@ impl Case<'_> {
         }
     }
 
-    /// Keeps a directory of placeholders from replacing a host's files.
+    /// Keeps a directory of placeholders or a README from replacing a host's files.
     fn hollowness(&self, was_copied: bool) -> Option<Obstacle> {
         let filled = self.hosts_where(|host| kind_on(host, &self.bind.earlier_source).is_some_and(has_content));
-        (self.local.kind == PathKind::EmptyDirectory && !was_copied && !filled.is_empty()).then(|| Obstacle {
+        let is_hollow = || {
+            self.local.kind == PathKind::EmptyDirectory
+                || self.local.kind == PathKind::Directory
+                    && self.differs(&self.bind.earlier_source)
+                    && !has_sources(self.bind, self.decider.checkout)
+        };
+        (!was_copied && !filled.is_empty() && is_hollow()).then(|| Obstacle {
             reason: "this checkout has no files there".to_owned(),
             advice: "deploy from a checkout that has its files".to_owned(),
         })
@@ -340,7 +445,9 @@ impl Case<'_> {
         let is_filled = kinds.any(|kind| has_content(kind.unwrap_or_else(|| self.decider.checkout.state(&here).kind)));
         if self.decider.planner.request.is_stack {
             // The data may have been moved, or the project's directory renamed.
-            !is_filled || self.may_have_files(known)
+            let exists = |kind: &Option<PathKind>| kind.is_some_and(|kind| kind != PathKind::Missing);
+            let has_moved = self.is_gone(known) && self.recorded_kinds(known, &here).iter().any(exists);
+            !(is_filled || has_moved) || self.may_have_files(known)
         } else {
             // As with Docker, a second working copy that binds itself brings its own source code.
             self.may_have_files(known) && !(is_filled && known.name == ".")
@@ -352,9 +459,14 @@ impl Case<'_> {
         let bind = self.bind;
         let will_do = |host: &&SurveyedHost| {
             let is_absent = !has_content(self.local.kind) && !kind_on(host, &bind.source).is_some_and(has_content);
+            let is_nowhere = self.local.kind == PathKind::Missing
+                && matches!(
+                    kind_on(host, &bind.source),
+                    Some(PathKind::Missing | PathKind::EmptyDirectory)
+                );
             host.paths.get(&bind.earlier_source).is_some_and(|state| {
                 is_absent && !self.is_file() && has_content(state.kind)
-                    || self.decider.planner.is_deployed(&bind.service) && self.is_equal(state)
+                    || self.decider.planner.is_deployed(&bind.service) && (is_nowhere || self.is_equal(state))
             })
         };
         self.placement.hosts.iter().all(will_do)
@@ -472,7 +584,8 @@ impl Case<'_> {
             stored.is_some_and(|stored| !stored.name.is_empty()) || self.may_have_files(known)
         });
         let is_on_other_hosts = lacking.len() < self.placement.hosts.len();
-        is_directory && bind.is_writable() && (is_established || !bind.is_inside() && is_prepared)
+        let is_data = is_established && !(bind.is_inside() && has_sources(bind, self.decider.checkout));
+        is_directory && bind.is_writable() && (is_data || !bind.is_inside() && is_prepared)
             || !bind.is_inside() && is_on_other_hosts
     }
 
@@ -516,10 +629,14 @@ impl Case<'_> {
             } else {
                 ""
             };
+            let afresh = if request.one_off_volumes.is_none() || recorded.hosts.is_empty() {
+                format!(", copying it first if need be, or start without it by {}", self.flag())
+            } else {
+                format!(", as with -H ssh://root@{}", recorded.hosts[0].name)
+            };
             verdict.error = Some(format!(
                 "its data is in {old}{gone}, but the service would run on {hosts}: {advice} a host that has the \
-                 data at that path, copying it first if need be, or start without it by {}",
-                self.flag()
+                 data at that path{afresh}"
             ));
         }
     }
@@ -541,6 +658,17 @@ impl Case<'_> {
             verdict.error = Some(format!(
                 "{path} has vanished from {hosts}: restore it, or start without it by {flag}"
             ));
+        }
+        // After `down`, deleting the path is also the way to start afresh.
+        let is_empty = self
+            .hosts_where(|host| kind_on(host, path).is_none_or(has_content))
+            .is_empty();
+        let known = self.bind.memory.as_ref().filter(|_| is_empty && !decider.is_local);
+        if let Some(known) = known.filter(|known| known.usage == BindUse::Written && self.is_gone(known)) {
+            let old = decider.location(known);
+            verdict
+                .warnings
+                .push(format!("{old} is gone, so it starts without any data that was there"));
         }
     }
 
@@ -584,9 +712,10 @@ impl Case<'_> {
                 .hosts_where(|host| kind_on(host, path).is_none_or(has_content))
                 .is_empty();
             let why = match (is_data, has_content(self.local.kind)) {
-                (true, _) if is_empty => "which has no files: any data that it had was moved or deleted",
+                (true, _) if is_empty => "which has no files: it never had any, or they were moved or deleted",
                 (true, true) => "where its data is, and not this checkout's files",
                 (true, false) => "where its data is",
+                (false, true) if self.differs(path) => "and not this checkout's files",
                 (false, true) => "which has the same content and must not be deleted (--copy-binds needs no checkout)",
                 (false, false) => "since this checkout has no files there",
             };

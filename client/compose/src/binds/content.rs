@@ -1,0 +1,46 @@
+//! Tells a checkout's source code and configuration from the data of a local run.
+
+use std::path::Path;
+
+use berth_wire::binds::{BindUse, PathKind};
+
+use super::declared::Bind;
+use super::{BindPlanner, Checkout};
+
+/// Extensions of source code, which may have a database beside it.
+const CODE: &str = "cjs cs css ex go htm html jar java js jsx lua mjs php pl py rb rs sh svelte ts tsx vue war";
+/// Extensions and names of configuration, which databases also keep among their data.
+const CONFIGURATION: &str = "caddyfile cfg cnf conf env hcl ini json properties sql template toml vcl xml yaml yml";
+/// Extensions and names of the files of databases.
+const DATABASE: &str = "aof db ibdata1 lock pg_version rdb sqlite sqlite3 wt";
+
+/// Whether the client has files at a bind's source that are meant to be deployed.
+pub(super) fn has_sources(bind: &Bind, checkout: &dyn Checkout) -> bool {
+    let local = checkout.state(&bind.source);
+    if local.kind != PathKind::Directory {
+        return local.kind == PathKind::File && !(bind.is_writable() && local.resembles_data);
+    }
+    let names = checkout.file_names(Path::new(&bind.source));
+    let names = names.iter().map(|name| name.to_ascii_lowercase());
+    let names = Vec::from_iter(names.filter(|name| !name.starts_with("readme") && !name.starts_with(".git")));
+    let has = |list: &str| {
+        let mut endings = names.iter().filter_map(|name| name.rsplit('.').next());
+        endings.any(|ending| list.split(' ').any(|known| known == ending))
+    };
+    if bind.is_writable() {
+        has(CODE) || has(CONFIGURATION) && !has(DATABASE)
+    } else {
+        !names.is_empty()
+    }
+}
+
+impl BindPlanner<'_> {
+    /// Whether the hosts are asked for the digests of a bind.
+    pub(super) fn is_compared(&self, bind: &Bind, checkout: &dyn Checkout) -> bool {
+        let kind = checkout.state(&bind.source).kind;
+        kind != PathKind::Missing
+            && (bind.is_inside() || bind.earlier_source != bind.source)
+            && (!bind.was(BindUse::Copied) || self.request.copies == Some(false))
+            && (bind.is_read_only || kind == PathKind::File || has_sources(bind, checkout))
+    }
+}
