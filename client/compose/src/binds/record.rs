@@ -125,8 +125,16 @@ impl BindPlanner<'_> {
         Path::new(&self.resolve(inner)).starts_with(self.resolve(outer))
     }
 
+    /// A path that names a bind spares the writable binds below it, such as a database within the source code.
     pub(super) fn forgets(&self, name: &str) -> bool {
-        self.request.forgotten.iter().any(|path| self.is_within(name, path))
+        self.request.forgotten.iter().any(|path| {
+            let source = self.resolve(path);
+            let spares = |bind: &Bind| {
+                !bind.is_read_only && self.is_within(name, &bind.name) && !self.is_within(path, &bind.name)
+            };
+            let is_bind = self.binds.iter().any(|bind| bind.source == source);
+            self.is_within(name, path) && !(is_bind && self.binds.iter().any(spares))
+        })
     }
 
     /// The written binds at whose targets this command would mount volumes.

@@ -95,9 +95,10 @@ impl Decider<'_> {
                 .filter(|host| !host.id.is_empty() && !known.hosts.is_empty());
             let through = host.map_or_else(String::new, |host| format!("berth -H ssh://root@{} ", host.name));
             text = format!(
-                "{text}: stop the service, copy the data through that host with {through}compose run --rm --no-deps \
-                 -u 0 -v {source}:/old --entrypoint cp {service} -a /old/. {target}, and once that has succeeded, \
-                 confirm with up --forget-bind {name}"
+                "{text}: if the volume already has your data, copy nothing, which would overwrite it; otherwise stop \
+                 the service, and copy the data with {through}compose run --rm --no-deps -u 0 -v {source}:/old \
+                 --entrypoint cp {service} -a /old/. {target}; once the volume has the data, confirm with \
+                 up --forget-bind {name}"
             );
         }
         hosts
@@ -246,7 +247,7 @@ impl Case<'_> {
     fn describe_undeployed(&self, verdict: &Verdict, is_data: bool) -> String {
         let (bind, path, flag) = (self.bind, &verdict.source, self.flag());
         let is_on_hosts = *path != bind.source && self.hosts_where(|host| self.lacks(host, &bind.source)).is_empty();
-        let mut advice = if !is_data {
+        let advice = if !is_data {
             verdict.remedy.clone()
         } else if is_on_hosts {
             format!("run {flag}")
@@ -257,14 +258,6 @@ impl Case<'_> {
         } else {
             format!("run {flag} --copy-binds")
         };
-        let is_below = |other: &&Bind| other.name != bind.name && Path::new(&other.source).starts_with(&bind.source);
-        let mut below = self.decider.planner.binds.iter().filter(is_below);
-        if let Some(other) = below.find(|other| is_data && other.was(BindUse::Written)) {
-            advice = format!(
-                "{advice} (forgetting it also leaves the data below it, such as {})",
-                other.shown()
-            );
-        }
         format!(
             "this checkout's files would not be deployed, since it uses other ones in {path} on {}: to deploy them, \
              {advice}; to keep the host's, pass --no-copy-binds",
