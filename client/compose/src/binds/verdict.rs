@@ -94,11 +94,11 @@ impl Decider<'_> {
                 .first()
                 .filter(|host| !host.id.is_empty() && !known.hosts.is_empty());
             let through = host.map_or_else(String::new, |host| format!("berth -H ssh://root@{} ", host.name));
+            let script = r#"'[ -z "$(ls -A "$0")" ] && cp -a /old/. "$0"'"#;
             text = format!(
-                "{text}: if the volume already has your data, copy nothing, which would overwrite it; otherwise stop \
-                 the service, and copy the data with {through}compose run --rm --no-deps -u 0 -v {source}:/old \
-                 --entrypoint cp {service} -a /old/. {target}; once the volume has the data, confirm with \
-                 up --forget-bind {name}"
+                "{text}: unless the volume has the data already, stop the service and copy it through that host with \
+                 {through}compose run --rm --no-deps -u 0 -v {source}:/old --entrypoint sh {service} -c {script} \
+                 {target}, which fails if the volume has files; once the data is there, run up --forget-bind {name}"
             );
         }
         hosts
