@@ -175,8 +175,15 @@ impl<'a> Decider<'a> {
         }
         let is_of_host = |bind: &&Bind| bind.origin == Origin::Mount && !bind.is_inside() && !bind.may_hold_data();
         for bind in self.planner.binds_of(service).filter(is_of_host) {
-            let lacks = |host: &&SurveyedHost| kind_on(host, &bind.source) == Some(PathKind::Missing);
-            let has = |host: &&SurveyedHost| kind_on(host, &bind.source).is_some_and(has_content);
+            // A host that is down has the path only if the service has used it there.
+            let used = bind.memory.as_ref().map(|known| Placement::on(self.hosts_of(known)));
+            let kind = |host: &SurveyedHost| match (kind_on(host, &bind.source), &used) {
+                (None, Some(used)) if used.includes(host) => Some(PathKind::Directory),
+                (None, Some(_)) if !host.is_available => Some(PathKind::Missing),
+                (kind, _) => kind,
+            };
+            let lacks = |host: &&SurveyedHost| kind(host) == Some(PathKind::Missing);
+            let has = |host: &&SurveyedHost| kind(host).is_some_and(has_content);
             if placement.hosts.iter().any(has) && placement.hosts.iter().any(lacks) {
                 placement.hosts.retain(|host| !lacks(host));
                 placement.is_narrowed = true;
