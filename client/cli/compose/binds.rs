@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
 use berth_compose::{
-    BindPlanner, BindRequest, Checkout, CopyRequest, Project, UpOptions, record_before_removal, service_name_of,
+    BindPlanner, BindRequest, Checkout, CopyRequest, EngineCall, Plan, Project, UpOptions, record_before_removal,
+    service_name_of,
 };
 use berth_images::{path_digest, path_state};
 use berth_sdk::{Endpoint, EngineClient, SdkError};
@@ -349,6 +350,25 @@ pub(super) fn secret_copies<'a>(
             }
         }
     }
+    ids
+}
+
+/// The copies of secrets that a plan's removed containers mount, and its new ones do not.
+pub(super) fn outdated_secret_copies<'a>(
+    project: &Project,
+    containers: &'a [ContainerSummary],
+    plan: &Plan,
+) -> BTreeSet<&'a String> {
+    let (mut removed, mut mounted) = (Vec::new(), Vec::new());
+    for step in &plan.steps {
+        if let EngineCall::Remove { container, .. } = &step.call {
+            removed.extend(containers.iter().filter(|one| one.id == *container));
+        } else if let EngineCall::CreateContainer { request, .. } = &step.call {
+            mounted.extend(request.host_config.mounts.iter().flatten());
+        }
+    }
+    let mut ids = secret_copies(Some(project), &removed);
+    ids.retain(|id| mounted.iter().all(|mount| mount.source != **id));
     ids
 }
 

@@ -300,7 +300,9 @@ pub(super) async fn bring_services_up(
         binds.upload(client).await?;
         binds.remember(client).await?;
     }
+    let outdated = binds::outdated_secret_copies(project, &state.plain.containers, &plan);
     executor.execute(plan).await?;
+    binds::remove_copies(client, outdated).await;
     Ok(binds.project)
 }
 

@@ -135,8 +135,11 @@ fn check_plain_project_on_one_engine(cluster: &Fixture) {
             "onetwo"
         );
     }
-    second.write("key", "last secret");
-    compose(&second, "up -d").ok();
+    for secret in ["rotated secret", "last secret"] {
+        second.write("key", secret);
+        compose(&second, "up -d").ok();
+    }
+    expect_no_copy_of(cluster, "rotated secret");
     compose(&second, "down").ok();
     expect_no_copy_of(cluster, "last secret");
 }
