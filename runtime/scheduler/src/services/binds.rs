@@ -207,7 +207,7 @@ pub fn store_record(state: &State, project: &str, record: &BindRecord) -> Result
     budget::admit(state, writes.build())
 }
 
-/// The writes with which the removal of a service begins. No limit keeps a service from being removed.
+/// The writes with which the removal or stop of a service begins. No limit prevents either.
 pub(super) fn before_removal(state: &State, service: &Service) -> TransactionBuilder {
     let project = label(&service.current, COMPOSE_PROJECT_LABEL);
     let record = current_record(state, project);
@@ -281,6 +281,7 @@ mod tests {
     use crate::services::commands::remove_service;
     use crate::services::constraints::parse_constraint;
     use crate::services::guard::tests::Store;
+    use crate::services::stopping::set_stopped;
 
     fn database(source: &str, host: &str) -> Service {
         let mut service = Service {
@@ -346,6 +347,14 @@ mod tests {
         );
         assert!(store.write(&remove_service(&store.state, "s", 1).unwrap()));
         assert_eq!(["a", "b"].map(|host| data_on(&store.state, host).len()), [1, 0]);
+    }
+
+    #[test]
+    fn a_stop_stores_where_the_data_is() {
+        let mut store = Store::default();
+        store.put("services/s", &database("/one/data", "a"));
+        assert!(store.write(&set_stopped(&store.state, "s", true, 1).unwrap()));
+        assert!(store.state.services.binds["shop"].binds[0].hosts.contains_key("a"));
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub fn set_stopped(state: &State, reference: &str, is_stopped: bool, now: i64) -
         old.is_stopped || has_failed_replica(state, old)
     };
     if has_effect {
+        // Without tasks, only the record says where its data is.
+        writes = super::binds::before_removal(state, old);
         Feature::Projects.require(state, "stopping or starting a service", &mut writes.0)?;
         let service = Service {
             is_stopped,
