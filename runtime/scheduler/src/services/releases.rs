@@ -188,7 +188,9 @@ impl<'a> Stack<'a> {
         }
         let name = deployment.spec.name.as_str();
         let mut good = self.history.releases.iter().rev().filter(|release| release.is_good());
-        !covers_exit(&deployment.settings, false)
+        let is_server = !deployment.spec.endpoint_spec.ports.is_empty();
+        !is_server
+            && !covers_exit(&deployment.settings, false)
             && (self
                 .services
                 .get(name)

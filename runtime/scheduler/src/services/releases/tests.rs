@@ -591,3 +591,23 @@ fn a_rollback_does_not_untie_a_service_from_its_lost_host() {
         assert_eq!(shop.plan(1).is_ok(), may_return, "{earlier}");
     }
 }
+
+#[test]
+fn a_service_with_ports_is_no_script_even_if_it_has_finished() {
+    for (ports, expected) in [
+        (json!([]), true),
+        (json!([{ "TargetPort": 80, "PublishedPort": 80 }]), false),
+    ] {
+        let mut shop = Shop(cluster());
+        let number = shop.begin(None);
+        let fields = json!({ "EndpointSpec.Ports": ports, "TaskTemplate.RestartPolicy.Condition": "on-failure" });
+        shop.deploy("web", "one", &fields);
+        shop.finish(number, true);
+        let id = shop.0.services.released.keys().next().unwrap().clone();
+        let mut kept = ReleasedService::clone(&shop.0.services.released[&id]);
+        kept.has_finished = true;
+        shop.0
+            .apply(&keys::releases(&id), Some(&to_json(&kept)), shop.0.index + 1);
+        assert_eq!(Stack::read(&shop.0, "shop").runs_once(&kept.deployment), expected);
+    }
+}
