@@ -538,6 +538,7 @@ paths:
         content: {application/json: {schema: {$ref: '#/components/schemas/BindRecord'}}}
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/BindRecord'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/plans:
