@@ -28,6 +28,7 @@ const SAMPLED_ENTRIES: usize = 2_000;
 pub(super) struct Binds {
     /// The project to deploy.
     pub(super) project: Project,
+    pub(super) reads_other_checkout: bool,
     record: Option<BindRecord>,
     is_cluster: bool,
     warnings: Vec<String>,
@@ -36,6 +37,7 @@ pub(super) struct Binds {
 }
 
 /// The command that needs the decision.
+#[derive(Clone, Copy)]
 struct Command<'a> {
     is_stack: bool,
     options: &'a UpOptions,
@@ -143,18 +145,36 @@ pub(super) async fn for_containers(
     options: &UpOptions,
     args: &ContainerCreationArgs,
 ) -> Result<Binds, Failure> {
-    resolve(
-        client,
-        project,
-        state,
-        Command {
-            is_stack: false,
-            options,
-            args,
-            one_off_volumes: None,
-        },
-    )
-    .await
+    let command = Command {
+        is_stack: false,
+        options,
+        args,
+        one_off_volumes: None,
+    };
+    let binds = resolve(client, project, state, command).await?;
+    if !binds.reads_other_checkout
+        || !binds
+            .project
+            .plan_up(&state.plain, options)
+            .is_ok_and(|plan| creates_containers(&plan))
+    {
+        return Ok(binds);
+    }
+    let options = &following_checkout(options);
+    resolve(client, project, state, Command { options, ..command }).await
+}
+
+pub(super) fn creates_containers(plan: &Plan) -> bool {
+    let mut steps = plan.steps.iter();
+    steps.any(|step| matches!(step.call, EngineCall::CreateContainer { .. }))
+}
+
+/// Deploy scripts delete earlier checkouts, so only a deploy that changes nothing keeps reading from one.
+pub(super) fn following_checkout(options: &UpOptions) -> UpOptions {
+    UpOptions {
+        follows_checkout: true,
+        ..options.clone()
+    }
 }
 
 /// For `run`: uploads the copies of one service, and returns the project in which that also has `volumes`.
@@ -240,6 +260,7 @@ async fn resolve(
     let copies = checkout.copies.into_inner().into_values();
     Ok(Binds {
         project: plan.project,
+        reads_other_checkout: plan.reads_other_checkout,
         record: plan.record,
         is_cluster: state.stack.is_cluster_socket,
         warnings: plan.warnings,

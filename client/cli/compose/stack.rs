@@ -26,7 +26,7 @@ use super::{binds, summary};
 use crate::args::ContainerCreationArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_diagnostic;
-use changes::{plan_changes, read_changes, stored_spec};
+use changes::{action_of, plan_changes, read_changes, stored_spec};
 pub(super) use dry_run::dry_run;
 use feasibility::Proposal;
 pub(super) use removal::down;
@@ -58,7 +58,7 @@ pub(super) async fn up(
             .await?;
         work.run(client, &mut state, args.quiet_pull).await?;
     }
-    let binds = binds::for_stack(client, project, &state, options, args).await?;
+    let binds = decide_binds(client, project, &state, options, args).await?;
     binds.print_warnings();
     let project = &binds.project;
     // Only now are the paths of data those that an orphan has.
@@ -99,6 +99,30 @@ pub(super) async fn up(
     }
     release.print();
     verdict.report_stuck()
+}
+
+/// See [`binds::following_checkout`].
+async fn decide_binds(
+    client: &EngineClient,
+    project: &Project,
+    state: &ProjectState,
+    options: &UpOptions,
+    args: &ContainerCreationArgs,
+) -> Result<binds::Binds, Failure> {
+    let binds = binds::for_stack(client, project, state, options, args).await?;
+    if !binds.reads_other_checkout {
+        return Ok(binds);
+    }
+    let plan = binds
+        .project
+        .plan_stack(&state.stack, &state.plain, &state.images, options)?;
+    let request = Proposal::new(&binds.project, state, &plan, options).request();
+    let forecast = summary::fetch_forecast(client, &project.name, &request).await?;
+    let is_unchanged = forecast.is_some_and(|all| all.changes.iter().all(|one| action_of(one) == DeployAction::None));
+    if is_unchanged && request.services.iter().all(|service| !service.is_forced) {
+        return Ok(binds);
+    }
+    binds::for_stack(client, project, state, &binds::following_checkout(options), args).await
 }
 
 /// The services that no file defines if `removes` is set. Otherwise it warns about them.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_compose::stack::ProjectKind;
-use berth_compose::{ContainerAction, EngineCall, Plan, Project, RecreatePolicy, UpOptions};
+use berth_compose::{ContainerAction, Plan, Project, RecreatePolicy, UpOptions};
 use berth_sdk::{EngineClient, LogsOptions};
 
 use super::executor::PlanExecutor;
@@ -289,10 +289,7 @@ pub(super) async fn bring_services_up(
     binds.print_warnings();
     let plan = binds.project.plan_up(&state.plain, options)?;
     // Containers that stay as they are need no quorum, and show their binds themselves.
-    let creates = plan
-        .steps
-        .iter()
-        .any(|step| matches!(step.call, EngineCall::CreateContainer { .. }));
+    let creates = binds::creates_containers(&plan);
     if creates && state.stack.is_cluster_socket {
         plain_forecast::refuse_impossible(client, &project.name, &plan).await?;
     }

@@ -99,6 +99,8 @@ pub struct BindPlan {
     pub record: Option<BindRecord>,
     /// Where a service gets something else than the files suggest.
     pub warnings: Vec<String>,
+    /// Whether a read-only bind keeps the path of another checkout.
+    pub reads_other_checkout: bool,
 }
 
 /// A project's binds with what is remembered of them, before the hosts have been asked.
@@ -232,7 +234,11 @@ impl<'a> BindPlanner<'a> {
             .bind_record()
             .or(self.request.engine_record)
             .is_some();
+        let mut verdicts = decided.iter().flat_map(|one| &one.verdicts);
+        let reads_other_checkout =
+            verdicts.any(|(bind, verdict)| verdict.usage == BindUse::Read && verdict.source != bind.source);
         Ok(BindPlan {
+            reads_other_checkout,
             project: decider.rewrite(&decided),
             record: Some(decider.next_record(&decided)).filter(|next| is_recorded && self.is_worth_storing(next)),
             warnings,

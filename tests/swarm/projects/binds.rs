@@ -85,6 +85,12 @@ fn files_are_copied_and_data_stays() {
     ];
     assert_up(&second, 0, &kept);
     assert_eq!(cluster.expect_running("shop_web", 3), web);
+    // Any change makes the read-only bind follow the checkout, and the same change from the first brings it back.
+    for (project, source) in [(&second, "second/site"), (&first, "first/site")] {
+        project.compose("up -d --force-recreate web").ok();
+        assert!(cluster.inspect("shop_web")["Spec"].to_string().contains(source));
+    }
+    let web = cluster.expect_replaced("shop_web", &web);
 
     second.write("site/page", "two");
     laptop("up -d").assert_fails("to deploy them, pass --copy-binds");

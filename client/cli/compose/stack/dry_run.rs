@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use super::changes::{Change, plan_changes, read_changes};
 use super::feasibility::Proposal;
-use super::{orphans_to_remove, secrets};
+use super::{decide_binds, orphans_to_remove, secrets};
 use crate::args::ContainerCreationArgs;
 use crate::compose::images::ImageWork;
 use crate::compose::state::ProjectState;
-use crate::compose::{binds, summary};
+use crate::compose::summary;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{print_diagnostic, print_line};
 
@@ -53,7 +53,7 @@ pub(in crate::compose) async fn dry_run(
     options: &UpOptions,
     args: &ContainerCreationArgs,
 ) -> Outcome {
-    let binds = binds::for_stack(client, project, state, options, args).await?;
+    let binds = decide_binds(client, project, state, options, args).await?;
     binds.print_warnings();
     let project = &binds.project;
     let mut plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;

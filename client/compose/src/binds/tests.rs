@@ -153,6 +153,7 @@ impl World {
         let (forgotten, volumes, images) = (values("forget="), values("v="), BTreeMap::new());
         let options = UpOptions {
             services: values("only="),
+            follows_checkout: !values("follow=").is_empty(),
             ..UpOptions::default()
         };
         let request = BindRequest {

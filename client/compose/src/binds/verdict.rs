@@ -452,6 +452,10 @@ impl Case<'_> {
         let bind = self.bind;
         let will_do = |host: &&SurveyedHost| {
             let is_absent = !has_content(self.local.kind) && !kind_on(host, &bind.source).is_some_and(has_content);
+            let follows = self.decider.planner.request.options.follows_checkout;
+            if follows && host.paths.get(&bind.source).is_some_and(|state| self.is_same(state)) && !is_absent {
+                return false;
+            }
             let is_nowhere = self.local.kind == PathKind::Missing
                 && matches!(
                     kind_on(host, &bind.source),

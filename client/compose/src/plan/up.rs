@@ -47,6 +47,8 @@ pub struct UpOptions {
     pub no_start: bool,
     /// Wait until all containers are running, and healthy if they have a health check.
     pub wait: bool,
+    /// Move read-only live binds to this checkout, if the host has it, even if their content is the same.
+    pub follows_checkout: bool,
 }
 
 impl UpOptions {
