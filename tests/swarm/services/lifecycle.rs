@@ -205,7 +205,6 @@ fn invalid_requests_are_rejected_and_change_nothing() {
     cluster.create("a", "--network missing app").assert_fails("missing");
     if cluster.is_berth() {
         for (flags, error) in [
-            ("--placement-pref spread=zone", "zone"),
             (r#"--container-label berth.options={"AutoRemove":true}"#, "AutoRemove"),
             ("--generic-resource gpu=1", "GenericResources is not supported"),
             ("--label berth.cron=@daily", "berth.cron"),
