@@ -133,7 +133,9 @@ impl<'a> Proposal<'a> {
         for message in verdict.stuck.values().chain(&verdict.errors) {
             print_diagnostic(message);
         }
-        Err(Failure::usage("no service was changed".to_owned()))
+        Err(Failure::usage(
+            "no service was changed; up --no-deps SERVICE deploys another alone".to_owned(),
+        ))
     }
 
     /// Checks the names and volumes of the services for which the forecast has found no obstacle.
