@@ -51,7 +51,7 @@ fn change_the_secret(site: &mut Site) {
 fn restart_and_stop_the_task(site: &mut Site) {
     let message = site.fails(0, "docker restart shop-db-1");
     site.replace_task(&command_in(&message, "docker service update"));
-    assert_mentions(&site.fails(0, "berth -H cluster compose kill"), "use restart");
+    assert_mentions(&site.fails(0, "berth -H cluster compose kill"), "use stop or restart");
     site.replace_task("berth -H cluster compose restart");
     site.replace_task("berth -H cluster kill shop-db-1");
     let message = site.fails(0, "docker pause shop-db-1");

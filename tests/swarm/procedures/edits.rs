@@ -127,7 +127,8 @@ fn give_new_options_a_new_name(site: &mut Site) {
     assert!(disk.join("postmaster.pid").exists());
     site.edit(&[]);
     site.rows = rows_before;
-    site.replace_task(UP);
+    assert_mentions(&site.fails(0, UP), "up --forget-bind ./disk");
+    site.replace_task(&format!("{UP} --forget-bind ./disk"));
 }
 
 /// Uses a second database, in a plain container.
