@@ -148,7 +148,7 @@ fn a_project_from_before_the_cluster_gets_instructions_to_become_a_stack() {
 }
 
 #[test]
-fn project_on_a_bridge_is_told_to_remove_the_driver() {
+fn warning_for_a_bridge_advises_removing_the_driver() {
     let project = web_with("deploy: {replicas: 2}, networks: [local]");
     let kind = project.kind(&status(&[]), &ExistingResources::default(), None);
     assert!(matches!(kind, Ok(ProjectKind::Plain(Some(reason))) if reason.contains("remove its driver: bridge")));

@@ -25,7 +25,7 @@ pub use tls::fingerprint;
 /// of the others, the oldest is closed.
 pub const MAX_CONNECTIONS: usize = 1_024;
 /// The request header in which the Docker port names its client to the cluster socket, as a JSON [`ClientInfo`]. It is
-/// only for the audit log and releases: whoever else reaches that socket is root.
+/// only for the audit log and releases: any other client of that socket is root.
 pub const CLIENT_HEADER: &str = "berth-client";
 /// Delay after a failed `accept`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -76,7 +76,7 @@ async fn keep_open(login: Login) -> anyhow::Result<()> {
     });
     let code = login.ssh.wait().await?.code();
     ensure!(code.is_some_and(|code| code != SSH_ERROR), "ssh has ended");
-    // Slots still name the directory, so nobody else may get its name.
+    // Slots still name the directory, so no other user may get its name.
     std::future::pending().await
 }
 

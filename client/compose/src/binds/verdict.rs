@@ -216,7 +216,7 @@ impl Case<'_> {
         states.any(|state| has_content(state.kind) && !self.is_equal(state))
     }
 
-    /// Whether a copy that nobody asked for would replace the other content of a live bind.
+    /// Whether an automatic copy would replace the other content of a live bind.
     fn would_be_replaced(&self) -> bool {
         let (bind, planner) = (self.bind, self.decider.planner);
         planner.request.one_off_volumes.is_none()

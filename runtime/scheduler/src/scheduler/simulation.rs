@@ -19,7 +19,7 @@ use crate::services::{Desired, Service, TaskReport, TaskState, keys};
 /// As the least generation that a deploy keeps, it gives each slot a new task, as a schedule does.
 pub(crate) const NEXT_RUN: u64 = u64::MAX;
 
-/// A state that nobody else sees.
+/// A private copy of the state.
 #[derive(Debug)]
 pub(crate) struct Simulation {
     pub(crate) state: State,
@@ -101,7 +101,7 @@ impl Simulation {
         }
     }
 
-    /// The slots of a service that nobody deploys.
+    /// The slots of a service that is not part of the deploy.
     pub(crate) fn observe(&self, service: &Stored<Service>) -> Vec<SlotOutcome> {
         SchedulingRound::new(&self.state, &mut Timers::default(), HostLosses::default()).preview_round(service)
     }

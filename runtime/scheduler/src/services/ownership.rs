@@ -88,7 +88,7 @@ pub(crate) fn needed_versions(services: &ServiceState) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The versions that releases have. Whoever removes a secret or config also removes its data from them.
+/// The versions that releases have. Removing a secret or config also removes its data from them.
 pub(crate) fn released_versions(services: &ServiceState) -> BTreeSet<&str> {
     let files = services.released.values().flat_map(|kept| &kept.revision.spec.files);
     files

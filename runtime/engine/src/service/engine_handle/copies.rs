@@ -47,7 +47,7 @@ fn is_copy(image: &Image) -> bool {
 }
 
 impl Images<'_> {
-    /// Like [`Self::find`], for a client that may go on to use the image.
+    /// Like [`Self::find`], for a client that may then use the image.
     ///
     /// # Errors
     /// If the reference is unknown or ambiguous.

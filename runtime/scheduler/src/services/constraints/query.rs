@@ -132,7 +132,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         } else {
             self.filter_by_volumes(candidates);
         }
-        // A diagnosis that has set the volumes aside goes on as for a task without them.
+        // A diagnosis that has set the volumes aside continues as for a task without them.
         let is_unbound = candidates.has_obstacles();
         self.exclude_old_copies(candidates);
         require_task_agent(candidates);

@@ -31,7 +31,7 @@ pub fn paths_to_survey(state: &State, name: &str, number: u64) -> PathQueries {
         let present = stack.services.get(service).map(|present| host_paths(&present.current));
         let earlier = host_paths(&kept.deployment);
         paths.extend(&earlier ^ &present.unwrap_or_default());
-        // A path of data that has vanished would be created anew, empty.
+        // A path of data that has vanished would be recreated empty.
         if !kept.deployment.settings.is_stateless && kept.deployment.settings.replicas != Some(0) {
             let written = binds_of(&kept.deployment)
                 .into_iter()
