@@ -3,6 +3,7 @@
 
 mod applet;
 mod args;
+mod backups;
 mod boot_time;
 mod cert;
 mod child;

@@ -32,6 +32,7 @@ use observer::EngineObserver;
 use records::ContainerRecords;
 use tasks::Tasks;
 
+pub(crate) mod backups;
 pub(crate) mod documents;
 pub(crate) mod events;
 pub(crate) mod fencing;

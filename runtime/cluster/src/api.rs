@@ -1,6 +1,7 @@
 //! Cluster routes on the host's local socket: Docker's Swarm API, and Berth's own under `/berth`.
 
 mod access_change;
+mod backups;
 mod binds;
 mod container_access;
 mod grants;
@@ -83,6 +84,7 @@ impl Api {
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))
+            .merge(backups::routes())
             .merge(binds::routes())
             .merge(grants::routes())
             .merge(container_access::routes())

@@ -51,6 +51,7 @@ pub use berth_scheduler::Feature;
 pub use berth_scheduler::grants;
 pub use berth_scheduler::report::leftovers::Leftovers;
 pub use berth_scheduler::services::releases;
+pub use berth_scheduler::volumes::backups;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::{restore_warnings, writes_after_restore};
 pub use berth_volumes::VolumeSettings;

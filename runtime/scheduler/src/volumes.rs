@@ -9,6 +9,7 @@
 //! Before `Committed`, the scheduler aborts a move by deleting it. The source gives up its copy on disk before the
 //! target unlocks its own, so that not even a restored store can lead to two usable copies.
 
+pub mod backups;
 pub mod commands;
 pub mod mover;
 pub mod orders;

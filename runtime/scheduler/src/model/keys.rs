@@ -16,6 +16,7 @@
 //! | `volume-moves/HOST` | the volumes that are leaving the host | the scheduler; both hosts advance it |
 //! | `volume-drains/HOST` | which of its volumes have moved, and why others stay | the scheduler |
 //! | `slot-volumes/HOST` | the volumes that slots have used there | the scheduler; any host, by order |
+//! | `backups/…` | see [`crate::volumes::backups::BackupState`] | any host |
 //! | `faults/HOST` | images that the host cannot fetch, and hosts that it cannot reach | that host |
 //! | `evictions/HOST.ID` | an instance that must be removed | the scheduler, or the agent that replaces the instance |
 //! | `refusals/ID` | why a request could not be placed; kept for an hour | the scheduler |

@@ -12,6 +12,7 @@ use berth_wire::docker::ContainerSummary;
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
+use crate::model::backups::BackupState;
 use crate::model::grants::Grant;
 use crate::model::network::NetworkState;
 use crate::model::parts::Layout;
@@ -328,6 +329,8 @@ pub struct State {
     pub volume_moves: OrdMap<String, Stored<VolumeMove>>,
     /// The results of drains with volumes, by host.
     pub volume_drains: OrdMap<String, Stored<VolumeDrain>>,
+    /// The settings and results of backups.
+    pub backups: BackupState,
     pub(crate) layout: Layout,
 }
 
@@ -391,6 +394,7 @@ impl State {
             }
             "volume-moves" => insert_or_remove(&mut self.volume_moves, id, parse_document(value, index)),
             "volume-drains" => insert_or_remove(&mut self.volume_drains, id, parse_document(value, index)),
+            "backups" if self.backups.apply(rest, value, index) => {}
             "refusals" => insert_or_remove(&mut self.rejections, id, parse_document(value, index)),
             "names" => insert_or_remove(&mut self.claimed_names, id, value.map(drop)),
             "restored" => insert_or_remove(&mut self.restored, id, value.map(drop)),

@@ -1,0 +1,1 @@
+//! The commands that back up and restore volumes and the cluster.

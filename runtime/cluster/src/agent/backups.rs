@@ -1,0 +1,1 @@
+//! This host's part in backups and restores.

@@ -1,0 +1,67 @@
+//! The backups' part of the cluster state. Only the repository knows which snapshots exist.
+//!
+//! | key below `backups/` | content | written by |
+//! |---|---|---|
+//! | `policies/VOLUME` | how the volumes of that name are saved | the host that received the request |
+//! | `records/COPY` | where a copy of a volume is, and its latest results | the host that has it |
+
+mod records;
+
+use imbl::OrdMap;
+
+use crate::model::{Stored, insert_or_remove, keys, parse_document};
+pub use records::*;
+
+/// The documents under [`key`].
+#[derive(Debug, Clone, Default)]
+pub struct BackupState {
+    /// The policies that differ from the default, by volume name.
+    pub policies: OrdMap<String, Stored<Policy>>,
+    /// By copy ID, or [`CLUSTER`].
+    pub records: OrdMap<String, Stored<BackupRecord>>,
+}
+
+/// The store key of the document `name`, such as `policies/data`.
+#[must_use]
+pub fn key(name: &str) -> String {
+    keys::document_key("backups", name)
+}
+
+/// The key of a copy's [`BackupRecord`].
+#[must_use]
+pub fn record_key(copy: &str) -> String {
+    key(&format!("records/{copy}"))
+}
+
+impl BackupState {
+    /// Applies a change of the document `name`. Returns whether it can affect scheduling.
+    pub(crate) fn apply(&mut self, name: &str, value: Option<&str>, index: u64) -> bool {
+        let (kind, id) = name.split_once('/').unwrap_or((name, ""));
+        match kind {
+            "policies" => insert_or_remove(&mut self.policies, id.to_owned(), parse_document(value, index)),
+            "records" => return self.set_record(id, parse_document(value, index)),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns false for a further result of the same copy on the same host.
+    fn set_record(&mut self, copy: &str, new: Option<Stored<BackupRecord>>) -> bool {
+        let outline = |record: &Stored<BackupRecord>| (record.host.clone(), record.last.is_some());
+        let has_changed = self.records.get(copy).map(outline) != new.as_ref().map(outline);
+        insert_or_remove(&mut self.records, copy.to_owned(), new);
+        has_changed
+    }
+
+    /// The policy of the volumes with this name.
+    #[must_use]
+    pub fn policy(&self, volume: &str) -> Policy {
+        self.policies.get(volume).map(|stored| **stored).unwrap_or_default()
+    }
+
+    /// The records of the volumes with this name, with their copy IDs. This visits all records.
+    pub fn records_of<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = (&'a str, &'a Stored<BackupRecord>)> {
+        let all = self.records.iter().map(|(copy, record)| (copy.as_str(), record));
+        all.filter(move |(_, record)| record.volume == volume)
+    }
+}

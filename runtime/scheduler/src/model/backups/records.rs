@@ -1,0 +1,151 @@
+//! How each volume is to be saved, and how that went. Times are Unix seconds on the clock of the volume's host.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::State;
+
+/// Stands for the cluster's state where a volume's name or copy ID is expected. No volume can have this name.
+pub const CLUSTER: &str = "(cluster)";
+
+/// How a volume's files are read.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupMode {
+    /// From a mirror, which is completed while the volume's writers are frozen.
+    #[default]
+    Pause,
+    /// While they change.
+    Live,
+    /// Never.
+    Off,
+}
+
+/// How the volumes of one name are saved, on all hosts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    /// How the files are read.
+    pub mode: BackupMode,
+    /// The interval between snapshots.
+    pub every_secs: u32,
+    /// A backup fails rather than freeze a container for longer.
+    pub max_pause_ms: u32,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            mode: BackupMode::Pause,
+            every_secs: 3_600,
+            max_pause_ms: 10_000,
+        }
+    }
+}
+
+/// Why a named volume is not saved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Exemption {
+    /// Its policy says so.
+    Off,
+    /// Only `berth.stateless` services use it.
+    Stateless,
+    /// It stands for a directory or disk of its host.
+    HostPath,
+    /// It is a tmpfs.
+    Memory,
+    /// It is on a file server.
+    Remote,
+}
+
+impl Exemption {
+    /// The reason, as a clause about the volume.
+    #[must_use]
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Off => "its backup mode is off",
+            Self::Stateless => "only berth.stateless services use it",
+            Self::HostPath => "its driver options name a path or disk of its host",
+            Self::Memory => "it is in memory",
+            Self::Remote => "it is on a file server",
+        }
+    }
+}
+
+/// One copy of a named volume. It exists before the first backup, and outlives its host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupRecord {
+    /// The volume's name, or [`CLUSTER`].
+    pub volume: String,
+    /// The ID of the host that has it.
+    pub host: String,
+    /// That host's name, for after its removal.
+    pub host_name: String,
+    /// When it was first due, or first due again after an exemption.
+    pub since: i64,
+    /// Why it is not saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exemption: Option<Exemption>,
+    /// The last success.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last: Option<BackupSuccess>,
+    /// The last attempt, if it has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<BackupFailure>,
+}
+
+/// A complete snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupSuccess {
+    /// Its ID, which the volumes of a set share.
+    pub snapshot: String,
+    /// The ID of the repository that has it.
+    pub repository: String,
+    /// The moment that it shows.
+    pub time: i64,
+    /// For how long writers were held; `None` in live mode and for the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u64>,
+}
+
+/// An attempt that has left no usable snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupFailure {
+    /// When it ended.
+    pub time: i64,
+    /// The cause.
+    pub message: String,
+    /// The number of failures since the last success.
+    pub attempts: u32,
+    /// Whether it may have frozen containers.
+    pub has_paused: bool,
+}
+
+impl BackupRecord {
+    /// Why the copy is not saved. A policy also applies while the host is down.
+    #[must_use]
+    pub fn exemption_under(&self, policy: Policy) -> Option<Exemption> {
+        let own = self.exemption.filter(|reason| *reason != Exemption::Off);
+        own.or((policy.mode == BackupMode::Off).then_some(Exemption::Off))
+    }
+
+    /// Whether two intervals have passed without a success. A time that far in the future proves none either.
+    #[must_use]
+    pub fn is_overdue(&self, policy: Policy, now: i64) -> bool {
+        let start = self.last.as_ref().map_or(self.since, |last| last.time.max(self.since));
+        self.exemption_under(policy).is_none() && now.abs_diff(start) > 2 * u64::from(policy.every_secs)
+    }
+}
+
+/// The host that saves the cluster's state: the oldest ready member, which has the CA's keys.
+#[must_use]
+pub fn cluster_job_host(state: &State) -> Option<&str> {
+    let members = state
+        .hosts
+        .values()
+        .filter(|host| host.is_member && state.is_host_ready(&host.id));
+    members.min_by_key(|host| host.since).map(|host| host.id.as_str())
+}
