@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod access;
+mod backups;
 mod ca_rotation;
 mod cert_renewal;
 mod cluster_commands;

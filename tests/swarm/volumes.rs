@@ -107,7 +107,7 @@ pub(crate) fn volume_names(hosts: &Hosts, index: u8) -> Vec<String> {
 }
 
 /// The directory with a volume's files.
-fn volume_path(hosts: &Hosts, index: u8, volume: &str) -> PathBuf {
+pub(crate) fn volume_path(hosts: &Hosts, index: u8, volume: &str) -> PathBuf {
     hosts.path(index, &format!("data/engine/volumes/{volume}/_data"))
 }
 

@@ -9,7 +9,7 @@ use nix::sys::statvfs::statvfs;
 
 use crate::docker::running_container_pids;
 use crate::{
-    Berth, CommandOutput, DockerCli, Lan, LeakedResources, PausePoint, Process, Scratch, import_app_image,
+    Berth, CommandOutput, DockerCli, Lan, LeakedResources, PausePoint, Process, RESTIC, Scratch, import_app_image,
     installed_docker_clis, request_unix, run, until,
 };
 
@@ -21,7 +21,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const CLEANUP_FLAGS: [&str; 2] = ["--subnet", "--userns-range"];
 
 /// A simulated host.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Host {
     scratch: Scratch,
     process: Option<Process>,
@@ -141,11 +141,7 @@ impl Hosts {
             _scratch: scratch,
         };
         for index in 0..count {
-            hosts.hosts.push(Host {
-                scratch: Scratch::new(),
-                process: None,
-                cleanup_flags: Vec::new(),
-            });
+            hosts.hosts.push(Host::default());
             if hosts.options.has_disks {
                 let disk = hosts.path(index, "data");
                 std::fs::create_dir(&disk).unwrap();
@@ -162,6 +158,39 @@ impl Hosts {
             import_app_image(&hosts.path(index, ""), &hosts.path(index, "berth.sock"));
         }
         hosts
+    }
+
+    /// The number of hosts, running or not.
+    #[must_use]
+    pub fn count(&self) -> u8 {
+        u8::try_from(self.hosts.len()).unwrap()
+    }
+
+    /// Connects and starts one more host, with a new address and no image. Returns its index.
+    pub fn add_host(&mut self) -> u8 {
+        let index = self.lan.add_host();
+        self.hosts.push(Host::default());
+        self.start_host(index, &format!("host{index}"));
+        index
+    }
+
+    /// The `PATH` of a host's daemon and commands, which starts with its own `bin`.
+    fn search_path(&self, index: u8) -> String {
+        format!(
+            "{}:{}",
+            self.path(index, "bin").display(),
+            std::env::var("PATH").unwrap()
+        )
+    }
+
+    /// Links restic as a host's `bin/restic`.
+    pub fn install_restic(&self, index: u8) {
+        assert!(
+            std::fs::exists(RESTIC).unwrap(),
+            "{RESTIC} is missing: cargo xtask provides it"
+        );
+        std::fs::create_dir_all(self.path(index, "bin")).unwrap();
+        std::os::unix::fs::symlink(RESTIC, self.path(index, "bin/restic")).unwrap();
     }
 
     fn host(&self, index: u8) -> &Host {
@@ -213,6 +242,7 @@ impl Hosts {
             .arg("--socket")
             .arg(scratch.join("berth.sock"))
             .args(&flags)
+            .env("PATH", self.search_path(index))
             .env("BERTH_TEST_PAUSE_DIR", scratch.join("pause"));
         let log = scratch.join("log");
         let log_offset = std::fs::read(&log).map_or(0, |log| log.len());
@@ -289,7 +319,7 @@ impl Hosts {
         self.hosts[usize::from(index)].process.as_mut().unwrap()
     }
 
-    /// Makes a host wait at a step of each volume move, such as `verified`.
+    /// Makes a host wait at a step of each volume move, backup or restore, such as `verified`.
     #[must_use]
     pub fn pause_at(&self, index: u8, point: &str) -> PausePoint {
         PausePoint::set(&self.path(index, "pause"), point)
@@ -300,6 +330,8 @@ impl Hosts {
     pub fn command(&self, index: u8, socket: &str, args: &[&str]) -> Command {
         let socket = format!("unix://{}", self.path(index, socket).display());
         let mut command = self.berth.command(&[&["--host", &socket], args].concat());
+        command.env("PATH", self.search_path(index));
+        command.env("BERTH_TEST_PAUSE_DIR", self.path(index, "pause"));
         command.envs(self.options.client_env.iter().cloned());
         command
     }
@@ -336,7 +368,7 @@ impl Hosts {
     pub fn join_all(&self) {
         let join_command = self.run_berth(0, &["up"]).ok().to_owned();
         let args: Vec<&str> = join_command.split_whitespace().skip(1).collect();
-        for index in 1..u8::try_from(self.hosts.len()).unwrap() {
+        for index in 1..self.count() {
             if index == 3 {
                 crate::until("three members", COMMAND_TIMEOUT, || {
                     let members = self.run_berth(0, &["member", "list"]).stdout;

@@ -135,6 +135,12 @@ impl Lan {
         }
     }
 
+    /// The address at which every host reaches the bridge's namespace, regardless of partitions.
+    #[must_use]
+    pub fn bridge_address(&self) -> IpAddr {
+        self.address(BRIDGE_NUMBER)
+    }
+
     /// The arguments of `ip addr add` that make [`Self::address`] usable at once.
     #[must_use]
     pub fn address_arguments(&self, host: u8) -> String {

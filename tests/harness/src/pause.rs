@@ -1,4 +1,4 @@
-//! Holds a daemon at a named step of a volume move, through the files in its `BERTH_TEST_PAUSE_DIR`.
+//! Holds a daemon at a named step of a move, backup or restore, through the files in its `BERTH_TEST_PAUSE_DIR`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -20,9 +20,19 @@ const EXTRACT_SCRIPT: &str = r#"for package in "$0"/archives/*.deb; do
     dpkg-deb --fsys-tarfile "$package" | tar -xp --keep-directory-symlink -C "$0"
 done"#;
 
+/// Unpacks the servers, and the programs for `/usr/lib/berth-tests`. Returns the directory that holds their files.
+pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
+    let dir = unpack_packages(target)?;
+    let status = Command::new(crate::cargo::repository_root().join("tests/xtask/programs.sh"))
+        .arg(dir.join("usr/lib/berth-tests"))
+        .status()?;
+    ensure!(status.success(), "restic could not be unpacked: {status}");
+    Ok(dir)
+}
+
 /// Unpacks the Debian packages in `SERVERS` that are not installed, with their missing dependencies. Returns
 /// the directory that holds their files.
-pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
+fn unpack_packages(target: &Path) -> anyhow::Result<PathBuf> {
     let names = missing_packages(SERVERS);
     let dir = target.join("servers").join(names.join("+"));
     if names.is_empty() || dir.exists() {
