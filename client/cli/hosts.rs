@@ -5,6 +5,7 @@ mod cluster;
 mod container_access;
 mod drain;
 mod machine;
+mod quorum;
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -166,7 +167,8 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
         }
         eprint_line(
             "no quorum: this host cannot accept writes, and the list may be out of date. It cannot reach a majority of \
-             the store's members, unless its log names another cause",
+             the store's members, unless its log names another cause. If they are gone for good: \
+             berth cluster restore-quorum",
         );
     }
     if !hosts.iter().any(|row| row.is_own) {

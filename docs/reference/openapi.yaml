@@ -981,6 +981,52 @@ paths:
         '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/quorum:
+    get:
+      operationId: planQuorum
+      tags: [engine]
+      x-role: admin
+      summary: Show what restoring the quorum on this host would lose
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  obstacle: {type: [string, 'null'], description: Why it would be refused. The lists are then empty.}
+                  survivors: {type: array, items: {type: string}}
+                  lost:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        name: {type: string}
+                        containers: {type: array, items: {type: string}}
+                        volumes: {type: array, items: {type: string}}
+                        can_follow: {type: boolean, description: False if it must be upgraded before it returns.}
+        default: {$ref: '#/components/responses/EngineError'}
+    post:
+      operationId: restoreQuorum
+      tags: [engine]
+      x-role: admin
+      summary: Make this host the store's only member (`berth cluster restore-quorum`)
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [survivors]
+              properties:
+                survivors: {type: array, items: {type: string}, description: The hosts that must still respond.}
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/machines:
     get:
       operationId: listMachines

@@ -35,6 +35,7 @@ mod procedures;
 mod processes;
 mod projects;
 mod protection;
+mod quorum;
 mod random;
 mod recovery;
 mod references;

@@ -120,6 +120,15 @@ pub(crate) enum ClusterAction {
     /// Use this if you do not trust a removed host, which may have kept them. Containers keep running. Offline hosts
     /// must join again, and all grants of berth access become void.
     RotateCa,
+    /// Continue with the surviving hosts after the loss of a majority
+    ///
+    /// Run it on a host that berth hosts shows as member or copy. It lists what is lost, and asks first. Containers
+    /// keep running. The other hosts follow by themselves, also those that return later.
+    RestoreQuorum {
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Change the placement strategy or the cluster network
     ///
     /// Example: berth cluster set --strategy binpack

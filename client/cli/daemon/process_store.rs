@@ -11,7 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use berth_access::{Connecting, StoreConnector};
 use berth_cluster::{
-    ClusterError, ClusterFuture, ClusterRegistration, HostFilter, MemberSettings, RelayHandle, StoreControl, StoreRole,
+    ClusterError, ClusterFuture, ClusterRegistration, HostFilter, MemberSettings, MemberState, RelayHandle,
+    StoreControl, StoreRole,
 };
 use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{
@@ -21,7 +22,7 @@ use berth_node::{
 use berth_wire::access::ClientInfo;
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, RwLock, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::StoreFlags;
@@ -46,7 +47,7 @@ pub(crate) struct InProcessStore {
     flags: StoreFlags,
     data_dir: PathBuf,
     directories: StoreDirectories,
-    node: Mutex<Option<Node>>,
+    node: RwLock<Option<Node>>,
     gateway: Mutex<Option<GatewayPort>>,
     route: StoreRoute,
     /// Set if this host should run a store member but its data directory is missing; see
@@ -73,7 +74,7 @@ impl InProcessStore {
             flags,
             directories: StoreDirectories::new(data_dir.clone()),
             data_dir,
-            node: Mutex::default(),
+            node: RwLock::default(),
             gateway: Mutex::default(),
             route: StoreRoute::default(),
             is_data_missing: AtomicBool::new(false),
@@ -104,8 +105,9 @@ impl InProcessStore {
             tracing::error!(
                 directory = %self.data_dir.display(),
                 "the data of this host's member is missing, so it passes requests on to the other members. \
-                 If they have no majority: stop berth and put the directory back or restore a backup. Only if neither \
-                 exists: berth leave --force, which deletes the key to the cluster's backups and secrets"
+                 If they have no majority: run berth cluster restore-quorum on one of them, or stop berth and put the \
+                 directory back or restore a backup. Only if none of these exists: berth leave --force, \
+                 which deletes the key to the cluster's backups and secrets"
             );
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);
@@ -118,7 +120,7 @@ impl InProcessStore {
             *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) =
                 node.client_addrs().iter().copied().take(count).collect();
             self.route.set_member(node.connector(), false);
-            *self.node.lock().await = Some(node);
+            *self.node.write().await = Some(node);
         }
         Ok(())
     }
@@ -159,7 +161,7 @@ impl InProcessStore {
 
     pub(crate) async fn stop(&self) {
         *self.gateway.lock().await = None;
-        if let Some(node) = self.node.lock().await.take() {
+        if let Some(node) = self.node.write().await.take() {
             node.shutdown().await;
         }
     }
@@ -170,7 +172,9 @@ impl InProcessStore {
         match role {
             StoreRole::Stopped | StoreRole::Removed => return Ok(None),
             StoreRole::Standalone | StoreRole::Restored => {}
-            StoreRole::Member(settings) => configure_member(&mut config, settings, self)?,
+            StoreRole::Member(settings) | StoreRole::SoleMember(settings) => {
+                configure_member(&mut config, settings, self)?
+            }
         }
         Ok(Some(config))
     }
@@ -187,7 +191,7 @@ impl InProcessStore {
     }
 
     async fn switch_role(&self, role: StoreRole) -> anyhow::Result<()> {
-        let mut node = self.node.lock().await;
+        let mut node = self.node.write().await;
         self.check_role_can_change()?;
         if let Some(node) = node.take() {
             node.shutdown().await;
@@ -199,7 +203,11 @@ impl InProcessStore {
         } else if matches!(role, StoreRole::Restored | StoreRole::Removed) {
             self.directories.restore()?;
         }
+        let supersedes = matches!(role, StoreRole::SoleMember(_));
         if let Some(mut config) = self.config(role)? {
+            if supersedes {
+                Node::supersede_cluster(&config).await?;
+            }
             config.client_listen = self.addresses();
             let started = timeout(START_TIMEOUT, start_store_member(config)).await;
             let started = started.context("the store did not start in time").flatten();
@@ -212,7 +220,7 @@ impl InProcessStore {
     }
 
     async fn restart_isolated(&self) -> anyhow::Result<()> {
-        let mut node = self.node.lock().await;
+        let mut node = self.node.write().await;
         self.check_role_can_change()?;
         if let Some(node) = node.take() {
             node.shutdown().await;
@@ -380,7 +388,7 @@ impl StoreControl for InProcessStore {
         Box::pin(async {
             Ok(self
                 .node
-                .lock()
+                .read()
                 .await
                 .as_ref()
                 .map(Node::hidden_keys)
@@ -388,9 +396,24 @@ impl StoreControl for InProcessStore {
         })
     }
 
+    fn member_state(&self) -> Option<MemberState> {
+        let guard = self.node.try_read().ok()?;
+        let node = guard.as_ref()?;
+        let state = node.local_state();
+        Some(MemberState {
+            id: state.id,
+            cluster: state.cluster,
+            last_term: state.last_term,
+            last_index: state.last_index,
+            voters: state.voters,
+            hosts: state.hosts,
+            recovery: node.local_value(&berth_cluster::quorum_recovery_key()),
+        })
+    }
+
     fn metrics(&self) -> Option<ClusterFuture<'_, String>> {
-        // The lock is held only while the member starts or stops.
-        let text = self.node.try_lock().ok()?.as_ref()?.metrics();
+        // The write lock is held only while the member starts or stops.
+        let text = self.node.try_read().ok()?.as_ref()?.metrics();
         Some(Box::pin(async { Ok(text.await) }))
     }
 

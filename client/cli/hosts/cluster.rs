@@ -26,6 +26,7 @@ const COMPOSE_FILES: [&str; 4] = [
 pub(super) async fn run(engine: &EngineClient, action: ClusterAction, output: Output) -> Outcome {
     let outcome = match action {
         ClusterAction::Init(args) => return init(engine, &args, output).await,
+        ClusterAction::RestoreQuorum { yes } => return super::quorum::restore(engine, yes, output).await,
         ClusterAction::Token { rotate } => print_join_command(engine, rotate, output).await,
         ClusterAction::RotateCa => rotate_ca(engine, output).await,
         ClusterAction::Set(settings) => set(engine, &settings).await,

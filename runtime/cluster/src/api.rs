@@ -16,6 +16,7 @@ mod old_copies;
 mod overview;
 mod ownership;
 mod placement;
+mod quorum;
 mod releases;
 mod secrets;
 mod service_logs;
@@ -81,6 +82,7 @@ impl Api {
             .route("/berth/network/path", get(network::path))
             .route("/berth/abandonments", post(lost_volumes::abandon))
             .route("/berth/owned/{host}", get(ownership::inspect))
+            .route("/berth/quorum", get(quorum::plan).post(quorum::restore))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))

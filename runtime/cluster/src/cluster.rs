@@ -49,6 +49,7 @@ use crate::network::local::LocalNetwork;
 use crate::router::Router;
 use crate::secrets::{SecretKeys, TaskFiles};
 use crate::state::ClusterStore;
+use crate::state::recovery::Epoch;
 use crate::transport::engines::{Engines, keep_connections_warm};
 use crate::transport::relay::{Relay, Upstreams};
 use crate::transport::tls::PeerTransport;
@@ -68,7 +69,9 @@ mod network;
 mod ownership;
 mod project_socket;
 mod renewal;
+pub(crate) mod restore_quorum;
 mod silence;
+mod superseded;
 
 pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
@@ -132,6 +135,8 @@ type ProbedHosts = (tokio::time::Instant, Vec<HostRow>, Arc<crate::state::view::
 pub(crate) struct JoinedHost {
     /// This host's last attempt to be promoted from gateway (store proxy) to Raft member, if it failed.
     promotion: watch::Sender<Option<FailedPromotion>>,
+    /// The restored quorum that this host has changed to, until its view shows that.
+    awaited_epoch: watch::Sender<Option<Epoch>>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
@@ -356,7 +361,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a port is in use or a file is missing.
-    pub async fn resume(&self, own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
+    pub async fn resume(&self, mut own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.settings.new_peer_port() != own.peer_port {
             tracing::warn!(
@@ -367,6 +372,7 @@ impl Cluster {
         let listener = if is_duplicate {
             None
         } else {
+            self.follow_at_start(&mut own).await?;
             Some(bind_cluster_port(&own).await?)
         };
         self.start(own, listener).await
@@ -439,6 +445,7 @@ impl Cluster {
         )));
         agents.spawn(network::watch_removal(Arc::clone(joined)));
         agents.spawn(silence::log_causes(Arc::clone(joined)));
+        agents.spawn(superseded::run(self.this.clone(), Arc::clone(joined)));
         agents.spawn(maintenance::run(self.this.clone(), Arc::clone(joined)));
         agents
     }
@@ -564,6 +571,7 @@ impl Cluster {
                 revoked: watch::Sender::default(),
             }),
             promotion: watch::Sender::new(None),
+            awaited_epoch: watch::Sender::new(None),
             monitor: Arc::new(Monitor::new(
                 Arc::clone(&agent),
                 self.settings.data_dir.clone(),

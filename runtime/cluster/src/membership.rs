@@ -9,6 +9,7 @@ pub(crate) mod join;
 pub(crate) mod monitor;
 pub(crate) mod peer_server;
 pub(crate) mod protection;
+pub(crate) mod quorum;
 pub(crate) mod roles;
 pub(crate) mod rotation;
 pub(crate) mod store_flags;

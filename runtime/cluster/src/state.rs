@@ -4,6 +4,7 @@ pub(crate) mod commit;
 mod follow;
 pub(crate) mod key_count;
 mod lag;
+pub(crate) mod recovery;
 mod services;
 pub(crate) mod view;
 mod write_errors;

@@ -26,6 +26,10 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     for grant in state.grants.values() {
         writes.delete(grant.key());
     }
+    // The restored store is not the one that this record describes.
+    if backup.contains_key(&keys::quorum_recovery()) {
+        writes.delete(keys::quorum_recovery());
+    }
     for host in state.leases.keys() {
         writes.delete(keys::document_key("leases", host));
     }

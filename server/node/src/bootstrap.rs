@@ -8,7 +8,7 @@ mod srv;
 mod tunnel;
 
 pub(crate) use discovery::discover_without_registering;
-pub(crate) use force::force_new_cluster;
+pub(crate) use force::{Order, become_sole_member, force_new_cluster};
 
 use crate::config::{InitialCluster, InitialMember, NodeConfig};
 use crate::disk::{Disk, Identity, MemberBootstrapInfo, NewMember};

@@ -6,6 +6,7 @@
 //! acquaintances             known peers and the IDs of their data directories
 //! claimed                   present if another cluster still lists this member, as after a restore
 //! forced                    present after --force-new-cluster
+//! supersedes                present after berth cluster restore-quorum
 //! removed                   present if the member was removed from its cluster
 //! log/<number>.wal          the write-ahead log (disk/log.rs)
 //! snapshots/<index>-<term>/ snapshots, the newest two (disk/snapshots.rs)
@@ -139,6 +140,11 @@ impl Disk {
     pub(crate) fn find_force_new_cluster_marker(data_dir: &Path) -> Option<PathBuf> {
         let path = data_dir.join(FORCE_NEW_CLUSTER_MARKER);
         path.exists().then_some(path)
+    }
+
+    /// Records that this member's data stays valid even if another cluster lists the member. Blocks.
+    pub(crate) fn overrule_claims(&self) -> Result<(), DiskError> {
+        files::write_atomic(&self.data_dir.join(claim_marker::OVERRULING_MARKER), b"")
     }
 
     /// Records that `--force-new-cluster` was applied, so that a leftover flag does not apply it again. Blocks.

@@ -59,7 +59,7 @@ pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};
 pub use gateway_port::{ClientStream, GatewayPort};
 pub use http::host_whitelist::{HOST_NOT_ALLOWED_MESSAGE, HostWhitelist};
-pub use node::Node;
+pub use node::{LocalState, Node};
 pub use proxy::{Proxy, ProxyConfig, ProxyTls};
 pub use tls::{ClientTlsSettings, FileFlag, NodeTls, TlsError, TlsProtocol, TlsSettings};
 pub use version::COMPATIBLE_ETCD_VERSION as ETCD_VERSION;

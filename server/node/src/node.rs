@@ -9,7 +9,7 @@ use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::event_loop::{self, EventLoopConfig, RunningEventLoop};
 use crate::handle::Handle;
-use crate::host_access::{HostAccess, cluster_directory};
+use crate::host_access::{HostAccess, cluster_directory, list_hosts};
 use crate::listen::{BoundListener, listen};
 use crate::peers::{self, PeerServerHandle};
 use crate::requests::stage;
@@ -17,6 +17,8 @@ use crate::tls_setup;
 use crate::v3;
 use berth_access::StoreConnector;
 use berth_replica::Input;
+use berth_store::Key;
+use berth_wire::cluster::HostDocument;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +37,23 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout and poll interval for the leadership transfer on shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What a member knows without a quorum.
+#[derive(Debug)]
+pub struct LocalState {
+    /// The member's Raft ID.
+    pub id: u64,
+    /// The Raft cluster ID.
+    pub cluster: u64,
+    /// The term of the last log entry.
+    pub last_term: u64,
+    /// The index of the last log entry.
+    pub last_index: u64,
+    /// The names of the voters.
+    pub voters: Vec<String>,
+    /// The records of the cluster's hosts.
+    pub hosts: Vec<HostDocument>,
+}
 
 /// A running store. Dropping it stops the node without waiting.
 #[derive(Debug)]
@@ -139,6 +158,43 @@ impl Node {
             client_urls,
             peer_addr,
         })
+    }
+
+    /// Turns a stopped member into a single-member cluster, which keeps serving if the old one regains its quorum.
+    ///
+    /// # Errors
+    /// Fails while a quorum is reachable, or if the data directory holds no member or cannot be written.
+    pub async fn supersede_cluster(config: &NodeConfig) -> Result<(), NodeError> {
+        let loaded = tls_setup::load(config)?;
+        bootstrap::become_sole_member(config, loaded.peers.as_ref(), bootstrap::Order::Command).await
+    }
+
+    /// This member's own state, which may be stale.
+    #[must_use]
+    pub fn local_state(&self) -> LocalState {
+        let (state, membership) = (self.handle.latest_state(), self.handle.cluster.membership());
+        let voters = self
+            .handle
+            .cluster
+            .members()
+            .into_iter()
+            .filter(|member| membership.is_voter(member.id));
+        LocalState {
+            id: self.handle.identity.member,
+            cluster: self.handle.identity.cluster,
+            last_term: state.status.last_term,
+            last_index: state.status.last,
+            voters: voters.map(|member| member.name).collect(),
+            hosts: list_hosts(&state.view),
+        }
+    }
+
+    /// This member's own value of a v2 key, which may be stale.
+    #[must_use]
+    pub fn local_value(&self, key: &str) -> Option<String> {
+        let state = self.handle.latest_state();
+        let value = state.view.get(&Key::parse(key).ok()?, false).ok()?.value?;
+        Some(String::from_utf8_lossy(&value).into_owned())
     }
 
     /// The addresses that clients are served on.

@@ -210,6 +210,8 @@ pub struct Status {
     pub applied: u64,
     /// The last log index, durable or not.
     pub last: u64,
+    /// The term of the last log entry.
+    pub last_term: u64,
     /// Whether reads and writes can be served: a leader is known and, if it is this member, it has applied
     /// the first entry of its term.
     pub ready: bool,

@@ -136,6 +136,7 @@ impl Consensus {
             commit: raft.raft_log.committed,
             applied,
             last: raft.raft_log.last_index(),
+            last_term: raft.raft_log.term(raft.raft_log.last_index()).unwrap_or(0),
             ready: raft.leader_id != 0 && (!is_leader || raft.raft_log.term(applied) == Ok(raft.term)),
             sole_voter: self.is_sole_voter(),
         }

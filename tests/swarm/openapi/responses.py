@@ -228,6 +228,8 @@ def check_settings():
     call("addMachine", machine | {"driver": {"kind": "generic", "ssh": {}}})
     call("listMachines", until=len)
     call("removeMachine", name="m")
+    call("planQuorum", until=lambda plan: plan["obstacle"])
+    call("restoreQuorum", {"survivors": []}, 409)
     call("getSilenceAdvice")
     call("rotateCa")
 

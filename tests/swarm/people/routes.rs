@@ -32,7 +32,7 @@ const DENIED: &str = "
     /berth/releases/*/*/end /berth/releases/*/*/plan /berth/releases/*/*/services/*
     /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/creatable /berth/stacks/*/forecast
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
-    /berth/services/*/stop /berth/services/*/start
+    /berth/services/*/stop /berth/services/*/start /berth/quorum
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
     /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";

@@ -2,7 +2,7 @@
 
 /// The subcommands and fixed values that advice uses.
 const KEYWORDS: &str = "abandon access backup cluster compose create down drain grant hosts init join leave off \
-                        promote rebalance rm rotate-ca scale service set stack token up update volume";
+                        promote rebalance restore-quorum rm rotate-ca scale service set stack token up update volume";
 
 /// Whether a token continues a command: a keyword, a flag, or the name of a host or of something in the project.
 fn is_argument(token: &str) -> bool {

@@ -12,6 +12,7 @@ use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
 fn no_row_is_lost_by_recoveries() {
     let mut site = Site::start();
     site.perform(restore_a_backup_from_before_a_move);
+    site.perform(restore_the_quorum);
     site.perform(recover_from_a_lost_majority);
 }
 
@@ -192,6 +193,24 @@ fn restore_during_a_move(site: &mut Site) {
     finish_moves(site);
 }
 
+/// The database waits for its host, which needs no command when it returns.
+fn restore_the_quorum(site: &mut Site) {
+    let (home, spare) = site.home_and_spare();
+    site.cut_power(home);
+    site.cut_power(spare);
+    let advice = site.expect_message(0, "berth hosts", "no quorum");
+    let message = site.ok(
+        0,
+        &format!("{} --yes", command_in(&advice, "berth cluster restore-quorum")),
+    );
+    assert_mentions(&message, VOLUME);
+    site.ok(0, "berth access ls");
+    crate::wait_until_host_is_lost(&site.hosts, 0, home);
+    site.expect_waiting(VOLUME, &[home]);
+    site.boot(spare);
+    site.boot(home);
+}
+
 /// The database's host is among the lost ones, and returns with its disk.
 fn recover_from_a_lost_majority(site: &mut Site) {
     let (home, spare) = site.home_and_spare();
@@ -214,8 +233,8 @@ fn recover_from_a_lost_majority(site: &mut Site) {
 
 fn restore_a_stale_backup(site: &mut Site) {
     (1..3).for_each(|index| site.stop(index));
-    let message = site.fails(0, "docker swarm init --force-new-cluster");
-    site.ok(0, &format!("{} stale", command_in(&message, "berth backup")));
+    let message = site.fails(0, "berth backup stale");
+    site.ok(0, &format!("{} stale", command_in(&message, "berth backup --stale")));
     fs::rename(site.file("stale"), site.file("backup")).unwrap();
     site.check();
     site.stop(0);

@@ -39,10 +39,7 @@ fn continue_without(site: &mut Site, voter: u8) {
     // A learner may lack the latest writes.
     site.repeat(learner, "berth ls --quorum /");
     site.cut_power(voter);
-    for flags in [&["--force-new-cluster"][..], &[]] {
-        site.stop(learner);
-        site.resume(learner, flags);
-    }
+    site.ok(learner, "docker swarm init --force-new-cluster");
     site.ok(learner, &format!("berth hosts rm --force host{voter}"));
 }
 

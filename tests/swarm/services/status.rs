@@ -46,7 +46,8 @@ fn swarm_options_take_effect_or_are_named() {
         &["com.docker.network.host_ipv4=127.0.0.1"],
     );
     assert_refused("swarm update", &of_spec);
-    assert_refused("swarm init", &["--force-new-cluster"]);
+    assert_refused("swarm init", &["--force-new-cluster --advertise-addr 127.0.0.9"]);
+    docker("swarm init --force-new-cluster").assert_fails("nothing was changed");
     assert_refused("swarm ca -d", &["--rotate"]);
     assert_prints(&docker("swarm ca"), 0, &["BEGIN CERTIFICATE"]);
     let created =

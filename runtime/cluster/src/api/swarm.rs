@@ -67,12 +67,20 @@ fn cluster_document() -> Value {
 
 pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
     let request: SwarmRequest = parse(&body)?;
-    if request.force_new_cluster && cluster.joined().is_some() {
-        let reason = "without a majority, use berth backup --stale and berth restore";
-        return Err(unsupported("--force-new-cluster", reason));
-    }
     check_host(&request)?;
     let (ignored, pool) = (check_spec(&request.spec)?, address_pool(&request)?);
+    if let Some(joined) = cluster.joined().filter(|_| request.force_new_cluster) {
+        let own = joined.identity.local_config();
+        let addresses = [String::new(), host_port(&own.address, own.port), own.address];
+        if pool.is_some() || !addresses.contains(&request.advertise_addr) {
+            let reason = "the cluster keeps its addresses, so omit --advertise-addr and --default-addr-pool";
+            return Err(unsupported("--force-new-cluster with other addresses", reason));
+        }
+        Box::pin(cluster.restore_quorum(&joined, &[])).await?;
+        warn_about_ignored(&joined, &ignored);
+        set_availability(&cluster, &request).await?;
+        return json_response(&joined.identity.id);
+    }
     let network = Option::<NetworkSetting>::deserialize(&request.berth_network)
         .map_err(|error| ClusterError::bad_request(format!("invalid BerthNetwork: {error}")))?;
     let id = cluster

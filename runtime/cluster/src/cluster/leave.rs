@@ -333,7 +333,7 @@ fn no_majority_error(error: &SdkError) -> ClusterError {
     ClusterError::unavailable(format!(
         "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
          other hosts have removed it: berth leave --force. If they are gone for good, that gives up the cluster's \
-         services and secrets, which berth serve --force-new-cluster on a member keeps",
+         services and secrets, which berth cluster restore-quorum keeps",
         error.chain()
     ))
 }

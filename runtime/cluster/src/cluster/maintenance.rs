@@ -101,6 +101,9 @@ async fn is_cloned_host(joined: &JoinedHost) -> bool {
 impl Cluster {
     /// Updates the known member addresses and persists them for the next start.
     pub(super) fn refresh_members(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
+        if joined.has_superseded_view() {
+            return Ok(());
+        }
         let view = joined.store.snapshot();
         let members = view.members(&joined.identity.id);
         if !view.is_synced || members.is_empty() {
@@ -154,6 +157,9 @@ impl Cluster {
         let Ok(_guard) = self.change_lock.try_lock() else {
             return Ok(());
         };
+        if joined.has_superseded_view() {
+            return Ok(());
+        }
         self.demote_if_needed(joined).await?;
         self.remove_surplus_member(joined).await?;
         self.replace_lost_member(joined).await?;

@@ -111,7 +111,7 @@ pub(super) async fn watch_removal(joined: Arc<JoinedHost>) {
 }
 
 /// Whether a member confirms, by a quorum read, that this host is not in the cluster.
-async fn is_removed(joined: &JoinedHost) -> bool {
+pub(super) async fn is_removed(joined: &JoinedHost) -> bool {
     for member in joined.identity.local_config().peers {
         if let Ok(stream) = joined.transport.dial(&member, PeerService::Joining).await
             && let Ok(is_host) = post_json::<bool>(stream, MEMBERSHIP_PATH, &(), QUORUM_TIMEOUT).await

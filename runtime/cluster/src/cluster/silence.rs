@@ -9,6 +9,9 @@ use tokio::time::{sleep, timeout};
 
 use super::JoinedHost;
 use super::maintenance::send_to_any_member;
+use super::network::is_removed;
+use crate::membership::quorum::saved_epoch;
+use crate::state::recovery::Epoch;
 
 /// How long a member may take to catch up after its start. After that, it asks the others for a cause.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,8 +23,22 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 impl JoinedHost {
     /// The cause and its remedy, if this host can find one.
     pub(crate) async fn silence_advice(&self) -> Option<String> {
-        let (authority, store) = tokio::join!(self.ca_mismatch_advice(), Box::pin(self.stuck_member_advice()));
-        self.unfinished_change_advice().or(authority).or(store)
+        let (authority, store, removal) = tokio::join!(
+            self.ca_mismatch_advice(),
+            Box::pin(self.stuck_member_advice()),
+            Box::pin(self.removal_advice())
+        );
+        self.unfinished_change_advice().or(authority).or(store).or(removal)
+    }
+
+    /// A host that returns after a restored quorum has no view that would show its removal.
+    async fn removal_advice(&self) -> Option<String> {
+        let has_followed = saved_epoch(&self.identity.dir) != Epoch::default();
+        (has_followed && timeout(PROBE_TIMEOUT, is_removed(self)).await == Ok(true)).then(|| {
+            "this host was removed from its cluster, and serves no keys: run berth leave --force, remove the \
+             containers that now run elsewhere, and then berth join"
+                .to_owned()
+        })
     }
 
     /// A member that has lost acknowledged entries ignores its leader. From outside the store, that resembles a closed

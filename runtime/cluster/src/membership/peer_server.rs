@@ -37,10 +37,12 @@ use crate::membership::join::{
     self, ANNOUNCE_MEMBER_PATH, CA_KEY_PATH, CLONE_CHECK_PATH, JOIN_PATH, MEMBERSHIP_PATH, PemResponse, RENEW_PATH,
     ROTATE_PATH,
 };
+use crate::membership::quorum::{Peer, Purpose, QUORUM_PATH, StoreReport, saved_epoch};
 use crate::membership::rotation::Rotation;
 use crate::network::peer_endpoints::WITHDRAWN_PATH;
 use crate::secrets::{KeyRing, SECRET_KEYS_PATH};
 use crate::state::ClusterStore;
+use crate::state::recovery::Epoch;
 use crate::transport::client_frame;
 use crate::transport::first_request::{FirstRequest, reject};
 use crate::transport::relay::Upstreams;
@@ -374,10 +376,13 @@ impl PeerServer {
             // Accept a member's address announcement even before the cluster state is loaded, because this
             // host may need that address to reach the store at all.
             (ANNOUNCE_MEMBER_PATH, Some((host, true))) if self.may_be_host(host).await? => {
-                self.upstreams
-                    .announced
-                    .send_replace(Some((host.clone(), read_json(request).await?)));
+                self.accept_announcement(host, read_json(request).await?).await;
                 encode_json(&())
+            }
+            // A host that was removed or off for long must also learn that its store is superseded.
+            (QUORUM_PATH, Some(_)) => {
+                let (control, purpose) = (&*self.rotation.store_control, read_json(request).await?);
+                encode_json(&StoreReport::collect(&self.identity, &self.store, control, purpose).await)
             }
             (WITHDRAWN_PATH, Some((host, true))) if self.may_be_host(host).await? => {
                 read_json::<()>(request).await?;
@@ -403,6 +408,27 @@ impl PeerServer {
             }
             _ => Err(unknown_host_error()),
         }
+    }
+
+    /// Notes a member's address, unless it may be a member of the store from before a restored quorum.
+    async fn accept_announcement(&self, host: &str, endpoint: String) {
+        let epoch = saved_epoch(&self.identity.dir);
+        let view = self.store.snapshot();
+        let is_member = view.epoch >= epoch && view.hosts.get(host).is_some_and(|host| host.is_member);
+        if epoch != Epoch::default() && !is_member {
+            let peer = Peer {
+                id: Some(host.to_owned()),
+                endpoint: endpoint.clone(),
+            };
+            let report = Box::pin(peer.ask(Arc::clone(&self.transport), Purpose::Follow)).await;
+            if report
+                .and_then(|report| report.ok()?.confirmed)
+                .is_none_or(|theirs| theirs.epoch < epoch)
+            {
+                return;
+            }
+        }
+        self.upstreams.announced.send_replace(Some((host.to_owned(), endpoint)));
     }
 
     /// The CA key pair, which only store members have.

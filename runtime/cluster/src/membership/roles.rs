@@ -78,6 +78,9 @@ pub trait StoreControl: StoreConnector {
     /// The v2 nodes of this host's member whose name starts with `_`, parents first.
     fn hidden_keys(&self) -> ClusterFuture<'_, Vec<String>>;
 
+    /// `None` if this host runs no member, and while that starts or stops.
+    fn member_state(&self) -> Option<MemberState>;
+
     /// The `/metrics` text of this host's member; `None` if it runs none.
     fn metrics(&self) -> Option<ClusterFuture<'_, String>>;
 
@@ -90,6 +93,25 @@ pub trait StoreControl: StoreConnector {
 
     /// Binds the Unix socket that serves the cluster-wide Docker API.
     fn open_socket(&self) -> ClusterFuture<'_, UnixListener>;
+}
+
+/// What this host's member knows without a quorum.
+#[derive(Debug, Default)]
+pub struct MemberState {
+    /// The member's Raft ID.
+    pub id: u64,
+    /// The Raft cluster ID.
+    pub cluster: u64,
+    /// The term of the last log entry.
+    pub last_term: u64,
+    /// The index of the last log entry.
+    pub last_index: u64,
+    /// The names of the voters.
+    pub voters: Vec<String>,
+    /// The records of the cluster's hosts.
+    pub hosts: Vec<HostDocument>,
+    /// The value of [`crate::quorum_recovery_key`].
+    pub recovery: Option<String>,
 }
 
 /// Settings with which a cluster host registers its containers.
@@ -112,6 +134,8 @@ pub enum StoreRole {
     Restored,
     /// A member of the cluster's store.
     Member(MemberSettings),
+    /// The member keeps its data, and becomes the only one of a new Raft cluster.
+    SoleMember(MemberSettings),
     /// No local store runs, so that a proxy to the cluster's store can use the client ports.
     Stopped,
     /// The store is stopped because its Raft member was removed. Its cluster data is archived and its data

@@ -13,6 +13,8 @@ use berth_wire::etcd::Node;
 use berth_wire::transaction::{Condition, Transaction, TransactionAnswer, Write};
 use tokio::time::Instant;
 
+use super::recovery::{Epoch, Recovery};
+
 /// This host's cached cluster state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
@@ -30,6 +32,8 @@ pub(crate) struct View {
     membership: Option<u64>,
     /// Whether a CA rotation is in progress, that is, the [`keys::ca_rotation`] key exists.
     pub(crate) is_rotating_ca: bool,
+    /// The store's latest recovery from a lost quorum.
+    pub(crate) epoch: Epoch,
     /// Whether the last host has deleted the whole directory, which the state does not show.
     pub(super) was_deleted: bool,
 }
@@ -80,6 +84,8 @@ impl View {
             self.membership = value.map(|_| index);
         } else if key == keys::ca_rotation() {
             self.is_rotating_ca = value.is_some();
+        } else if key == keys::quorum_recovery() {
+            self.epoch = Recovery::parse(value).epoch;
         } else if key == DIRECTORY {
             self.was_deleted = true;
         }

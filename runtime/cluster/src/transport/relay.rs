@@ -185,6 +185,15 @@ impl Upstreams {
         })
     }
 
+    /// Uses only these members from now on, and closes the connections to any other.
+    pub(crate) fn replace_members(&self, members: Vec<String>) {
+        let current = members.iter().find(|member| **member == *self.current.borrow());
+        let current = current.or(members.first()).cloned().unwrap_or_default();
+        self.announced.send_replace(None);
+        self.members.send_replace(members);
+        self.current.send_replace(current);
+    }
+
     /// All members in the order in which they are tried: the current one first.
     fn candidates(&self) -> Vec<String> {
         let mut members = self.members.borrow().clone();

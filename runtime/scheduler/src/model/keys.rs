@@ -64,6 +64,12 @@ pub fn ca_rotation() -> String {
     document_key("authority", "next")
 }
 
+/// The record of the latest `berth cluster restore-quorum`.
+#[must_use]
+pub fn quorum_recovery() -> String {
+    document_key("quorum", "recovery")
+}
+
 /// The key of the placement strategy.
 #[must_use]
 pub fn placement_strategy() -> String {

@@ -29,6 +29,27 @@ struct RecoveredState {
 /// Performs `--force-new-cluster`, unless it is already done or the cluster still has a quorum. Runs before
 /// any port is bound.
 pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>>) -> Result<(), NodeError> {
+    become_sole_member(config, tls, Order::Flag).await
+}
+
+/// Who asks for the new cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// A flag, which may be left over from an earlier start.
+    Flag,
+    /// A command, after which the old cluster's members give way.
+    Command,
+}
+
+pub(crate) async fn become_sole_member(
+    config: &NodeConfig,
+    tls: Option<&Arc<Tls>>,
+    order: Order,
+) -> Result<(), NodeError> {
+    let record = move |disk: &Disk| match order {
+        Order::Flag => disk.record_force_new_cluster(),
+        Order::Command => disk.overrule_claims(),
+    };
     let path = || config.data_dir.clone();
     if Disk::is_marked_removed(&config.data_dir) {
         return Err(NodeError::Removed { path: path() });
@@ -51,9 +72,9 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
     }
     if is_sole_member(&saved_state.membership, id) {
         tracing::info!("--force-new-cluster: already a single-member cluster");
-        return run_blocking(move || Ok(disk.record_force_new_cluster()?)).await;
+        return run_blocking(move || Ok(record(&disk)?)).await;
     }
-    if let Some(path) = Disk::find_force_new_cluster_marker(&config.data_dir) {
+    if let Some(path) = Disk::find_force_new_cluster_marker(&config.data_dir).filter(|_| order == Order::Flag) {
         return Err(NodeError::AlreadyForced { path });
     }
     let initial_members: BTreeMap<u64, Member> = origin
@@ -75,7 +96,7 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
         // and `--force-new-cluster` can be run again.
         let cluster = disk.leave_cluster(&origin)?;
         disk.persist(&persist)?;
-        disk.record_force_new_cluster()?;
+        record(&disk)?;
         tracing::warn!(
             before = format!("{:x}", origin.identity.cluster),
             now = format!("{cluster:x}"),

@@ -5,6 +5,9 @@ use crate::disk::error::DiskError;
 use crate::disk::files;
 use std::path::{Path, PathBuf};
 
+/// Marker file: this member's cluster replaces the one that may still list it.
+pub(super) const OVERRULING_MARKER: &str = "supersedes";
+
 /// Size limit for the marker file, which holds the repair instructions.
 const MAX_TEXT_BYTES: u64 = 64 << 10;
 
@@ -22,6 +25,11 @@ impl StaleDataMarker {
     /// The marker's path. Deleting the file lets the member serve clients again.
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Whether claims do not apply to this data directory.
+    pub(crate) fn is_overruled(&self) -> bool {
+        self.path.with_file_name(OVERRULING_MARKER).exists()
     }
 
     /// Reads the marker file left by a previous run; `None` if it does not exist.

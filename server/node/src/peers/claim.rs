@@ -44,7 +44,7 @@ struct ForeignClusterPeer {
 
 impl ForeignClusterClaim {
     pub(super) fn new(marker: StaleDataMarker) -> ForeignClusterClaim {
-        let persisted = marker.read();
+        let persisted = marker.read().filter(|_| !marker.is_overruled());
         if let Some(text) = &persisted {
             tracing::error!("no client is served: {}", text.trim_end());
         }
@@ -82,6 +82,9 @@ impl Cluster {
     }
 
     fn record_foreign_cluster_claim(&self, claimant: &ForeignClusterPeer) {
+        if self.claim.marker.is_overruled() {
+            return;
+        }
         *locked(&self.claim.last) = Some(self.clock.now());
         // Keep serving clients if our own cluster has several members and a leader: the other cluster's peer
         // then just has a wrong URL.

@@ -1,0 +1,82 @@
+//! `berth cluster restore-quorum`: shows what the cluster loses, asks, and has the daemon restore the quorum.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _};
+
+use berth_cluster::QuorumPlan;
+use berth_sdk::EngineClient;
+use serde_json::json;
+
+use crate::args::Output;
+use crate::exit::{Failure, Outcome};
+use crate::terminal::{confirm, eprint_line, print_line};
+
+const PATH: &str = "/berth/quorum";
+
+pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: Output) -> Outcome {
+    let plan: QuorumPlan = match engine.get_value(PATH).await {
+        Err(error) if error.engine_status() == Some(404) => {
+            return Err(Failure::usage(
+                "this daemon cannot restore a quorum: upgrade berth on its host, and restart it".to_owned(),
+            ));
+        }
+        response => serde_json::from_value(response?)?,
+    };
+    if let Some(obstacle) = &plan.obstacle {
+        return Err(Failure::usage(obstacle.clone()));
+    }
+    print_losses(&plan);
+    if !is_confirmed {
+        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Err(Failure::usage(
+                "nothing was changed: without a terminal, confirm with --yes".to_owned(),
+            ));
+        }
+        if !confirm("", "nothing was changed")? {
+            return Ok(1);
+        }
+    }
+    eprint_line("restarting the store, which continues even after Ctrl-C; containers keep running");
+    engine.post_value(PATH, &json!({ "survivors": plan.survivors })).await?;
+    print_line(&match output {
+        Output::Text => "the cluster has quorum again".to_owned(),
+        Output::Json => serde_json::to_string(&plan)?,
+    })?;
+    let lost: Vec<&str> = plan.lost.iter().map(|host| host.name.as_str()).collect();
+    if !lost.is_empty() {
+        eprint_line(&format!(
+            "only if the lost hosts are gone for good: berth hosts rm --force {}",
+            lost.join(" ")
+        ));
+    }
+    eprint_line("a grant that was revoked just before the failure may be back: check berth access ls");
+    Ok(0)
+}
+
+fn print_losses(plan: &QuorumPlan) {
+    let list = |names: &BTreeSet<String>| names.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    eprint_line(&format!("the cluster continues with {}", list(&plan.survivors)));
+    for host in &plan.lost {
+        eprint_line(&format!(
+            "{} does not respond, and counts as lost until it returns",
+            host.name
+        ));
+        if !host.containers.is_empty() {
+            eprint_line(&format!(
+                "  containers, which fail over if they can: {}",
+                list(&host.containers)
+            ));
+        }
+        if !host.volumes.is_empty() {
+            eprint_line(&format!("  volumes, which stay there: {}", list(&host.volumes)));
+        }
+        if !host.can_follow {
+            eprint_line("  its older berth would resume the old cluster: upgrade it before it returns");
+        }
+    }
+    eprint_line("the store loses the latest writes, if they have not reached this host");
+    eprint_line(
+        "if the lost hosts still run behind a broken link, containers run twice until it is repaired, even with \
+         berth.single, and the store's writes there are lost too",
+    );
+}

@@ -1,0 +1,29 @@
+//! The routes of `berth cluster restore-quorum`.
+
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::State;
+use serde::Deserialize;
+
+use super::{ApiResult, InCluster, json_response, parse};
+use crate::cluster::Cluster;
+
+#[derive(Debug, Deserialize)]
+struct RestoreRequest {
+    survivors: Vec<String>,
+}
+
+pub(super) async fn plan(State(cluster): State<Arc<Cluster>>, InCluster(joined): InCluster) -> ApiResult {
+    json_response(&Box::pin(cluster.plan_quorum(&joined)).await?)
+}
+
+pub(super) async fn restore(
+    State(cluster): State<Arc<Cluster>>,
+    InCluster(joined): InCluster,
+    body: Bytes,
+) -> ApiResult {
+    let request: RestoreRequest = parse(&body)?;
+    Box::pin(cluster.restore_quorum(&joined, &request.survivors)).await?;
+    json_response(&())
+}

@@ -1,0 +1,398 @@
+//! `berth cluster restore-quorum`: makes this host's member the only one. No host is removed, so the others keep their
+//! containers and volumes, and follow as in [`super::superseded`].
+//!
+//! The intent is on disk before the other hosts are asked, so of two concurrent commands at least one sees the other.
+//! Once the store has a new Raft cluster ID, an interrupted command is finished; before that, it is dropped.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_scheduler::volumes::is_anonymous_volume;
+use berth_scheduler::{Feature, keys};
+use berth_sdk::{SdkError, SetOptions};
+use berth_volumes::pause::wait_at;
+use berth_wire::cluster::HostDocument;
+use berth_wire::transaction::{Transaction, Write};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::leave::retry;
+use super::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::identity::machine::now;
+use crate::membership::quorum::{Intent, Peer, Purpose, StoreReport};
+use crate::membership::roles::{MemberState, StoreRole};
+use crate::state::QUORUM_TIMEOUT;
+use crate::state::commit::is_conflict;
+use crate::state::recovery::{Epoch, Recovery};
+use crate::state::view::View;
+
+/// How long a survivor has to follow. After that, its containers fail over.
+const SURVIVOR_LEASE_TTL_SECS: u64 = 60;
+
+/// What `berth cluster restore-quorum` would do on a host.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct QuorumPlan {
+    /// Why the command would be refused. The lists are then empty.
+    pub obstacle: Option<String>,
+    /// The names of the hosts that respond, including this one.
+    pub survivors: BTreeSet<String>,
+    /// The other hosts, by name.
+    pub lost: Vec<LostHost>,
+}
+
+/// A host that does not respond, with what it last reported.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LostHost {
+    /// The host's name.
+    pub name: String,
+    /// The names of its running containers.
+    pub containers: BTreeSet<String>,
+    /// Its named volumes.
+    pub volumes: BTreeSet<String>,
+    /// False for a member whose version would resume the old cluster.
+    pub can_follow: bool,
+}
+
+impl LostHost {
+    fn new(host: &HostDocument, view: &View) -> Self {
+        let running = view
+            .containers_remaining_on(&host.id)
+            .filter(|one| one.state == "running");
+        let names = running.filter_map(|one| Some(one.names.first()?.trim_start_matches('/').to_owned()));
+        let volumes = view
+            .status
+            .get(&host.id)
+            .into_iter()
+            .flat_map(|status| status.inventory.volumes.iter());
+        Self {
+            name: host.name.clone(),
+            containers: names.collect(),
+            volumes: volumes.filter(|name| !is_anonymous_volume(name)).cloned().collect(),
+            can_follow: !host.is_member || Feature::Backups.is_supported_by(host),
+        }
+    }
+}
+
+/// Why the host with the report `own` must not become the only member.
+fn find_obstacle(own: &StoreReport, others: &[StoreReport], voters: &[String]) -> Option<String> {
+    if own.confirmed.is_some() {
+        return Some("the cluster has quorum".to_owned());
+    }
+    if let Some(other) = others.iter().find(|other| other.confirmed.is_some()) {
+        return Some(format!(
+            "{} has quorum: if this host stays silent in berth hosts, check its link",
+            other.name
+        ));
+    }
+    if let Some(other) = others.iter().find(|other| other.is_restoring) {
+        return Some(format!(
+            "{} is restoring the quorum too: if that fails, repeat the command on one host",
+            other.name
+        ));
+    }
+    let epoch = |report: &StoreReport| report.log.map(|log| log.epoch);
+    let present = others
+        .iter()
+        .chain([own])
+        .filter(|one| epoch(one) == epoch(own) && voters.contains(&one.name));
+    let present: Vec<&str> = present.map(|one| one.name.as_str()).collect();
+    if 2 * present.len() > voters.len() {
+        return Some(format!(
+            "a majority of the members responds ({}): check their logs, their free space and the peer port (2380) \
+             between them",
+            present.join(", ")
+        ));
+    }
+    let newest = others
+        .iter()
+        .filter(|other| other.log > own.log)
+        .max_by_key(|other| other.log);
+    let cause = if own.log.is_some() {
+        "another survivor has newer data"
+    } else {
+        "this host has no copy of the store"
+    };
+    match newest {
+        Some(other) => Some(format!("{cause}: run berth cluster restore-quorum on {}", other.name)),
+        None if own.log.is_some() => None,
+        None => Some(format!(
+            "{cause}, and reaches no host with one: start one, or use a backup (berth recover, berth restore)"
+        )),
+    }
+}
+
+fn refused(obstacle: &str) -> ClusterError {
+    ClusterError::Conflict(format!("nothing was changed, because {obstacle}"))
+}
+
+/// The reports of the other hosts that respond. The error is an obstacle.
+async fn ask_other_hosts(joined: &JoinedHost, hosts: &[HostDocument]) -> Result<Vec<StoreReport>, String> {
+    let others = hosts.iter().filter(|host| host.id != joined.identity.id);
+    let mut peers: Vec<_> = others
+        .map(|host| (Peer::of(host), host.name.clone(), host.is_member))
+        .collect();
+    if hosts.is_empty() {
+        let members = joined.identity.local_config().peers.into_iter();
+        peers.extend(members.map(|endpoint| (Peer::at(endpoint.clone()), endpoint, true)));
+    }
+    let mut calls = JoinSet::new();
+    for (peer, name, is_member) in peers {
+        let transport = Arc::clone(&joined.transport);
+        calls.spawn(async move {
+            // One lost packet must not make a host count as lost.
+            let response = match peer.clone().ask(Arc::clone(&transport), Purpose::Restore).await {
+                Some(response) => response,
+                None => peer.clone().ask(transport, Purpose::Restore).await?,
+            };
+            Some(match response {
+                Ok(report) => Ok(report),
+                Err(error) if error.status() != StatusCode::FORBIDDEN => {
+                    Err(format!("{name} runs, but does not report its state: {error}"))
+                }
+                Err(_) if is_member => Err(format!("the member {name} runs an older berth: upgrade it first")),
+                Err(_) => Ok(StoreReport {
+                    id: peer.id.unwrap_or_default(),
+                    name,
+                    ..StoreReport::default()
+                }),
+            })
+        });
+    }
+    calls.join_all().await.into_iter().flatten().collect()
+}
+
+impl Cluster {
+    /// The IDs of the hosts that respond. The error is an obstacle.
+    async fn find_survivors(&self, joined: &JoinedHost, member: &MemberState) -> Result<BTreeSet<String>, String> {
+        let (own, others) = tokio::join!(
+            StoreReport::collect(&joined.identity, &joined.store, &*self.store_control, Purpose::Restore),
+            ask_other_hosts(joined, &member.hosts),
+        );
+        let mut others = if own.confirmed.is_some() { Vec::new() } else { others? };
+        others.sort_by(|one, other| one.name.cmp(&other.name));
+        match find_obstacle(&own, &others, &member.voters) {
+            Some(obstacle) => Err(obstacle),
+            None => Ok(others.into_iter().chain([own]).map(|report| report.id).collect()),
+        }
+    }
+
+    pub(crate) async fn plan_quorum(&self, joined: &JoinedHost) -> Result<QuorumPlan, ClusterError> {
+        let (member, mut plan) = (
+            self.store_control.member_state().unwrap_or_default(),
+            QuorumPlan::default(),
+        );
+        let survivors = match self.find_survivors(joined, &member).await {
+            Ok(survivors) => survivors,
+            Err(obstacle) => {
+                return Ok(QuorumPlan {
+                    obstacle: Some(refused(&obstacle).to_string()),
+                    ..plan
+                });
+            }
+        };
+        let view = View::read_stale(&joined.store.client)
+            .await
+            .ok_or_else(no_member_error)?;
+        for host in &member.hosts {
+            if survivors.contains(&host.id) {
+                plan.survivors.insert(host.name.clone());
+            } else {
+                plan.lost.push(LostHost::new(host, &view));
+            }
+        }
+        plan.lost.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(plan)
+    }
+
+    /// `expected` names the hosts that must still respond, since the operator has not agreed to their loss.
+    pub(crate) async fn restore_quorum(&self, joined: &JoinedHost, expected: &[String]) -> Result<(), ClusterError> {
+        joined.identity.require_not_cloned()?;
+        let _guard = self.change_lock.lock().await;
+        if self.host_id().as_ref() != Some(&joined.identity.id) {
+            return Err(ClusterError::NoCluster);
+        }
+        if self.resume_quorum_restore(joined).await? {
+            return Ok(());
+        }
+        self.dir.check_space()?;
+        let member = self.store_control.member_state().unwrap_or_default();
+        let mut intent = Intent {
+            member: member.id,
+            cluster: member.cluster,
+            survivors: BTreeSet::new(),
+        };
+        if !member.hosts.is_empty() {
+            intent.write(&self.dir)?;
+        }
+        let survivors = self.find_survivors(joined, &member).await.and_then(|survivors| {
+            let is_missing = |host: &&HostDocument| expected.contains(&host.name) && !survivors.contains(&host.id);
+            match member.hosts.iter().find(is_missing) {
+                Some(host) => Err(format!("{} no longer responds: repeat the command", host.name)),
+                None => Ok(survivors),
+            }
+        });
+        intent.survivors = match survivors {
+            Ok(survivors) => survivors,
+            Err(obstacle) => return Intent::remove(&self.dir).and(Err(refused(&obstacle))),
+        };
+        intent.write(&self.dir)?;
+        wait_at("quorum-checked").await;
+        self.become_sole_member(joined, &intent).await
+    }
+
+    /// Returns whether it has finished an interrupted command. The caller must hold `change_lock`.
+    pub(super) async fn resume_quorum_restore(&self, joined: &JoinedHost) -> Result<bool, ClusterError> {
+        let Some(intent) = Intent::read(&self.dir) else {
+            return Ok(false);
+        };
+        let is_unfinished = match self.store_control.member_state() {
+            Some(member) => {
+                let is_recorded = Recovery::parse(member.recovery.as_deref()).epoch.cluster == member.cluster;
+                member.id == intent.member && member.cluster != intent.cluster && !is_recorded
+            }
+            None if joined.identity.local_config().is_member => return Err(no_member_error()),
+            None => false,
+        };
+        if is_unfinished {
+            self.become_sole_member(joined, &intent).await?;
+        }
+        Intent::remove(&self.dir).map(|()| is_unfinished)
+    }
+
+    async fn become_sole_member(&self, joined: &JoinedHost, intent: &Intent) -> Result<(), ClusterError> {
+        let settings = self.member_settings(&joined.identity.local_config(), None);
+        if let Err(error) = self
+            .store_control
+            .set_role(StoreRole::SoleMember(settings.clone()))
+            .await
+        {
+            self.store_control.set_role(StoreRole::Member(settings)).await?;
+            return Err(error);
+        }
+        let failed = |error: SdkError| {
+            ClusterError::internal("recording the restored quorum, which this host will retry", &error)
+        };
+        retry(|| extend_leases(joined, &intent.survivors))
+            .await
+            .map_err(failed)?;
+        wait_at("quorum-forced").await;
+        let member = self.store_control.member_state().ok_or_else(no_member_error)?;
+        let transaction = record_recovery(&member, &joined.identity.id, intent.cluster);
+        retry(|| joined.store.client.transaction(&transaction))
+            .await
+            .map_err(failed)?;
+        wait_at("quorum-recorded").await;
+        joined.use_members(Vec::new())?;
+        Intent::remove(&self.dir)?;
+        tracing::warn!("the quorum was restored with this host as the only member");
+        // The operator's next command should find a working host.
+        let mut renewals = joined.heartbeat.renewed.subscribe();
+        joined.store.confirm_view().await;
+        drop(timeout(QUORUM_TIMEOUT, renewals.changed()).await);
+        Ok(())
+    }
+}
+
+fn no_member_error() -> ClusterError {
+    ClusterError::unavailable(
+        "this host's member does not respond: remove the cause that its log names, and restart berth",
+    )
+}
+
+async fn extend_leases(joined: &JoinedHost, hosts: &BTreeSet<String>) -> Result<(), SdkError> {
+    let options = SetOptions {
+        ttl: Some(SURVIVOR_LEASE_TTL_SECS),
+        refresh: true,
+        prev_exist: Some(true),
+        ..SetOptions::default()
+    };
+    for host in hosts {
+        if let Err(error) = joined
+            .store
+            .client
+            .set(&keys::document_key("leases", host), "", &options)
+            .await
+            && !is_conflict(&error)
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Records the recovery, and all other hosts as gateways, so that no host turns to an old member.
+fn record_recovery(member: &MemberState, own: &str, old_cluster: u64) -> Transaction {
+    let mut recovery = Recovery::parse(member.recovery.as_deref());
+    recovery.ancestors.insert(old_cluster);
+    recovery.epoch = Epoch {
+        time: now().max(recovery.epoch.time + 1),
+        cluster: member.cluster,
+    };
+    let mut writes = Vec::new();
+    for host in member.hosts.iter().filter(|host| host.is_member != (host.id == own)) {
+        let document = HostDocument {
+            is_member: host.id == own,
+            ..host.clone()
+        };
+        let text = serde_json::to_string(&document).unwrap_or_default();
+        writes.push(Write::set(keys::document_key("hosts", &host.id), text));
+    }
+    writes.push(Write::set(
+        keys::quorum_recovery(),
+        serde_json::to_string(&recovery).unwrap_or_default(),
+    ));
+    Transaction {
+        conditions: Vec::new(),
+        writes,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::quorum::LogEnd;
+
+    fn report(name: &str, log: Option<(u64, u64)>) -> StoreReport {
+        let log = log.map(|(term, index)| LogEnd {
+            epoch: Epoch::default(),
+            term,
+            index,
+        });
+        StoreReport {
+            name: name.to_owned(),
+            log,
+            ..StoreReport::default()
+        }
+    }
+
+    fn obstacle(own: &StoreReport, others: &[StoreReport]) -> String {
+        find_obstacle(own, others, &["a", "b", "c", "d", "e"].map(str::to_owned)).unwrap_or_default()
+    }
+
+    #[test]
+    fn only_a_newest_log_of_a_minority_is_restored() {
+        let own = report("a", Some((2, 10)));
+        for log in [None, Some((2, 10)), Some((1, 99))] {
+            assert_eq!(obstacle(&own, &[report("b", log), report("learner", log)]), "");
+        }
+        for log in [(2, 11), (3, 1)] {
+            assert!(obstacle(&own, &[report("b", Some(log))]).ends_with("restore-quorum on b"));
+        }
+        let majority = ["b", "c"].map(|name| report(name, Some((1, 1))));
+        assert!(obstacle(&own, &majority).starts_with("a majority"));
+        assert!(obstacle(&report("gateway", None), &[own]).ends_with("restore-quorum on a"));
+        assert!(obstacle(&report("gateway", None), &[]).contains("berth recover"));
+    }
+
+    #[test]
+    fn another_command_or_quorum_is_an_obstacle() {
+        let (own, mut others) = (report("a", Some((2, 10))), [report("b", None)]);
+        others[0].is_restoring = true;
+        assert!(obstacle(&own, &others).starts_with("b is restoring"));
+        others[0].confirmed = Some(Recovery::default());
+        assert!(obstacle(&own, &others).starts_with("b has quorum"));
+    }
+}
