@@ -22,7 +22,7 @@ const PROPERTY_PREFIXES: [&[u8]; 3] = [b"btrfs.", b"bcachefs.", b"bcachefs_effec
 /// Unix seconds and nanoseconds.
 type Time = (i64, i64);
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Attributes {
     /// Includes the type.
     mode: u32,
@@ -81,12 +81,18 @@ impl Attributes {
         FileType::from_raw_mode(self.mode)
     }
 
-    /// Creates a symlink, a device, a FIFO or a socket.
-    pub(crate) fn create_special(&self, directory: &File, name: &str) -> io::Result<()> {
+    /// Whether an entry has these attributes, apart from the access time.
+    pub(crate) fn describe(&self, entry: &Entry<'_>) -> bool {
+        let accessed = self.accessed;
+        Self::read(entry).is_ok_and(|found| *self == Self { accessed, ..found })
+    }
+
+    /// Creates an inode of any type but a directory, without data.
+    pub(crate) fn create(&self, directory: &File, name: &[u8]) -> io::Result<()> {
         if self.file_type() == FileType::Symlink {
             rustix::fs::symlinkat(self.target.as_slice(), directory, name)?;
         } else {
-            rustix::fs::mknodat(directory, name, self.file_type(), Mode::empty(), self.device)?;
+            rustix::fs::mknodat(directory, name, self.file_type(), Mode::RUSR | Mode::WUSR, self.device)?;
         }
         Ok(())
     }

@@ -45,25 +45,6 @@ impl BlockReader {
         }
     }
 
-    /// The first run of blocks with data in `range`, which starts at a block.
-    pub(crate) fn next_extent(&self, file: &File, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
-        if range.is_empty() {
-            return Ok(None);
-        }
-        let seek = |position| match rustix::fs::seek(file, position) {
-            Err(Errno::NXIO) => Ok(range.end),
-            result => result,
-        };
-        let data = seek(SeekFrom::Data(range.start))?;
-        if data >= range.end {
-            return Ok(None);
-        }
-        // The data may have become a hole between the two calls.
-        let hole = seek(SeekFrom::Hole(data))?.max(data + 1);
-        let block = self.block_bytes as u64;
-        Ok(Some(data - data % block..hole.next_multiple_of(block).min(range.end)))
-    }
-
     /// Reads the first chunk of `range`, and returns it with the hashes of those very bytes. Fails with `UnexpectedEof`
     /// if the file is too short.
     pub(crate) fn read(&mut self, file: &File, range: Range<u64>) -> io::Result<(&[u8], Vec<Block>)> {
@@ -85,6 +66,24 @@ impl BlockReader {
         };
         Ok((&self.buffer[..length], blocks))
     }
+}
+
+/// The first run of blocks with data in `range`, which starts at a block.
+pub(crate) fn next_extent(file: &File, range: Range<u64>, block: u64) -> io::Result<Option<Range<u64>>> {
+    if range.is_empty() {
+        return Ok(None);
+    }
+    let seek = |position| match rustix::fs::seek(file, position) {
+        Err(Errno::NXIO) => Ok(range.end),
+        result => result,
+    };
+    let data = seek(SeekFrom::Data(range.start))?;
+    if data >= range.end {
+        return Ok(None);
+    }
+    // The data may have become a hole between the two calls.
+    let hole = seek(SeekFrom::Hole(data))?.max(data + 1);
+    Ok(Some(data - data % block..hole.next_multiple_of(block).min(range.end)))
 }
 
 fn read_and_hash(file: &File, start: u64, buffer: &mut [u8], block_bytes: usize) -> io::Result<Vec<Block>> {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::time::SystemTime;
 
-use crate::blocks::{Block, BlockReader};
+use crate::blocks::{Block, BlockReader, next_extent};
 use crate::control::Control;
 use crate::pause;
 use crate::protocol::{Change, Channel};
@@ -76,7 +76,7 @@ impl<S: Read + Write> ContentSender<'_, S> {
     /// Returns false if the file has shrunk. Its rest then counts as a hole until the next pass.
     fn send_extents(&mut self, file: &File, size: u64, difference: &mut Difference<'_>) -> io::Result<bool> {
         let mut offset = 0;
-        while let Some(extent) = self.reader.next_extent(file, offset..size)? {
+        while let Some(extent) = next_extent(file, offset..size, self.reader.block_bytes as u64)? {
             offset = extent.start;
             difference.send_hole_before(self.channel, offset)?;
             while offset < extent.end {

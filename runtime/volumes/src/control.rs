@@ -13,12 +13,12 @@ pub struct Control {
 
 impl Control {
     /// Ends the copy at its next entry or chunk. Returns the first reason that was given.
-    pub(crate) fn cancel(&self, reason: &str) -> &str {
+    pub fn cancel(&self, reason: &str) -> &str {
         self.cancellation.get_or_init(|| reason.to_owned())
     }
 
     /// Fails once the copy is cancelled.
-    pub(crate) fn check(&self) -> io::Result<()> {
+    pub fn check(&self) -> io::Result<()> {
         match self.cancellation.get() {
             Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason.as_str())),
             None => Ok(()),

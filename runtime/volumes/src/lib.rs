@@ -21,6 +21,7 @@ mod contents;
 mod control;
 mod digest;
 mod encoding;
+mod mirror;
 mod pass;
 pub mod pause;
 mod protocol;
@@ -33,6 +34,7 @@ mod walk;
 
 pub use connection::Connection;
 pub use control::Control;
+pub use mirror::{MirrorError, Mirrors, Thaw, is_short_of_space};
 pub use protocol::{Offer, VolumeSettings};
 pub use receiver::Receiver;
 pub use sender::Sender;

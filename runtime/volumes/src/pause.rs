@@ -28,7 +28,8 @@ pub async fn wait_at(point: &str) {
     }
 }
 
-pub(crate) fn block_at(point: &str, control: &Control) {
+/// The same for blocking code. A cancellation ends the wait.
+pub fn block_at(point: &str, control: &Control) {
     let Some(path) = reach(point) else { return };
     while path.exists() && control.check().is_ok() {
         std::thread::sleep(POLL_INTERVAL);

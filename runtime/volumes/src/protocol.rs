@@ -21,7 +21,7 @@ const LENGTH_BYTES: usize = size_of::<u64>();
 pub(crate) const INCREMENTAL: &[u8] = b"incremental";
 
 /// What defines a volume, apart from its files.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSettings {
     /// The volume's name.
     pub name: String,

@@ -140,7 +140,7 @@ impl StagedVolume {
 
     fn complete(&mut self, object: u64, attributes: &Attributes) -> io::Result<()> {
         if attributes.file_type() != FileType::RegularFile {
-            attributes.create_special(&self.tree.unnamed, &object.to_string())?;
+            attributes.create(&self.tree.unnamed, object.to_string().as_bytes())?;
         }
         let (directory, name) = self.tree.locate(object)?;
         let handle = open_handle(&directory, &name)?;

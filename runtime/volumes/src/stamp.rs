@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
 use rustix::fs::{AtFlags, StatxFlags, StatxTimestamp, makedev, statx};
+use serde::{Deserialize, Serialize};
 
 use crate::walk::{Inode, inode_of};
 
@@ -24,7 +25,7 @@ pub(crate) fn has_reliable_timestamps(directory: &Path) -> bool {
 }
 
 /// What `fstat` reveals about changes to a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     pub(crate) size: u64,
     modified: (i64, i64),

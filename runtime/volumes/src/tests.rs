@@ -20,7 +20,7 @@ use crate::staging::StagedVolume;
 use crate::walk::MAX_DEPTH;
 use crate::{Connection, Offer, Receiver, Sender, check_space};
 
-fn volume() -> (TempDir, PathBuf) {
+pub(crate) fn volume() -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("_data");
     fs::create_dir(&root).unwrap();
@@ -28,7 +28,7 @@ fn volume() -> (TempDir, PathBuf) {
 }
 
 /// Writes a file in which neighbouring blocks differ.
-fn write_file(path: &Path, bytes: usize) -> File {
+pub(crate) fn write_file(path: &Path, bytes: usize) -> File {
     let mut file = File::create(path).unwrap();
     file.write_all(&b"0123456789abc".repeat(bytes / 13 + 1)[..bytes])
         .unwrap();
@@ -47,7 +47,7 @@ fn copy(source: &Path, target: &Path, change: impl FnOnce()) -> io::Result<()> {
     })
 }
 
-fn assert_same_tree(source: &Path, target: &Path) {
+pub(crate) fn assert_same_tree(source: &Path, target: &Path) {
     let describe = |path: &Path| {
         let found = fs::symlink_metadata(path).unwrap();
         (

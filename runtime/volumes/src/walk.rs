@@ -34,7 +34,7 @@ pub(crate) fn inode_of(metadata: &Metadata) -> Inode {
 pub(crate) fn open_handle(directory: &File, name: &[u8]) -> io::Result<File> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match rustix::fs::openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
-        Err(Errno::XDEV) => Err(io::Error::other("a mount inside a volume cannot move")),
+        Err(Errno::XDEV) => Err(io::Error::other("a mount inside a volume cannot be copied")),
         opened => Ok(File::from(opened?)),
     }
 }
