@@ -6,11 +6,25 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use berth_cluster::{EngineFuture, LocalEngine, Mark, VolumeSettings, VolumeUsers};
-use berth_engine::{EngineHandle, IdMap, MoveMark};
+use berth_engine::{EngineHandle, IdMap, Lineage, MoveMark, Volume};
 use berth_wire::docker::{CreateRequest, VolumeKind};
 
 #[derive(Debug)]
 pub(super) struct InProcessEngine(pub(super) EngineHandle);
+
+impl InProcessEngine {
+    fn settings_of(&self, volume: Volume) -> VolumeSettings {
+        VolumeSettings {
+            copy_id: volume.copy_id(),
+            restored_from: volume.lineage.restored_from,
+            name: volume.name,
+            labels: volume.labels,
+            is_anonymous: volume.anonymous,
+            has_options: VolumeKind::of(&volume.options) != VolumeKind::Managed,
+            remapped_root: self.remapped_root(),
+        }
+    }
+}
 
 impl LocalEngine for InProcessEngine {
     fn emit_service_event(&self, action: &str, id: &str, attributes: &[(&str, &str)]) {
@@ -47,13 +61,23 @@ impl LocalEngine for InProcessEngine {
     }
 
     fn volume(&self, name: &str) -> Option<VolumeSettings> {
-        let volume = self.0.volumes().find(name).ok()?;
-        Some(VolumeSettings {
-            name: volume.name,
-            labels: volume.labels,
-            is_anonymous: volume.anonymous,
-            has_options: VolumeKind::of(&volume.options) != VolumeKind::Managed,
-        })
+        Some(self.settings_of(self.0.volumes().find(name).ok()?))
+    }
+
+    fn volumes(&self) -> Vec<VolumeSettings> {
+        let volumes = self.0.volumes().list().into_iter();
+        volumes
+            .filter(|volume| !volume.is_old_copy())
+            .map(|volume| self.settings_of(volume))
+            .collect()
+    }
+
+    fn mirrors_dir(&self) -> PathBuf {
+        self.0.volumes().mirrors_dir()
+    }
+
+    fn retain_mirrors(&self, volumes: &BTreeSet<String>) {
+        self.0.volumes().retain_mirrors(|name| volumes.contains(name));
     }
 
     fn volume_users(&self) -> EngineFuture<'_, VolumeUsers> {
@@ -90,7 +114,13 @@ impl LocalEngine for InProcessEngine {
     fn create_incoming(&self, volume: &VolumeSettings, move_id: &str) -> io::Result<()> {
         self.0
             .volumes()
-            .create_incoming(&volume.name, volume.labels.clone(), volume.is_anonymous, move_id)
+            .create_incoming(
+                &volume.name,
+                volume.labels.clone(),
+                volume.is_anonymous,
+                lineage_of(volume),
+                move_id,
+            )
             .map_err(io::Error::other)
     }
 
@@ -121,6 +151,13 @@ impl LocalEngine for InProcessEngine {
 
     fn discard(&self, volume: &str, move_id: &str) -> io::Result<()> {
         self.0.volumes().discard(volume, move_id).map_err(io::Error::other)
+    }
+}
+
+fn lineage_of(volume: &VolumeSettings) -> Lineage {
+    Lineage {
+        copy_id: Some(volume.copy_id.clone()).filter(|id| !id.is_empty()),
+        restored_from: volume.restored_from.clone(),
     }
 }
 

@@ -42,6 +42,15 @@ pub trait LocalEngine: Debug + Send + Sync {
     /// Finds a volume, unless it is incoming.
     fn volume(&self, name: &str) -> Option<VolumeSettings>;
 
+    /// Lists all volumes except incoming ones and old copies.
+    fn volumes(&self) -> Vec<VolumeSettings>;
+
+    /// The directory for the volumes' mirrors. It may be missing.
+    fn mirrors_dir(&self) -> PathBuf;
+
+    /// Removes the mirrors of all other volumes, unless a backup uses them. Blocks on the disk.
+    fn retain_mirrors(&self, volumes: &BTreeSet<String>);
+
     /// Lists the users of all volumes.
     fn volume_users(&self) -> EngineFuture<'_, VolumeUsers>;
 

@@ -34,7 +34,7 @@ pub use host::logs::{LogOptions, log_details_prefix as log_details};
 pub use host::relays::register_proxy_socket;
 pub use host::stats::Sample;
 pub use host::transfers::{StallPolicy, TransferSlots};
-pub use host::volumes::{MoveMark, Volume};
+pub use host::volumes::{Lineage, MoveMark, Volume};
 pub use model::address_pool::AddressPool;
 pub use model::attachments::{Attachment, ContainerLink};
 pub use model::build::{

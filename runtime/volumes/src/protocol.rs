@@ -31,6 +31,16 @@ pub struct VolumeSettings {
     pub is_anonymous: bool,
     /// Whether it has driver options, which mount its files from elsewhere.
     pub has_options: bool,
+    /// Identifies its data: a move keeps the ID, and a restore or a re-creation makes a new one. An older host sends
+    /// none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub copy_id: String,
+    /// The copy ID of the snapshot that it was restored from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<String>,
+    /// The owner of the files of a container's root, under `--userns-remap`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remapped_root: Option<(u32, u32)>,
 }
 
 /// What the source is about to send.

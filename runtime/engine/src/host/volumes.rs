@@ -4,6 +4,7 @@
 //! from or to a dot-prefixed name, so a visible volume is always complete. Initial contents are staged next
 //! to the data and then moved in.
 
+mod mirrors;
 mod mounted;
 mod moves;
 mod populate;
@@ -50,9 +51,41 @@ pub struct Volume {
     /// Driver options that describe what to mount, if anything.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
+    /// Where its data came from.
+    #[serde(flatten)]
+    pub lineage: Lineage,
     /// Set while the volume moves between hosts.
     #[serde(skip)]
     pub mark: Option<MoveMark>,
+}
+
+/// What a move or a restore says about a volume's data. Empty for a volume that was created here.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// Overrides the ID that [`Volume::copy_id`] derives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_id: Option<String>,
+    /// The copy ID of the snapshot that was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<String>,
+}
+
+impl Volume {
+    /// Identifies its data in backups. It follows from the creation, so every volume has one without a write.
+    #[must_use]
+    pub fn copy_id(&self) -> String {
+        let derived = self.created.cast_unsigned() ^ (u64::from(crc32c::crc32c(self.name.as_bytes())) << 32);
+        self.lineage
+            .copy_id
+            .clone()
+            .unwrap_or_else(|| format!("{derived:016x}"))
+    }
+
+    /// Whether a move or a restore has left it behind.
+    #[must_use]
+    pub fn is_old_copy(&self) -> bool {
+        moves::original_name(&self.name).is_some()
+    }
 }
 
 /// All volumes of an engine. Calls may block on the disk.
@@ -85,6 +118,9 @@ impl Volumes {
         for entry in fs::read_dir(root).map_err(failed("reading the directory of volumes"))? {
             let entry = entry.map_err(failed("reading the directory of volumes"))?;
             let name = entry.file_name().to_string_lossy().into_owned();
+            if name == mirrors::MIRRORS_DIR {
+                continue;
+            }
             if let Some(number) = name.strip_prefix("..") {
                 // A removed volume's leftover directory may be large, so delete it in the background.
                 next_trash_id = next_trash_id.max(number.parse().unwrap_or(0) + 1);
@@ -258,6 +294,7 @@ impl Volumes {
             labels: labels.clone(),
             anonymous,
             options: options.clone(),
+            lineage: Lineage::default(),
             mark: None,
         };
         self.create_on_disk(&volume).map_err(|source| Failure::Volume {
@@ -336,20 +373,24 @@ impl Volumes {
             source,
         };
         mounted::unmount_volume(&self.data_dir(name)).map_err(failed)?;
-        // Rename the directory to `..NUMBER`. This cannot clash with a temporary `.NAME` directory, because
-        // volume names never start with a dot.
-        let number = self.next_trash_id.fetch_add(1, Ordering::Relaxed);
-        let path = self.root.join(format!("..{number}"));
+        let path = self.new_trash_path();
         match fs::rename(self.root.join(name), &path) {
             // Succeed if someone has already deleted the volume's directory by hand.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             moved => moved.map_err(failed)?,
         }
         by_name.remove(name);
+        drop(self.move_mirror(name, &path.join(mirrors::MIRRORS_DIR)));
         Ok(RemovedVolume {
             name: name.to_owned(),
             path,
         })
+    }
+
+    /// `..NUMBER` cannot clash with a temporary `.NAME` directory, because volume names never start with a dot.
+    fn new_trash_path(&self) -> PathBuf {
+        let number = self.next_trash_id.fetch_add(1, Ordering::Relaxed);
+        self.root.join(format!("..{number}"))
     }
 
     /// Deletes the removed volumes that a previous engine left behind.

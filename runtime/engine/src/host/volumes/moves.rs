@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::{METADATA_FILE, RemovedVolume, Volume, Volumes};
+use super::{Lineage, METADATA_FILE, RemovedVolume, Volume, Volumes};
 use crate::model::error::Failure;
 
 const OLD_COPY_INFIX: &str = ".moved-";
@@ -68,7 +68,7 @@ impl Volume {
 
     /// An old copy is removed only by name.
     pub(crate) fn is_prunable(&self) -> bool {
-        self.mark.is_none() && original_name(&self.name).is_none()
+        self.mark.is_none() && !self.is_old_copy()
     }
 
     pub(crate) fn check_unmarked(&self) -> Result<(), Failure> {
@@ -92,6 +92,10 @@ impl Volume {
             labels: BTreeMap::new(),
             anonymous: false,
             options: BTreeMap::new(),
+            lineage: Lineage {
+                copy_id: Some(self.copy_id()),
+                ..self.lineage.clone()
+            },
             mark: None,
         }
     }
@@ -359,6 +363,22 @@ mod tests {
             assert_eq!((volumes.list(), volumes.size("data")), (vec![original], 5));
             assert_eq!(Volumes::open(root.path()).unwrap().list(), volumes.list());
         }
+    }
+
+    #[test]
+    fn copy_id_stays_with_the_data() {
+        let root = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(root.path()).unwrap();
+        let stored_id = |name: &str| Volumes::open(root.path()).unwrap().get(name).unwrap().copy_id();
+        let id = volumes.create("data", (&NONE, &NONE), false).unwrap().0.copy_id();
+        volumes.mark_outgoing("data", mark(false)).unwrap();
+        assert_eq!(stored_id(&volumes.set_aside("data", &mark(false)).unwrap()), id);
+        let (mut other, _) = volumes.create("data", (&NONE, &NONE), false).unwrap();
+        assert_ne!(stored_id("data"), id);
+        volumes.remove("data").unwrap();
+        other.lineage.copy_id = Some(id.clone());
+        volumes.create_incoming(other).unwrap();
+        assert_eq!(stored_id("data"), id);
     }
 
     #[test]

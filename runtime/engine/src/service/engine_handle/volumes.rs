@@ -1,5 +1,6 @@
 //! Volume operations.
 
+mod backups;
 mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Volumes;
-use crate::host::volumes::{MoveMark, Volume};
+use crate::host::volumes::{Lineage, MoveMark, Volume};
 use crate::model::clock;
 use crate::model::error::Failure;
 
@@ -37,6 +37,7 @@ impl Volumes<'_> {
         name: &str,
         labels: BTreeMap<String, String>,
         anonymous: bool,
+        lineage: Lineage,
         move_id: &str,
     ) -> Result<(), Failure> {
         self.0.actions.shared.volumes.create_incoming(Volume {
@@ -45,6 +46,7 @@ impl Volumes<'_> {
             labels,
             anonymous,
             options: BTreeMap::new(),
+            lineage,
             mark: Some(MoveMark::new(move_id, true)?),
         })
     }
@@ -101,6 +103,7 @@ impl Volumes<'_> {
     /// If the volume lacks this mark, or on I/O errors.
     pub fn set_aside(self, name: &str, mark: &MoveMark) -> Result<(), Failure> {
         let old_copy = self.0.actions.shared.volumes.set_aside(name, mark)?;
+        self.retain_mirrors(|other| other != name);
         if !mark.is_incoming {
             self.emit("destroy", name);
         }
