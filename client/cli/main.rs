@@ -48,6 +48,7 @@ fn main() {
     match std::env::args_os().nth(1).as_deref().and_then(|arg| arg.to_str()) {
         Some("__keeper") => berth_exec::keeper::run(),
         Some("__tunnel") => berth_exec::tunnel::run(),
+        Some(berth_exec::timed_freeze::FREEZE_ARG) => berth_exec::timed_freeze::run(),
         Some(berth_docker_api::FRONT_PROCESS_ARG) => {
             daemon::log::init_stderr();
             berth_docker_api::run_front()

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use berth_cluster::{EngineFuture, LocalEngine, Mark, VolumeSettings, VolumeUsers};
+use berth_cluster::{EngineFuture, LocalEngine, Mark, Thaw, VolumeSettings, VolumeUsers};
 use berth_engine::{EngineHandle, IdMap, Lineage, MoveMark, Volume};
 use berth_wire::docker::{CreateRequest, VolumeKind};
 
@@ -78,6 +78,21 @@ impl LocalEngine for InProcessEngine {
 
     fn retain_mirrors(&self, volumes: &BTreeSet<String>) {
         self.0.volumes().retain_mirrors(|name| volumes.contains(name));
+    }
+
+    fn freeze(&self, volumes: &[VolumeSettings], limit: Duration) -> io::Result<Thaw> {
+        let names = volumes.iter().map(|volume| volume.name.clone()).collect();
+        let frozen = self.0.volumes().freeze(names, limit)?;
+        let (engine, volumes) = (Self(self.0.clone()), volumes.to_vec());
+        Ok(Box::new(move || {
+            let pause = frozen.thaw()?;
+            for VolumeSettings { name, copy_id, .. } in volumes {
+                if engine.volume(&name).is_none_or(|found| found.copy_id != copy_id) {
+                    return Err(io::Error::other(format!("volume {name} was removed during its backup")));
+                }
+            }
+            Ok(pause)
+        }))
     }
 
     fn volume_users(&self) -> EngineFuture<'_, VolumeUsers> {

@@ -55,7 +55,7 @@ pub use berth_scheduler::services::releases;
 pub use berth_scheduler::volumes::backups;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::{restore_warnings, writes_after_restore};
-pub use berth_volumes::VolumeSettings;
+pub use berth_volumes::{Thaw, VolumeSettings};
 pub use cluster::restore_quorum::{LostHost, QuorumPlan};
 pub use cluster::{Cluster, ClusterSettings, Ownership, is_cloned_host, startup_store_role};
 pub use error::ClusterError;

@@ -6,10 +6,10 @@ use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use berth_scheduler::volumes::mover::Mark;
-use berth_volumes::VolumeSettings;
+use berth_volumes::{Thaw, VolumeSettings};
 use berth_wire::docker::CreateRequest;
 use tokio::sync::watch;
 
@@ -50,6 +50,12 @@ pub trait LocalEngine: Debug + Send + Sync {
 
     /// Removes the mirrors of all other volumes, unless a backup uses them. Blocks on the disk.
     fn retain_mirrors(&self, volumes: &BTreeSet<String>);
+
+    /// Stops all writes to the volumes for at most `limit`. The thaw also fails if one has been removed or replaced.
+    ///
+    /// # Errors
+    /// If the volumes stay busy, or a container cannot be frozen.
+    fn freeze(&self, volumes: &[VolumeSettings], limit: Duration) -> io::Result<Thaw>;
 
     /// Lists the users of all volumes.
     fn volume_users(&self) -> EngineFuture<'_, VolumeUsers>;

@@ -49,7 +49,7 @@ const MAX_REMOVED_CONTAINER_LOGS: usize = 1024;
 pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
 
 /// Makes the keeper (container shim) the OOM killer's last choice. Has no effect without permission to lower the score.
-const OOM_SCORE_ADJ: &str = "-999";
+pub(crate) const OOM_SCORE_ADJ: &str = "-999";
 
 /// A failing keeper (container shim) exits with its errno or this value, whichever is greater.
 const MIN_FAILURE_EXIT_CODE: i32 = 2;

@@ -53,7 +53,7 @@ use crate::protocol::{ContainerRecord, ExitRecord, KeeperCommand, MAX_ID_BYTES, 
 use crate::published_ports::PublishedPorts;
 use crate::root::RootfsMount;
 use crate::service_sockets::ServiceSocket;
-use crate::{nft, reexec, rollback};
+use crate::{nft, reexec, rollback, timed_freeze};
 use cluster_rules::ClusterResources;
 use confinement::Confinement;
 use connection::Connection;
@@ -215,6 +215,7 @@ impl Launcher {
         lost: Option<RunningKeeper>,
         on_report: impl FnMut(KeeperEvent) + Send + 'static,
     ) -> Result<(Self, Vec<AdoptedContainer>), ExecError> {
+        timed_freeze::thaw_leftovers(&config.run_dir);
         let mut networks = vec![nft::NetworkConfig::new(config.bridge.clone())];
         let bridges = Bridges::default();
         let is_first = bridges.ensure(&networks[0])?;

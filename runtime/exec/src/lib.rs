@@ -16,6 +16,7 @@ pub mod kernel_tables;
 mod launch;
 mod propagation;
 mod root;
+pub mod timed_freeze;
 mod userns;
 
 // Host setup steps and their rollback.

@@ -1,5 +1,6 @@
 //! Slow or host-modifying operations. Each runs outside the event loop and reports back to it.
 
+pub(crate) mod backups;
 mod cleanup;
 pub(crate) mod cluster_network;
 mod deadlines;
@@ -41,6 +42,7 @@ use tokio::sync::{mpsc, watch};
 use crate::host::attached::AttachedStdio;
 use crate::host::directories::{ContainerPaths, Directories};
 use crate::host::dns::Resolvers;
+use crate::host::freezes::Freezes;
 use crate::host::keys_sockets::KeysSockets;
 use crate::host::logs::{LogTarget, forward_log};
 use crate::host::relays::PortProxies;
@@ -92,6 +94,7 @@ pub(crate) struct SharedHostState {
     /// The user namespace for containers with remapped users.
     pub(crate) users: Option<UserRemap>,
     pub(crate) volumes: Volumes,
+    pub(crate) freezes: Freezes,
     pub(crate) views: RootfsLocks,
     pub(crate) roots: RootfsMounts,
     pub(crate) starts: Arc<StartTracker>,
@@ -219,6 +222,7 @@ impl Actions {
     pub(crate) fn signal(&self, id: &str, signal: i32, reply: Option<Reply<Outcome>>) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
+            shared.freezes.interrupt(&id);
             let sent = shared.launcher.signal(&id, signal);
             match (reply, sent) {
                 (Some(reply), sent) => drop(reply.send(sent.map(|()| Outcome::Done).map_err(Failure::from))),
@@ -260,8 +264,19 @@ impl Actions {
     /// Starts a timer that notifies the event loop (`GraceOver`) when the container's stop timeout expires.
     pub(crate) fn schedule_stop_timeout(&self, id: &str, number: u64, seconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
+        let (shared, grace) = (Arc::downgrade(&self.shared), Duration::from_secs(seconds));
         self.shared.runtime.spawn(async move {
-            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            tokio::time::sleep(grace).await;
+            // The container gets back the time that a backup has taken from its shutdown.
+            let lost = shared
+                .upgrade()
+                .map_or(Duration::ZERO, |shared| shared.freezes.frozen_within(&id, grace));
+            if !lost.is_zero() {
+                if let Some(shared) = shared.upgrade() {
+                    shared.freezes.interrupt(&id);
+                }
+                tokio::time::sleep(lost).await;
+            }
             send_to_event_loop(&inputs, Input::GraceOver { id, number }).await;
         });
     }

@@ -17,6 +17,7 @@ use crate::host::actions::{self, Actions, InitProgram, PortAllocator, SharedHost
 use crate::host::claims::EngineDirectoryLocks;
 use crate::host::directories::Directories;
 use crate::host::dns::{ContainerAddresses, Resolvers};
+use crate::host::freezes::Freezes;
 use crate::host::keys_sockets::KeysSockets;
 use crate::host::reconcile;
 use crate::host::relays::PortProxies;
@@ -310,6 +311,7 @@ fn prepare_engine(
             images,
             users,
             volumes,
+            freezes: Freezes::default(),
             views: RootfsLocks::default(),
             roots: RootfsMounts::default(),
             starts,

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_plan::CgroupLayout;
+use serde::{Deserialize, Serialize};
 
 use super::cgroup::write_control_file;
 use crate::error::ExecError;
@@ -21,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The freezer of one cgroup.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Freezer {
     /// A directory in the cgroup v1 `freezer` hierarchy.
     V1(PathBuf),
@@ -45,6 +46,10 @@ impl Freezer {
 
     /// Freezes the cgroup and waits until every process in it has stopped.
     pub(crate) fn freeze(&self) -> Result<(), ExecError> {
+        self.freeze_within(FREEZE_TIMEOUT)
+    }
+
+    pub(crate) fn freeze_within(&self, timeout: Duration) -> Result<(), ExecError> {
         let started = Instant::now();
         let mut last_attempt = started;
         self.set_frozen(true)?;
@@ -52,7 +57,7 @@ impl Freezer {
             if self.is_frozen()? {
                 return Ok(());
             }
-            if started.elapsed() >= FREEZE_TIMEOUT {
+            if started.elapsed() >= timeout {
                 self.set_frozen(false)?;
                 return Err(ExecError::NotFrozen {
                     path: self.directory().to_owned(),
@@ -82,6 +87,10 @@ impl Freezer {
                 Ok(events.lines().any(|line| line == "frozen 1"))
             }
         }
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.directory().exists()
     }
 
     fn directory(&self) -> &Path {

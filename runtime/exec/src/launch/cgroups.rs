@@ -10,6 +10,7 @@ use crate::error::ExecError;
 use crate::host::{self, Freezer, Usage};
 use crate::host_info::cgroup_layout;
 use crate::keeper_discovery;
+use crate::timed_freeze::TimedFreeze;
 
 impl Launcher {
     /// Freezes all processes of a container and waits until they have stopped.
@@ -18,6 +19,27 @@ impl Launcher {
     /// When the cgroup does not exist, or [`ExecError::NotFrozen`] if a process does not stop; all then keep running.
     pub fn freeze(&self, group: &Path) -> Result<(), ExecError> {
         freezer_for_cgroup(group)?.freeze()
+    }
+
+    /// Prepares a freeze of those containers that run and are not paused, if there are any.
+    ///
+    /// # Errors
+    /// When the host has no freezer, or the freeze's process does not start.
+    pub fn prepare_timed_freeze(&self, groups: &[PathBuf]) -> Result<Option<TimedFreeze>, ExecError> {
+        let unpaused = groups.iter().filter(|group| !self.is_frozen(group));
+        let mut freezers = unpaused
+            .map(|group| freezer_for_cgroup(group))
+            .collect::<Result<Vec<_>, _>>()?;
+        freezers.retain(Freezer::exists);
+        if freezers.is_empty() {
+            return Ok(None);
+        }
+        TimedFreeze::prepare(
+            freezers,
+            &self.config.run_dir,
+            &keeper_cgroups(&self.config.cgroup_parent)?,
+        )
+        .map(Some)
     }
 
     /// Resumes a frozen container.

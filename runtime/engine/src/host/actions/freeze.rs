@@ -1,6 +1,7 @@
 //! Freezing and thawing containers.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::Actions;
 use crate::model::container::Container;
@@ -9,9 +10,12 @@ use crate::model::lifecycle::Ticket;
 
 impl Actions {
     /// Freezes the container's cgroup, then notifies the event loop (`Froze`).
-    pub(crate) fn freeze(&self, container: &Container, ticket: Ticket) {
+    pub(crate) fn freeze(&self, container: &Arc<Container>, ticket: Ticket) {
         let (id, group) = (container.id.clone(), self.cgroup_path(container));
+        let container = Arc::clone(container);
         self.spawn(move |actions| {
+            actions.shared.freezes.interrupt(&id);
+            let _guard = actions.exclude_freezes(&container);
             let frozen = actions.shared.launcher.freeze(&group);
             let done = frozen.inspect_err(|error| {
                 tracing::warn!(container = id, %error, "the container was not paused");
@@ -25,9 +29,12 @@ impl Actions {
     }
 
     /// Thaws the container's cgroup, then notifies the event loop (`Thawed`).
-    pub(crate) fn thaw(&self, container: &Container, ticket: Option<Ticket>) {
+    pub(crate) fn thaw(&self, container: &Arc<Container>, ticket: Option<Ticket>) {
         let (id, group) = (container.id.clone(), self.cgroup_path(container));
+        let container = Arc::clone(container);
         self.spawn(move |actions| {
+            actions.shared.freezes.interrupt(&id);
+            let _guard = actions.exclude_freezes(&container);
             let thawed = actions.shared.launcher.thaw(&group);
             let done = thawed.inspect_err(|error| {
                 tracing::warn!(container = id, %error, "the container was not unpaused");

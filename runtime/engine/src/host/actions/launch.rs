@@ -58,6 +58,7 @@ impl Actions {
 
     fn launch_blocking(&self, container: &Container) -> Result<(LaunchedContainer, PersistedLaunch), LaunchFailure> {
         let shared = &self.shared;
+        let _guard = self.exclude_freezes(container);
         let deadline = self.check_start_allowed(&container.id)?;
         let _in_progress = shared.starts.begin();
         let directory = self.container_dir(&container.id);

@@ -100,6 +100,13 @@ impl Actions {
         });
     }
 
+    /// Whether a backup's freeze explains the failure of a probe that has just ended. A short freeze does not excuse a
+    /// long probe, or frequent backups would hide a container that hangs.
+    pub(crate) fn is_failure_excused(&self, id: &str, probed: &ProbeResult) -> bool {
+        let length = duration_from_nanos(clock::now().saturating_sub(probed.start));
+        probed.exit_code != 0 && self.shared.freezes.frozen_within(id, length) > length / 4
+    }
+
     /// Runs one probe and returns its exit code and output, synthesized for non-exec probes.
     async fn execute_probe(&self, probe: DueProbe, limit: i64) -> (i64, String) {
         let attempt = async {
@@ -147,7 +154,11 @@ impl Actions {
         path: String,
     ) -> Result<String, String> {
         let actions = self.clone();
-        let file = path.clone();
+        let (file, id) = (path.clone(), container.id.clone());
+        let is_recent = |written: i64| {
+            let age = duration_from_nanos(clock::now().saturating_sub(written));
+            age.saturating_sub(self.shared.freezes.frozen_within(&id, age)) < duration_from_nanos(within)
+        };
         let modified = self.run_blocking(move || -> Result<_, Failure> {
             let metadata = actions
                 .open_running_rootfs(&container)?
@@ -159,9 +170,7 @@ impl Actions {
             }))
         });
         match modified.await.and_then(|modified| modified) {
-            Ok(Some(written)) if clock::now().saturating_sub(written) < within => {
-                Ok(format!("{path}: written to in time"))
-            }
+            Ok(Some(written)) if is_recent(written) => Ok(format!("{path}: written to in time")),
             Ok(Some(_)) => Err(format!("{path}: not written to within {}", format_duration(within))),
             Ok(None) => Err(format!("{path}: not there yet")),
             Err(failure) => Err(format!("{path}: {failure}")),

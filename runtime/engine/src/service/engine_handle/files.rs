@@ -127,6 +127,7 @@ impl Files {
             owner,
             ..ExtractOptions::default()
         };
+        let _guard = actions.exclude_freezes(self.container());
         actions.resolve_path(&self.held, path)?.extract(archive, options)
     }
 

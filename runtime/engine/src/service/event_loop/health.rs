@@ -62,7 +62,7 @@ impl EventLoop {
         if !self.is_current_probe(id, number) {
             return;
         }
-        if self.containers[id].lifecycle.is_frozen() {
+        if self.containers[id].lifecycle.is_frozen() || self.actions.shared.freezes.is_frozen(id) {
             return self.schedule_probe(id);
         }
         let Some(check) = self.containers[id].container.health_check() else {
@@ -127,6 +127,9 @@ impl EventLoop {
         let Some(check) = self.containers[id].container.health_check() else {
             return;
         };
+        if self.actions.is_failure_excused(id, &probed) {
+            return self.schedule_probe(id);
+        }
         let age = self.containers[id].probed_at;
         let mut changed = false;
         let health = self.containers[id].container.run.health.as_ref();

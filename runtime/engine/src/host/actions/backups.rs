@@ -1,0 +1,153 @@
+//! Freezes the writers of volumes for a backup. A thread watches over each freeze, so a copy that hangs prolongs none.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use berth_exec::keeper::time_since_boot;
+use berth_plan::{MountSource, UserMount};
+use berth_wire::failure::chain;
+
+use super::Actions;
+use crate::host::freezes::{ThawCause, VolumesGuard};
+use crate::model::container::Container;
+
+/// How long a freeze waits for starts and copies into containers. Then the backup fails.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// How soon the death of a freeze's process is noticed, and a later fencing deadline passed on.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Volumes to which nothing writes. Dropping this thaws their containers.
+#[derive(Debug)]
+pub struct FrozenVolumes {
+    thaw: SyncSender<ThawCause>,
+    /// The length of the pause so far: once when it has begun, and once when it has ended.
+    reports: Receiver<io::Result<Duration>>,
+}
+
+impl FrozenVolumes {
+    /// Returns how long containers were frozen. May block.
+    ///
+    /// # Errors
+    /// If the freeze has ended before: `TimedOut` at its limit, and `Interrupted` for a user's command.
+    pub fn thaw(self) -> io::Result<Duration> {
+        let _ = self.thaw.try_send(ThawCause::Copied);
+        self.next_report()
+    }
+
+    fn next_report(&self) -> io::Result<Duration> {
+        self.reports.recv().map_err(io::Error::other)?
+    }
+}
+
+impl Drop for FrozenVolumes {
+    fn drop(&mut self) {
+        let _ = self.thaw.try_send(ThawCause::Command);
+    }
+}
+
+impl Actions {
+    /// Waits for any freeze of the container's volumes, and keeps new ones away. Blocks.
+    pub(crate) fn exclude_freezes(&self, container: &Container) -> VolumesGuard<'_> {
+        let volumes = container.spec.mounts.iter().filter_map(|mount| self.volume_of(mount));
+        self.shared.freezes.lock_shared(volumes.map(str::to_owned).collect())
+    }
+
+    /// Blocks until the writers are frozen. `list` gives all containers, and is called once no writer can start.
+    pub(crate) fn freeze_volumes(
+        &self,
+        volumes: BTreeSet<String>,
+        limit: Duration,
+        list: impl FnOnce() -> io::Result<Vec<Arc<Container>>> + Send + 'static,
+    ) -> io::Result<FrozenVolumes> {
+        let ((thaw, causes), (report, reports)) = (sync_channel(1), sync_channel(2));
+        let (actions, frozen) = (
+            self.clone(),
+            FrozenVolumes {
+                thaw: thaw.clone(),
+                reports,
+            },
+        );
+        thread::Builder::new().name("freeze".to_owned()).spawn(move || {
+            let locked = actions.shared.freezes.lock_exclusive(volumes.clone(), LOCK_TIMEOUT);
+            let busy = || io::Error::other("a container's start or a copy into a container keeps the volume busy");
+            let result = locked.ok_or_else(busy).and_then(|mut guard| {
+                let mut writers = list()?;
+                writers.retain(|container| actions.writes_to(container, &volumes));
+                for writer in &writers {
+                    guard.add_frozen(&writer.id, thaw.clone());
+                }
+                actions.hold_frozen(&writers, limit, &causes, || drop(report.send(Ok(Duration::ZERO))))
+            });
+            drop(report.send(result));
+        })?;
+        frozen.next_report()?;
+        Ok(frozen)
+    }
+
+    fn hold_frozen(
+        &self,
+        writers: &[Arc<Container>],
+        limit: Duration,
+        causes: &Receiver<ThawCause>,
+        on_frozen: impl FnOnce(),
+    ) -> io::Result<Duration> {
+        let groups: Vec<PathBuf> = writers.iter().map(|writer| self.cgroup_path(writer)).collect();
+        let prepared = self.shared.launcher.prepare_timed_freeze(&groups);
+        let mut freeze = prepared.map_err(|error| io::Error::other(chain(&error)))?;
+        let start = time_since_boot();
+        let end = start.saturating_add(limit);
+        // With cgroup v1, a frozen container would outlive its fencing deadline.
+        let deadline = || {
+            let running = writers.iter().filter(|writer| writer.run.pid != 0);
+            let fences = running.filter_map(|writer| self.shared.gate.as_ref()?.fencing_deadline(&writer.id));
+            fences.fold(end, Duration::min)
+        };
+        if !freeze.as_mut().is_none_or(|freeze| freeze.begin(deadline())) {
+            return Err(io::Error::other("the volume's containers could not be paused in time"));
+        }
+        on_frozen();
+        loop {
+            let cause = causes.recv_timeout(RENEWAL_INTERVAL).ok();
+            let has_held = freeze.as_mut().is_none_or(|freeze| freeze.renew(deadline()));
+            let now = time_since_boot();
+            if cause == Some(ThawCause::Command) {
+                return Err(io::Error::new(
+                    io::ErrorKind::Interrupted,
+                    "a command for a container has ended the pause",
+                ));
+            } else if now >= end {
+                return Err(io::ErrorKind::TimedOut.into());
+            } else if !has_held {
+                return Err(io::Error::other("the pause ended before the copy was complete"));
+            } else if cause.is_some() {
+                return Ok(freeze.map_or(Duration::ZERO, |_| now.saturating_sub(start)));
+            }
+        }
+    }
+
+    fn writes_to(&self, container: &Container, volumes: &BTreeSet<String>) -> bool {
+        let writable = container.spec.mounts.iter().filter(|mount| !mount.flags.read_only);
+        writable
+            .filter_map(|mount| self.volume_of(mount))
+            .any(|name| volumes.contains(name))
+    }
+
+    /// A bind of a path in a volume's directory counts too.
+    fn volume_of<'a>(&self, mount: &'a UserMount) -> Option<&'a str> {
+        match &mount.source {
+            MountSource::Volume(volume) => Some(volume.name.as_str()),
+            MountSource::Host { path, .. } => path
+                .strip_prefix(self.shared.volumes.root())
+                .ok()?
+                .iter()
+                .next()?
+                .to_str(),
+            MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
+        }
+    }
+}
