@@ -26,6 +26,7 @@ mod pass;
 pub mod pause;
 mod protocol;
 mod receiver;
+pub mod restic;
 mod sender;
 mod staging;
 mod stamp;
