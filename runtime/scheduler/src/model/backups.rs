@@ -2,19 +2,29 @@
 //!
 //! | key below `backups/` | content | written by |
 //! |---|---|---|
+//! | `setting` | the repository, with its sealed key | the host that received the request |
+//! | `maintenance` | when the repository is checked and pruned, and the result | that host; the one that does it |
 //! | `policies/VOLUME` | how the volumes of that name are saved | the host that received the request |
 //! | `records/COPY` | where a copy of a volume is, and its latest results | the host that has it |
 
 mod records;
+mod setting;
+mod snapshot;
 
 use imbl::OrdMap;
 
 use crate::model::{Stored, insert_or_remove, keys, parse_document};
 pub use records::*;
+pub use setting::*;
+pub use snapshot::*;
 
 /// The documents under [`key`].
 #[derive(Debug, Clone, Default)]
 pub struct BackupState {
+    /// `None` until backups are first switched on.
+    pub setting: Option<Stored<Setting>>,
+    /// The maintenance of that repository.
+    pub maintenance: Option<Stored<Maintenance>>,
     /// The policies that differ from the default, by volume name.
     pub policies: OrdMap<String, Stored<Policy>>,
     /// By copy ID, or [`CLUSTER`].
@@ -38,6 +48,8 @@ impl BackupState {
     pub(crate) fn apply(&mut self, name: &str, value: Option<&str>, index: u64) -> bool {
         let (kind, id) = name.split_once('/').unwrap_or((name, ""));
         match kind {
+            "setting" => self.setting = parse_document(value, index),
+            "maintenance" => self.maintenance = parse_document(value, index),
             "policies" => insert_or_remove(&mut self.policies, id.to_owned(), parse_document(value, index)),
             "records" => return self.set_record(id, parse_document(value, index)),
             _ => return false,
@@ -51,6 +63,12 @@ impl BackupState {
         let has_changed = self.records.get(copy).map(outline) != new.as_ref().map(outline);
         insert_or_remove(&mut self.records, copy.to_owned(), new);
         has_changed
+    }
+
+    /// The setting, if backups are on.
+    #[must_use]
+    pub fn saving(&self) -> Option<&Setting> {
+        self.setting.as_deref().filter(|setting| setting.is_saving)
     }
 
     /// The policy of the volumes with this name.

@@ -32,6 +32,8 @@ pub enum Feature {
     SplitDocuments,
     /// Image mounts, and the other additions for Compose projects that an older host would get wrong.
     Projects,
+    /// Backups and restores of volumes.
+    Backups,
 }
 
 /// What keeps older versions out once a feature has been used.
@@ -46,7 +48,7 @@ struct Guard {
 
 impl Feature {
     /// Every feature. This version has them all.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Handover,
         Self::Secrets,
         Self::Network,
@@ -56,6 +58,7 @@ impl Feature {
         Self::Access,
         Self::SplitDocuments,
         Self::Projects,
+        Self::Backups,
     ];
 
     /// The host attribute and the guard. Other versions read these names and numbers.
@@ -74,6 +77,7 @@ impl Feature {
             Self::Access => ("access", guard("access-guard", 4, "enforce the cluster's access rules")),
             Self::SplitDocuments => ("split-documents", guard("split-guard", 5, "run the cluster's services")),
             Self::Projects => ("projects", guard("projects-guard", 6, "run the cluster's projects")),
+            Self::Backups => ("backups", guard("backups-guard", 7, "back up the cluster's volumes")),
         }
     }
 
@@ -211,6 +215,7 @@ mod tests {
             ("access", Some(("/_berth/cluster/access-guard", 4))),
             ("split-documents", Some(("/_berth/cluster/split-guard", 5))),
             ("projects", Some(("/_berth/cluster/projects-guard", 6))),
+            ("backups", Some(("/_berth/cluster/backups-guard", 7))),
         ];
         let new = HostDocument {
             name: "a".to_owned(),

@@ -1,3 +1,8 @@
 //! Decides which volumes are saved and when, which snapshots stay, and how they are restored.
 
+mod maintenance;
+mod retention;
+
 pub use crate::model::backups::*;
+pub use maintenance::{SettingChange, SettingOutcome, store_maintenance, store_setting};
+pub use retention::expired_snapshots;

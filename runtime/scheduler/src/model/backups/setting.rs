@@ -1,0 +1,110 @@
+//! Where backups go, for how long they stay, and the state of the repository's maintenance. Times are Unix seconds.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The cluster's repository. It stays when backups are switched off, for restores.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Setting {
+    /// As restic takes it. It contains no credentials.
+    pub location: String,
+    /// Starts with restic's ID of the repository, and also changes with the location: a copy may lack snapshots.
+    pub repository: String,
+    /// The random ID that tags this cluster's snapshots.
+    pub cluster: String,
+    /// The clusters that this one was recovered from. It restores their snapshots, and never deletes them.
+    pub ancestors: Vec<String>,
+    /// If false, nothing is written to the repository.
+    pub is_saving: bool,
+    /// When saving to this repository was switched on.
+    pub since: i64,
+    /// Which snapshots stay.
+    pub keep: Keep,
+    /// The location, key and credentials, encrypted like a secret.
+    pub sealed: String,
+}
+
+impl Setting {
+    /// The setting of a cluster that is recovered from this one, which may still be running.
+    #[must_use]
+    pub fn recovered(&self, new_cluster: String) -> Self {
+        Self {
+            cluster: new_cluster,
+            ancestors: self.ancestors.iter().chain([&self.cluster]).cloned().collect(),
+            is_saving: false,
+            ..self.clone()
+        }
+    }
+
+    /// Whether the snapshots of `cluster` are offered for restores.
+    #[must_use]
+    pub fn includes(&self, cluster: &str) -> bool {
+        self.cluster == cluster || self.ancestors.iter().any(|ancestor| ancestor == cluster)
+    }
+}
+
+/// Which snapshots of a copy stay, besides its newest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keep {
+    /// All of this many hours.
+    pub hours: u32,
+    /// The last one of this many days that have one, in UTC.
+    pub days: u32,
+    /// The same for weeks, which start on Monday.
+    pub weeks: u32,
+}
+
+impl Default for Keep {
+    fn default() -> Self {
+        Self {
+            hours: 24,
+            days: 7,
+            weeks: 4,
+        }
+    }
+}
+
+impl fmt::Display for Keep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}h,{}d,{}w", self.hours, self.days, self.weeks)
+    }
+}
+
+impl FromStr for Keep {
+    type Err = &'static str;
+
+    /// Needs all three numbers, so that no omission deletes snapshots.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut parts = text.splitn(3, ',');
+        let mut number = |unit: char| {
+            let number = parts
+                .next()
+                .and_then(|part| part.strip_suffix(unit)?.parse::<u32>().ok());
+            number.ok_or("expected hours, days and weeks, such as 24h,7d,4w or 48h,0d,0w")
+        };
+        Ok(Self {
+            hours: number('h')?,
+            days: number('d')?,
+            weeks: number('w')?,
+        })
+    }
+}
+
+/// The daily check of the repository, and the deletion of expired snapshots.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Maintenance {
+    /// When it runs next.
+    pub due: i64,
+    /// When it last succeeded.
+    pub succeeded: Option<i64>,
+    /// The share of the data that the next check reads, from 0.
+    pub part: u32,
+    /// Why the last run did not finish.
+    pub error: Option<String>,
+    /// What a check has found. It stays until the same share passes.
+    pub damage: Option<String>,
+}

@@ -1,0 +1,220 @@
+//! Snapshots, and the tags that describe them in the repository.
+//!
+//! | tag | meaning |
+//! |---|---|
+//! | `berth=1`, `cluster=ID`, `host=ID`, `pause-ms=N` | the format, the origin and the pause |
+//! | `kind=volumes`, `cluster` or `images` | the contents |
+//! | `volume=NAME`, `copy=NAME/COPY[/RESTORED_FROM]` | each volume; the first is for people |
+//! | `image=ID` | each image that it has or, for a cluster, needs |
+//! | `berth-receipt=ID`, `cluster=ID` | a receipt |
+//!
+//! restic also stores a snapshot when it could not read everything, and changing a tag locks out all other hosts. So a
+//! snapshot counts only with a receipt: a tiny second one, which is stored after restic has exited with 0.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+const FORMAT: &str = "1";
+const RECEIPT: &str = "berth-receipt";
+/// A snapshot that is dated more seconds ahead comes from a wrong clock, and ranks as the oldest.
+const MAX_CLOCK_SKEW: i64 = 3_600;
+
+/// One snapshot in the repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// restic's ID.
+    pub id: String,
+    /// The moment that it shows, in Unix seconds.
+    pub time: i64,
+    /// The ID of the cluster that saved it.
+    pub cluster: String,
+    /// The ID of the host that saved it.
+    pub host: String,
+    /// That host's name.
+    pub host_name: String,
+    /// The size of its files.
+    pub bytes: u64,
+    /// For how long writers were held.
+    pub pause_ms: Option<u64>,
+    /// What it has.
+    pub contents: Contents,
+}
+
+/// What a snapshot has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Contents {
+    /// A set of volumes.
+    Volumes(Vec<SavedVolume>),
+    /// The cluster's state.
+    Cluster {
+        /// The IDs of the images that it needs.
+        images: BTreeSet<String>,
+    },
+    /// The images with these IDs.
+    Images(BTreeSet<String>),
+}
+
+impl Default for Contents {
+    fn default() -> Self {
+        Self::Volumes(Vec::new())
+    }
+}
+
+/// A volume in a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedVolume {
+    /// Its name, and that of its directory.
+    pub name: String,
+    /// The ID of the copy.
+    pub copy: String,
+    /// The ID of the copy that it was restored from.
+    pub restored_from: Option<String>,
+}
+
+impl SavedVolume {
+    fn tags(&self) -> [String; 2] {
+        let mut parts = vec![self.name.as_str(), self.copy.as_str()];
+        parts.extend(self.restored_from.as_deref());
+        [format!("volume={}", self.name), format!("copy={}", parts.join("/"))]
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split('/').map(str::to_owned);
+        Some(Self {
+            name: parts.next()?,
+            copy: parts.next()?,
+            restored_from: parts.next(),
+        })
+    }
+}
+
+impl Snapshot {
+    /// The ID as restic shows it.
+    #[must_use]
+    pub fn short_id(&self) -> &str {
+        self.id.get(..8).unwrap_or(&self.id)
+    }
+
+    /// Its volumes, if any.
+    #[must_use]
+    pub fn volumes(&self) -> &[SavedVolume] {
+        match &self.contents {
+            Contents::Volumes(volumes) => volumes,
+            Contents::Cluster { .. } | Contents::Images(_) => &[],
+        }
+    }
+
+    /// Its volume of this name.
+    #[must_use]
+    pub fn volume(&self, name: &str) -> Option<&SavedVolume> {
+        self.volumes().iter().find(|volume| volume.name == name)
+    }
+
+    /// The tags to store it with.
+    #[must_use]
+    pub fn tags(&self) -> Vec<String> {
+        let (kind, images) = match &self.contents {
+            Contents::Volumes(_) => ("volumes", None),
+            Contents::Cluster { images } => ("cluster", Some(images)),
+            Contents::Images(images) => ("images", Some(images)),
+        };
+        let mut tags = vec![
+            format!("berth={FORMAT}"),
+            format!("kind={kind}"),
+            format!("cluster={}", self.cluster),
+            format!("host={}", self.host),
+        ];
+        tags.extend(self.pause_ms.map(|pause| format!("pause-ms={pause}")));
+        tags.extend(self.volumes().iter().flat_map(SavedVolume::tags));
+        tags.extend(images.into_iter().flatten().map(|image| format!("image={image}")));
+        tags
+    }
+
+    /// The tags of its receipt.
+    #[must_use]
+    pub fn receipt_tags(&self) -> Vec<String> {
+        vec![format!("{RECEIPT}={}", self.id), format!("cluster={}", self.cluster)]
+    }
+}
+
+/// Anything that the repository lists: a snapshot, a receipt, or somebody else's backup.
+#[derive(Debug, Clone, Default)]
+pub struct RepositoryEntry {
+    /// restic's ID.
+    pub id: String,
+    /// Its ID before `restic copy` or `restic tag` changed it, or else the same.
+    pub original: String,
+    /// In Unix seconds.
+    pub time: i64,
+    /// When its upload began, in Unix nanoseconds. It orders the snapshots of one second.
+    pub started: i128,
+    /// The name of the host that saved it.
+    pub host_name: String,
+    /// The size of its files.
+    pub bytes: u64,
+    /// Its tags.
+    pub tags: Vec<String>,
+}
+
+impl RepositoryEntry {
+    fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.tags
+            .iter()
+            .filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    fn value(&self, name: &'static str) -> Option<&str> {
+        self.values(name).next()
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        self.value("cluster")
+    }
+
+    /// For a receipt, the original ID of its snapshot.
+    pub(crate) fn confirms(&self) -> Option<&str> {
+        self.value(RECEIPT)
+    }
+
+    /// `None` for other formats, and if `restic repair` or `restic rewrite` has removed files.
+    pub(crate) fn snapshot(&self) -> Option<Snapshot> {
+        if self.value("berth")? != FORMAT || self.tags.iter().any(|tag| tag == "repaired" || tag == "rewrite") {
+            return None;
+        }
+        let images: BTreeSet<String> = self.values("image").map(str::to_owned).collect();
+        let contents = match self.value("kind")? {
+            "volumes" => Contents::Volumes(self.values("copy").map(SavedVolume::parse).collect::<Option<_>>()?),
+            "cluster" => Contents::Cluster { images },
+            "images" => Contents::Images(images),
+            _ => return None,
+        };
+        Some(Snapshot {
+            id: self.id.clone(),
+            time: self.time,
+            cluster: self.cluster()?.to_owned(),
+            host: self.value("host")?.to_owned(),
+            host_name: self.host_name.clone(),
+            bytes: self.bytes,
+            pause_ms: self.value("pause-ms").and_then(|pause| pause.parse().ok()),
+            contents,
+        })
+    }
+}
+
+/// The snapshots of all clusters that have a receipt, newest first. Those from the future come last.
+#[must_use]
+pub fn complete_snapshots(entries: &[RepositoryEntry], now: i64) -> Vec<Snapshot> {
+    let confirmed: BTreeSet<&str> = entries.iter().filter_map(RepositoryEntry::confirms).collect();
+    let mut complete: Vec<_> = entries
+        .iter()
+        .filter(|entry| confirmed.contains(entry.original.as_str()))
+        .collect();
+    complete.sort_by_key(|entry| (entry.time <= now + MAX_CLOCK_SKEW, entry.time, entry.started));
+    complete
+        .into_iter()
+        .rev()
+        .filter_map(RepositoryEntry::snapshot)
+        .collect()
+}

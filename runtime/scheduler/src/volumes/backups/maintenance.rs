@@ -1,0 +1,166 @@
+//! Changes of the backup setting, and the schedule of the repository's maintenance.
+
+use std::collections::BTreeMap;
+
+use berth_wire::network::NetworkRejection;
+use berth_wire::transaction::Transaction;
+use serde::{Deserialize, Serialize};
+
+use super::retention::{DAY, HOUR};
+use crate::model::backups::{Keep, Maintenance, Setting, key};
+use crate::model::{Feature, State, Stored, TransactionBuilder};
+
+/// The request of `/berth/backups/setting`. What it omits stays as it is.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SettingChange {
+    /// The repository, or [`Self::OFF`].
+    pub to: Option<String>,
+    /// The repository's key.
+    pub key: Option<String>,
+    /// The credentials. They never carry over to another location.
+    pub env: Option<BTreeMap<String, String>>,
+    /// Which snapshots stay.
+    pub keep: Option<Keep>,
+}
+
+impl SettingChange {
+    /// Stops all writes to the repository.
+    pub const OFF: &'static str = "off";
+}
+
+impl std::fmt::Debug for SettingChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SettingChange").finish_non_exhaustive()
+    }
+}
+
+/// The response of `/berth/backups/setting`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SettingOutcome {
+    /// The repository; empty if there has never been one.
+    pub location: String,
+    /// Whether backups are on.
+    pub is_on: bool,
+    /// Which snapshots stay.
+    pub keep: Keep,
+    /// What the user should know.
+    pub warnings: Vec<String>,
+}
+
+/// Replaces the setting `old`. For the same repository, maintenance is due at once if `applies_keep`, or if it has
+/// failed.
+///
+/// # Errors
+/// 409 if the setting is no longer `old`, or a host is too old.
+pub fn store_setting(
+    state: &State,
+    old: Option<&Setting>,
+    mut new: Setting,
+    applies_keep: bool,
+    now: i64,
+) -> Result<Transaction, NetworkRejection> {
+    let backups = &state.backups;
+    if backups.setting.as_deref() != old {
+        let message = "the backup setting was changed meanwhile: repeat the command".to_owned();
+        return Err(NetworkRejection { status: 409, message });
+    }
+    let same = old.filter(|old| old.repository == new.repository);
+    new.since = same.filter(|old| old.is_saving).map_or(now, |old| old.since);
+    let maintenance = match same.and(backups.maintenance.as_deref()).cloned() {
+        Some(last) if applies_keep || last.error.is_some() || last.damage.is_some() => Maintenance { due: now, ..last },
+        Some(last) => last,
+        None => Maintenance {
+            due: now + DAY,
+            ..Maintenance::default()
+        },
+    };
+    let mut writes = TransactionBuilder::default();
+    writes.replace(key("setting"), backups.setting.as_ref(), Some(&new));
+    writes.replace(key("maintenance"), backups.maintenance.as_ref(), Some(&maintenance));
+    Feature::Backups.require(state, "a backup repository", &mut writes.0)?;
+    Ok(writes.0)
+}
+
+/// Stores the result of a run, unless the setting has changed since it began.
+#[must_use]
+pub fn store_maintenance(before: &Stored<Maintenance>, after: &Maintenance) -> Transaction {
+    let mut writes = TransactionBuilder::default();
+    writes.replace(key("maintenance"), Some(before), Some(after));
+    writes.0
+}
+
+impl Maintenance {
+    /// All data is read once in this many days.
+    pub const PARTS: u32 = 30;
+
+    /// Also true if a wrong clock has put the next run too far ahead.
+    #[must_use]
+    pub fn is_due(&self, now: i64) -> bool {
+        self.due <= now || self.due > now + 2 * DAY
+    }
+
+    /// Records the result of a check that has finished.
+    pub fn note_check(&mut self, damage: Option<String>) {
+        self.part = (self.part + u32::from(damage.is_none())) % Self::PARTS;
+        self.damage = damage;
+    }
+
+    /// Records the end of a run. One that keeps failing is not repeated hourly, since each reads much data.
+    pub fn note_end(&mut self, error: Option<String>, now: i64) {
+        let is_first_error = error.is_some() && self.error.is_none();
+        self.due = now + if is_first_error { HOUR } else { DAY };
+        self.error = error;
+        if self.error.is_none() && self.damage.is_none() {
+            self.succeeded = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::guard::tests::Store;
+
+    #[test]
+    fn damage_stays_until_the_same_share_passes() {
+        let mut maintenance = Maintenance::default();
+        maintenance.note_check(Some("damaged".to_owned()));
+        maintenance.note_end(None, 0);
+        maintenance.note_end(Some("unreachable".to_owned()), DAY);
+        assert!(maintenance.damage.is_some() && maintenance.is_due(DAY + HOUR));
+        assert_eq!((maintenance.part, maintenance.succeeded), (0, None));
+        maintenance.note_check(None);
+        maintenance.note_end(None, 9 * DAY);
+        assert_eq!((maintenance.part, maintenance.succeeded), (1, Some(9 * DAY)));
+        assert_eq!([0, 9, 10].map(|day| maintenance.is_due(day * DAY)), [true, false, true]);
+    }
+
+    #[test]
+    fn results_belong_to_one_repository() {
+        let mut store = Store::default();
+        let set = |store: &mut Store, repository: &str, now: i64| {
+            let new = Setting {
+                repository: repository.to_owned(),
+                is_saving: true,
+                ..Setting::default()
+            };
+            let change = store_setting(&store.state, store.state.backups.setting.as_deref(), new, false, now);
+            assert!(store.write(&change.unwrap()));
+            let backups = &store.state.backups;
+            (backups.saving().unwrap().since, backups.maintenance.clone().unwrap())
+        };
+        let damaged = Maintenance {
+            damage: Some("damaged".to_owned()),
+            ..Maintenance::default()
+        };
+        let (_, first) = set(&mut store, "one", 1);
+        assert!(Feature::Backups.is_used(&store.state) && store.write(&store_maintenance(&first, &damaged)));
+        let (since, second) = set(&mut store, "one", 2);
+        assert_eq!((since, second.due, second.damage.is_some()), (1, 2, true));
+        let (since, third) = set(&mut store, "two", 3);
+        assert_eq!((since, third.due, third.damage.is_some()), (3, 3 + DAY, false));
+        assert!(!store.write(&store_maintenance(&second, &damaged)));
+        assert!(store_setting(&store.state, None, Setting::default(), false, 4).is_err());
+    }
+}
