@@ -67,8 +67,8 @@ pub(crate) use groups::{
     VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
 pub(crate) use hosts::{
-    ClusterAction, ClusterCommand, ClusterInitArgs, ClusterSettingFlags, DrainArgs, HostsArgs, HostsCommand,
-    HostsUpArgs, JoinArgs, NetworkModeName, RebalanceArgs, StrategyName,
+    BackupSettingFlags, ClusterAction, ClusterCommand, ClusterInitArgs, ClusterSettingFlags, DrainArgs, HostsArgs,
+    HostsCommand, HostsUpArgs, JoinArgs, NetworkModeName, RebalanceArgs, StrategyName,
 };
 pub(crate) use keys::{
     DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, KeyspaceFlags, LockArgs,

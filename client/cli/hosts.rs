@@ -1,6 +1,7 @@
 //! `cluster`, `join`, `leave` and `hosts`: cluster commands sent to this host's daemon.
 
 mod access;
+pub(crate) mod backup_setting;
 mod cluster;
 mod container_access;
 mod drain;

@@ -54,6 +54,7 @@ fn main() {
             berth_docker_api::run_front()
         }
         Some("__raise-limits") => raise_kernel_limits(),
+        Some(berth_cluster::restic::SUBCOMMAND) => berth_cluster::restic::launch(),
         Some("__hello") => help::hello::run(),
         Some("__init") => berth_exec::init::run(std::env::args_os()),
         // The container init process is normally run as `ld.so --library-path … berth __init`. A static build

@@ -464,6 +464,44 @@ paths:
         '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/backups/setting:
+    post:
+      operationId: setBackups
+      tags: [engine]
+      x-role: admin
+      summary: Set the backup repository, once every host has opened it
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              description: What is omitted stays, except that another location gets none of the old variables.
+              properties:
+                to: {type: string, description: 'The repository, which is created if it is missing, or `off`.'}
+                key: {type: string}
+                env:
+                  type: object
+                  additionalProperties: {type: string}
+                  description: A variable that names a file has its contents here.
+                keep: {$ref: '#/components/schemas/BackupKeep'}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [location, is_on, keep, warnings]
+                properties:
+                  location: {type: string}
+                  is_on: {type: boolean}
+                  keep: {$ref: '#/components/schemas/BackupKeep'}
+                  warnings: {type: array, items: {type: string}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/surveys:
     post:
       operationId: surveyHosts
@@ -1141,6 +1179,16 @@ paths:
       responses:
         default: {description: Unspecified.}
 
+  /berth/backups/probe:
+    post:
+      operationId: probeRepository
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: open a backup repository on this host'
+      responses:
+        default: {description: Unspecified.}
+
   /berth/copies/{name}/creatable:
     get:
       operationId: checkCreatable
@@ -1528,6 +1576,13 @@ components:
         postponed: {type: object, additionalProperties: {type: string}, description: Why a service waits for a host.}
         remove_last: {type: array, items: {type: string}}
         images: {type: object, additionalProperties: {type: string}, description: IDs by name.}
+    BackupKeep:
+      type: object
+      required: [hours, days, weeks]
+      properties:
+        hours: {type: integer}
+        days: {type: integer}
+        weeks: {type: integer}
     PathQueries:
       type: object
       description: By absolute path. One with an identity gets a digest, unless it has that identity.

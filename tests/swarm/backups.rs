@@ -1,5 +1,7 @@
 //! Backups, restores and recovery, with the real restic.
 
+mod repository;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};

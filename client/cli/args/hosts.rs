@@ -1,10 +1,24 @@
 //! Flags of the cluster management commands.
 
+use std::path::PathBuf;
+
+use berth_cluster::backups::Keep;
 use berth_wire::network::Cidr;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::access::AccessCommand;
 use super::machine::MachineCommand;
+
+/// `berth cluster set` needs one of these flags.
+const SETTINGS: [&str; 7] = [
+    "strategy",
+    "network",
+    "range",
+    "backup_to",
+    "backup_env",
+    "backup_key",
+    "backup_keep",
+];
 
 /// Cluster management commands.
 #[derive(Debug, Subcommand)]
@@ -129,11 +143,18 @@ pub(crate) enum ClusterAction {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Change the placement strategy or the cluster network
+    /// Change the placement strategy, the cluster network or the backups
     ///
-    /// Example: berth cluster set --strategy binpack
-    #[command(group = ArgGroup::new("setting").args(["strategy", "network", "range"]).multiple(true).required(true))]
-    Set(ClusterSettingFlags),
+    /// Backups need restic 0.18 or later on every host. They save the cluster's state and all named volumes hourly.
+    ///
+    /// Example: berth cluster set --backup-to s3:https://s3.example.com/shop --backup-env s3.env --backup-key shop.key
+    #[command(group = ArgGroup::new("setting").args(SETTINGS).multiple(true).required(true))]
+    Set {
+        #[command(flatten)]
+        settings: ClusterSettingFlags,
+        #[command(flatten)]
+        backups: BackupSettingFlags,
+    },
 }
 
 /// Create a cluster unless this host is in one, apply the flags, and print the join command
@@ -178,6 +199,24 @@ pub(crate) struct ClusterSettingFlags {
     /// while the network is off
     #[arg(long, value_name = "CIDR")]
     pub(crate) range: Option<Cidr>,
+}
+
+/// The cluster's backup repository.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct BackupSettingFlags {
+    /// Back up to s3:URL, sftp:USER@HOST:PATH, rest:URL or a directory that all hosts mount; off stops backups, and
+    /// still allows restores
+    #[arg(long, value_name = "REPOSITORY")]
+    pub(crate) backup_to: Option<String>,
+    /// Read the repository's credentials from this file of NAME=VALUE lines
+    #[arg(long, value_name = "FILE")]
+    pub(crate) backup_env: Option<PathBuf>,
+    /// Encrypt backups with the key in this file, which is created if it does not exist
+    #[arg(long, value_name = "FILE")]
+    pub(crate) backup_key: Option<PathBuf>,
+    /// Keep all snapshots of some hours, plus daily and weekly ones, and delete the others now; at first 24h,7d,4w
+    #[arg(long, value_name = "PERIODS")]
+    pub(crate) backup_keep: Option<Keep>,
 }
 
 /// Join this host to a cluster

@@ -7,7 +7,7 @@ use berth_wire::cluster::{HostRow, Strategy};
 use berth_wire::network::{Mode, NEW_CLUSTER_MODE, NetworkReport, NetworkSetting};
 use tokio::time::timeout;
 
-use super::{DOCKER_HOST_HINT, NETWORK_REPORT_TIMEOUT, no_cluster_failure};
+use super::{DOCKER_HOST_HINT, NETWORK_REPORT_TIMEOUT, backup_setting, no_cluster_failure};
 use crate::args::{
     ClusterAction, ClusterInitArgs, ClusterSettingFlags, HostsUpArgs, NetworkModeName, Output, StrategyName,
 };
@@ -29,7 +29,10 @@ pub(super) async fn run(engine: &EngineClient, action: ClusterAction, output: Ou
         ClusterAction::RestoreQuorum { yes } => return super::quorum::restore(engine, yes, output).await,
         ClusterAction::Token { rotate } => print_join_command(engine, rotate, output).await,
         ClusterAction::RotateCa => rotate_ca(engine, output).await,
-        ClusterAction::Set(settings) => set(engine, &settings).await,
+        ClusterAction::Set { settings, backups } => match backup_setting::set(engine, &backups, output).await {
+            Ok(()) => set(engine, &settings).await,
+            Err(failure) => Err(failure),
+        },
     };
     if outcome.is_err()
         && let Ok(hosts) = engine.hosts().await

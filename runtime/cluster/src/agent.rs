@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::error::ClusterError;
 use crate::identity::Identity;
 use crate::local_engine::{EngineSlot, LocalEngine};
-use crate::secrets::TaskFiles;
+use crate::secrets::{SecretKeys, TaskFiles};
 use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
 use crate::state::view::View;
@@ -72,6 +72,7 @@ pub(crate) struct AgentState {
     pub(crate) engine_slot: EngineSlot,
     mover: volumes::MoverState,
     pub(crate) records: ContainerRecords,
+    secret_keys: Arc<SecretKeys>,
     pub(crate) tasks: Tasks,
     pub(crate) fencing: Fencing,
     interrupted: start_gate::InterruptedContainers,
@@ -104,6 +105,7 @@ impl AgentState {
         let agent = Self {
             interrupted: start_gate::InterruptedContainers::open(&identity.dir, |id| records.get(id).is_some()),
             records,
+            secret_keys: Arc::clone(&task_files.keys),
             tasks: Tasks::open(&identity.dir, task_files)?,
             identity,
             store,

@@ -426,6 +426,7 @@ impl Cluster {
         ));
         agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::old_images::run(Arc::clone(&joined.agent)));
+        agents.spawn(agent::backups::repository::maintain(Arc::clone(&joined.agent)));
         agents.spawn(agent::last_known::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::service_events::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(

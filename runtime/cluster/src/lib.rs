@@ -19,6 +19,7 @@
 //! | `membership` | the heartbeat, admitting hosts, the peer server, the roles of stores |
 //! | `network` | this host's part in the cluster network |
 //! | `agent` | runs the containers and tasks that are placed on this host, and moves its volumes |
+//! | `repository` | saves and lists the snapshots of backups |
 //! | `secrets` | encrypts secrets and configs, and writes them to a tmpfs for tasks |
 //! | `transport` | TLS and HTTP between hosts, calls of engines, the gateway's relay |
 //! | `schedule` | runs this host's scheduler |
@@ -40,6 +41,7 @@ mod identity;
 mod local_engine;
 mod membership;
 mod network;
+mod repository;
 mod router;
 mod schedule;
 mod secrets;
@@ -55,6 +57,7 @@ pub use berth_scheduler::services::releases;
 pub use berth_scheduler::volumes::backups;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::{restore_warnings, writes_after_restore};
+pub use berth_volumes::restic;
 pub use berth_volumes::{Thaw, VolumeSettings};
 pub use cluster::restore_quorum::{LostHost, QuorumPlan};
 pub use cluster::{Cluster, ClusterSettings, Ownership, is_cloned_host, startup_store_role};
@@ -63,6 +66,7 @@ pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
 pub use local_engine::{EngineFuture, LocalEngine, VolumeUsers};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, MemberState, StoreControl, StoreRole};
 pub use membership::store_flags::{ClientPorts, host_prefix};
+pub use repository::all_snapshots;
 pub use secrets::detach_task_files;
 pub use state::key_count::KeyCount;
 pub use transport::relay::{HostFilter, RelayHandle, in_process_client};

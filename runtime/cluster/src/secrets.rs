@@ -71,7 +71,7 @@ impl SecretKeys {
         Ok(open_with(&self.current().await?, state, wanted))
     }
 
-    async fn current(&self) -> Result<KeyRing, ClusterError> {
+    pub(crate) async fn current(&self) -> Result<KeyRing, ClusterError> {
         let mut last_error = match KeyRing::read(&self.identity.dir) {
             Ok(keys) => return Ok(keys),
             Err(error) => error,

@@ -214,6 +214,8 @@ def check_problems():
 
 def check_settings():
     call("setStrategy", "binpack")
+    call("setBackups", {"to": "nowhere", "key": "key"}, 400)
+    call("setBackups", {"to": "off"})
     call("getNetwork", probe="true")
     call("setNetwork", {"mode": "encrypted"})
     call("setContainerAccess", {"enabled": True, "force": True})

@@ -1,1 +1,3 @@
 //! This host's part in backups and restores.
+
+pub(crate) mod repository;

@@ -41,12 +41,12 @@ pub(super) async fn read(store: &ClusterStore) -> Result<QuorumView, ClusterErro
     store.quorum_view().await.map_err(|error| read_error(&error))
 }
 
-/// Like [`read`], but waits briefly while a host is listed with an older version.
-pub(super) async fn read_after_upgrades(store: &ClusterStore) -> Result<QuorumView, ClusterError> {
+/// Like [`read`], but waits briefly while a host is listed without `feature`.
+pub(super) async fn read_after_upgrades(store: &ClusterStore, feature: Feature) -> Result<QuorumView, ClusterError> {
     let started = Instant::now();
     loop {
         let view = read(store).await?;
-        if Feature::Access.check(&view, "access").is_ok() || started.elapsed() > UPGRADE_TIMEOUT {
+        if feature.check(&view, "it").is_ok() || started.elapsed() > UPGRADE_TIMEOUT {
             return Ok(view);
         }
         sleep(UPGRADE_POLL_INTERVAL).await;

@@ -1,11 +1,17 @@
 //! The routes under `/berth/backups`.
 
+mod probe;
+mod setting;
+
 use std::sync::Arc;
 
 use axum::Router;
+use axum::routing::post;
 
 use crate::cluster::Cluster;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
+        .route("/berth/backups/setting", post(setting::change))
+        .route("/berth/backups/probe", post(probe::respond))
 }

@@ -72,7 +72,7 @@ async fn change(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: B
         if enabled {
             transaction.writes.push(Write::set(CONTAINER_ACCESS_KEY, "on"));
             if let Some(joined) = cluster.joined() {
-                let view = read_after_upgrades(&joined.store).await?;
+                let view = read_after_upgrades(&joined.store, Feature::Access).await?;
                 Feature::Access.require(&view, "container access", &mut transaction)?;
                 warnings.extend(first_use_warning(&view));
             }

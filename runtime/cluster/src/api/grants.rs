@@ -8,6 +8,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::routing::{delete, get};
 use berth_access::audit;
+use berth_scheduler::Feature;
 use berth_scheduler::grants::{self, Grant, GrantResponse};
 use berth_wire::access::Identity;
 use http::HeaderMap;
@@ -58,7 +59,7 @@ async fn add(InCluster(joined): InCluster, headers: HeaderMap, body: Bytes) -> A
     let object = format!("{} role={} fingerprint={}", grant.name, grant.role, grant.fingerprint);
     let audited = audit::Request::new(&client, "access.grant", &object);
     for _ in 0..MAX_ATTEMPTS {
-        let view = read_after_upgrades(&joined.store).await?;
+        let view = read_after_upgrades(&joined.store, Feature::Access).await?;
         if view.is_rotating_ca {
             let message = "the cluster's CA is being replaced: berth cluster rotate-ca must succeed first";
             return Err(ClusterError::Conflict(message.to_owned()));

@@ -108,6 +108,11 @@ impl ClusterDir {
         Self(data_dir.join("cluster"))
     }
 
+    /// The data directory, from the `cluster` directory.
+    pub(crate) fn data_dir(&self) -> &Path {
+        self.0.parent().unwrap_or(&self.0)
+    }
+
     /// The directory for what a host keeps of the clusters that it has left.
     pub(crate) fn former_in(data_dir: &Path) -> Self {
         Self::in_data_dir(data_dir).former()

@@ -30,7 +30,7 @@ const SELINUX_LABEL: &[u8] = b"system_u:object_r:container_file_t:s0";
 #[derive(Debug)]
 pub(crate) struct TaskFiles {
     root: PathBuf,
-    keys: Arc<SecretKeys>,
+    pub(crate) keys: Arc<SecretKeys>,
     engine: EngineSlot,
     /// Keeps one task's removal from detaching the tmpfs while another's files are written.
     lock: Arc<Mutex<()>>,

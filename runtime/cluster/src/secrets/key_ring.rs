@@ -32,7 +32,7 @@ impl KeyRing {
     }
 
     /// Returns the nonce, ciphertext and tag in base64.
-    pub(super) fn seal(&self, id: &str, version: &str, data: &[u8]) -> Option<String> {
+    pub(crate) fn seal(&self, id: &str, version: &str, data: &[u8]) -> Option<String> {
         let nonce: [u8; NONCE_LEN] = rand::generate(&rand::SystemRandom::new()).ok()?.expose();
         let mut bytes = data.to_vec();
         cipher(self.0.first()?)?
@@ -42,7 +42,7 @@ impl KeyRing {
     }
 
     /// Returns `None` unless one of the keys has sealed this text for this ID and version.
-    pub(super) fn open(&self, id: &str, version: &str, sealed: &str) -> Option<Vec<u8>> {
+    pub(crate) fn open(&self, id: &str, version: &str, sealed: &str) -> Option<Vec<u8>> {
         self.0.iter().find_map(|key| {
             // A failed attempt overwrites its input.
             let mut bytes = STANDARD.decode(sealed).ok()?;

@@ -1,0 +1,181 @@
+//! `berth cluster set --backup-…`, and the files with a repository's key and credentials. They are on this machine.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use berth_cluster::backups::{SettingChange, SettingOutcome};
+use berth_cluster::restic::{Access, FILE_VARIABLES};
+use berth_sdk::{EngineClient, SdkError};
+use serde_json::json;
+
+use crate::args::{BackupSettingFlags, Output};
+use crate::exit::{Failure, INTERRUPTED};
+use crate::terminal::{eprint_line, print_line};
+
+/// No more of a file is read. That is already more than [`Access::validate`] accepts.
+const MAX_FILE_BYTES: u64 = 128 << 10;
+
+pub(super) async fn set(engine: &EngineClient, flags: &BackupSettingFlags, output: Output) -> Result<(), Failure> {
+    let key_file = flags.backup_key.as_deref();
+    let opens = key_file.is_some() || flags.backup_env.is_some() || flags.backup_to.is_some();
+    if !opens && flags.backup_keep.is_none() {
+        return Ok(());
+    }
+    let env = flags.backup_env.as_deref().map(read_env).transpose()?;
+    let new_key = key_file.filter(|path| flags.backup_to.is_some() && path.symlink_metadata().is_err());
+    if let Some(path) = new_key {
+        create_key(path).map_err(|error| file_failure(path, &error))?;
+    }
+    let key = key_file.map(read_key).transpose()?;
+    let change = json!(SettingChange {
+        to: flags.backup_to.clone(),
+        key,
+        env,
+        keep: flags.backup_keep
+    });
+    if opens && flags.backup_to.as_deref() != Some(SettingChange::OFF) {
+        eprint_line("opening the repository on every host");
+    }
+    let response = tokio::select! {
+        response = engine.post_value("/berth/backups/setting", &change) => Some(response),
+        _ = tokio::signal::ctrl_c() => None,
+    };
+    if let Some(path) = new_key {
+        if matches!(
+            response,
+            Some(Err(SdkError::Engine { status: 400..500, .. } | SdkError::Connect { .. }))
+        ) {
+            drop(fs::remove_file(path));
+        } else {
+            let env = flags
+                .backup_env
+                .as_ref()
+                .map(|env| format!(" and {}", env.display()))
+                .unwrap_or_default();
+            eprint_line(&format!("wrote {}; keep it{env} outside the cluster", path.display()));
+        }
+    }
+    match response {
+        None => Err(Failure::new(
+            INTERRUPTED,
+            anyhow::anyhow!("the change continues: berth volume snapshots shows its result"),
+        )),
+        Some(Err(SdkError::Engine { status: 404, .. })) => Err(Failure::usage(
+            "this daemon has no backups: upgrade berth on every host".to_owned(),
+        )),
+        Some(response) => show(&serde_json::from_value(response?)?, output),
+    }
+}
+
+fn show(outcome: &SettingOutcome, output: Output) -> Result<(), Failure> {
+    let SettingOutcome {
+        location,
+        is_on,
+        keep,
+        warnings,
+    } = outcome;
+    warnings.iter().map(String::as_str).for_each(eprint_line);
+    print_line(&match output {
+        Output::Json => json!(outcome).to_string(),
+        Output::Text if *is_on => {
+            format!("backups go to {location} and stay for {keep}: berth volume snapshots shows them")
+        }
+        Output::Text if location.is_empty() => "backups are off".to_owned(),
+        Output::Text => format!("backups are off; the snapshots in {location} can still be restored"),
+    })?;
+    Ok(())
+}
+
+/// Reads the files of `--backup-env` and `--backup-key` for an existing repository.
+pub(crate) fn read_access(location: &str, env: Option<&Path>, key: &Path) -> Result<Access, Failure> {
+    let access = Access {
+        location: location.to_owned(),
+        key: read_key(key)?,
+        env: env.map(read_env).transpose()?.unwrap_or_default(),
+    };
+    access.validate()?;
+    Ok(access)
+}
+
+/// Returns once the key is on the disk: without it, the repository would be useless.
+fn create_key(path: &Path) -> io::Result<()> {
+    let mut random = [0_u8; 32];
+    rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let written = writeln!(file, "{}", URL_SAFE_NO_PAD.encode(random))
+        .and_then(|()| file.sync_all())
+        .and_then(|()| File::open(path.with_file_name("."))?.sync_all());
+    written.inspect_err(|_| drop(fs::remove_file(path)))
+}
+
+/// Reads the file as restic's `--password-file` does.
+fn read_key(path: &Path) -> Result<String, Failure> {
+    let key = read(path)?.trim().to_owned();
+    if key.is_empty() {
+        return Err(file_failure(path, &"the key file is empty"));
+    }
+    Ok(key)
+}
+
+/// Reads the variables, and the files that they name, relative to this one.
+fn read_env(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    let invalid = |line: usize| file_failure(path, &format!("line {line} is not NAME=VALUE"));
+    let mut env = parse_env(&read(path)?).map_err(invalid)?;
+    for name in FILE_VARIABLES {
+        if let Some(value) = env.get_mut(name) {
+            *value = read(&path.with_file_name(value.as_str()))?;
+        }
+    }
+    Ok(env)
+}
+
+/// Expands nothing, since a secret may contain `$` or `#`. The error is only a line number, for the same reason.
+fn parse_env(text: &str) -> Result<BTreeMap<String, String>, usize> {
+    let mut env = BTreeMap::new();
+    for (index, line) in text.lines().map(str::trim).enumerate() {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let (name, value) = line.trim_start_matches("export ").split_once('=').ok_or(index + 1)?;
+        let (name, value) = (name.trim(), value.trim());
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
+        {
+            return Err(index + 1);
+        }
+        let quoted = ['"', '\'']
+            .into_iter()
+            .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        env.insert(name.to_owned(), quoted.unwrap_or(value).to_owned());
+    }
+    Ok(env)
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES)));
+    let text = text.map_err(|error| file_failure(path, &error))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+fn file_failure(path: &Path, cause: &dyn std::fmt::Display) -> Failure {
+    Failure::usage(format!("{}: {cause}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_taken_literally() {
+        let env = parse_env("# keys\r\nexport A='x y'\r\n\nB=$a#b=\n").unwrap();
+        assert_eq!(json!(env), json!({ "A": "x y", "B": "$a#b=" }));
+        assert_eq!(parse_env("A=1\nc2VjcmV0=="), Err(2));
+    }
+}

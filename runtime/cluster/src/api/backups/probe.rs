@@ -1,0 +1,183 @@
+//! Lets every host try a repository before it becomes the cluster's.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use berth_scheduler::State;
+use berth_scheduler::volumes::backups::Setting;
+use berth_volumes::pause;
+use berth_volumes::restic::{Access, INSTALL_HINT, REQUIREMENT, Restic, ResticError};
+use http::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::fs;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::api::{ApiResult, InCluster, json_response, parse};
+use crate::cluster::JoinedHost;
+use crate::error::ClusterError;
+use crate::identity::random_id;
+use crate::repository::open_access;
+use crate::transport::http::BufferedResponse;
+
+/// Far longer than restic's own deadline. A host that has not responded by then fails the change.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
+/// A directory that takes longer to create a file is refused.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Serialize, Deserialize)]
+struct Probe {
+    sealed: String,
+    /// Whether to try a write.
+    is_saving: bool,
+    /// A new file, which a host sees only if it shares the directory.
+    marker: Option<PathBuf>,
+}
+
+/// The repository's ID, by host name.
+type Results = BTreeMap<String, Result<String, ResticError>>;
+
+pub(super) async fn respond(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let probe: Probe = parse(&body)?;
+    let access = open_access(&joined.secret_keys, &probe.sealed).await?;
+    json_response(&open_here(&joined, access, &probe).await)
+}
+
+async fn open_here(joined: &JoinedHost, access: Access, probe: &Probe) -> Result<String, ResticError> {
+    let data_dir = joined.identity.dir.data_dir();
+    if let Some(marker) = &probe.marker {
+        let invalid = |problem: &str| ResticError::Invalid(format!("{} {problem}", access.location));
+        let marker = fs::canonicalize(marker).await;
+        let marker = marker.map_err(|_| invalid("is not shared: every host must mount the same directory there"))?;
+        let volumes_dir = joined.agent.local_engine().await.volumes_dir();
+        for own in [data_dir.to_owned(), volumes_dir] {
+            if fs::canonicalize(own).await.is_ok_and(|own| marker.starts_with(own)) {
+                return Err(invalid("is inside Berth's data or a volume, and would be lost with it"));
+            }
+        }
+    }
+    let restic = Restic::new(access, data_dir)?;
+    if probe.is_saving {
+        restic.writable_id().await
+    } else {
+        restic.id().await
+    }
+}
+
+/// Returns the repository's ID and warnings. It is created only if every host reaches its location and finds none.
+pub(super) async fn open_on_all_hosts(
+    joined: &JoinedHost,
+    state: &State,
+    access: &Access,
+    setting: &Setting,
+    may_create: bool,
+) -> Result<(String, Vec<String>), ClusterError> {
+    let (data_dir, mut warnings) = (joined.identity.dir.data_dir(), Vec::new());
+    let mut probe = Probe {
+        sealed: setting.sealed.clone(),
+        is_saving: setting.is_saving,
+        marker: None,
+    };
+    if let Some(directory) = access.directory().filter(|_| setting.is_saving) {
+        let (marker, device) = create_marker(directory).await?;
+        probe.marker = Some(marker);
+        if fs::metadata(data_dir).await.is_ok_and(|own| own.dev() == device) {
+            let (location, host) = (&access.location, joined.identity.name());
+            warnings.push(format!(
+                "{location} is on the same disk as the data of {host}, and would be lost with it"
+            ));
+        }
+    }
+    let mut results = ask_hosts(joined, state, &probe).await;
+    if let Some(marker) = probe.marker.take() {
+        drop(timeout(DIRECTORY_TIMEOUT, fs::remove_file(marker)).await);
+    }
+    let is_missing = |result: &Result<String, ResticError>| matches!(result, Err(ResticError::Missing(_)));
+    if !results.values().all(is_missing) {
+        if results.values().all(Result::is_err) {
+            results.retain(|_, result| !is_missing(result));
+        }
+        return Ok((agreed_id(results).map_err(ClusterError::Conflict)?, warnings));
+    }
+    if !may_create {
+        let missing = ResticError::Missing(access.location.clone());
+        return Err(ClusterError::Conflict(format!(
+            "{missing}. To create one, set --backup-to off, and then to this location"
+        )));
+    }
+    Restic::new(access.clone(), data_dir)?.create().await?;
+    pause::wait_at("backup-set-created").await;
+    let results = ask_hosts(joined, state, &probe).await;
+    Ok((agreed_id(results).map_err(ClusterError::Unavailable)?, warnings))
+}
+
+/// Creates a file in the directory or, if that is missing, in its parent. Returns its path and device.
+async fn create_marker(directory: &Path) -> Result<(PathBuf, u64), ClusterError> {
+    let name = format!(".berth-probe-{}", random_id()?);
+    let created = timeout(DIRECTORY_TIMEOUT, async {
+        let exists = fs::try_exists(directory).await?;
+        let path = if exists {
+            directory.join(&name)
+        } else {
+            directory.with_file_name(&name)
+        };
+        let device = fs::File::create_new(&path).await?.metadata().await?.dev();
+        Ok::<_, std::io::Error>((path, device))
+    });
+    let created = created.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    created.map_err(|error| ClusterError::Conflict(format!("cannot write to {}: {error}", directory.display())))
+}
+
+async fn ask_hosts(joined: &JoinedHost, state: &State, probe: &Probe) -> Results {
+    let mut calls = JoinSet::new();
+    for host in state.hosts.values() {
+        let (engines, host, body) = (Arc::clone(&joined.engines), Arc::clone(host), json!(probe));
+        calls.spawn(async move {
+            let response = engines
+                .send(&host.id, (Method::POST, "/berth/backups/probe"), &body, PROBE_TIMEOUT)
+                .await;
+            let result: Result<String, ResticError> = match response.and_then(BufferedResponse::error_for_status) {
+                Ok(response) => response.json().unwrap_or_else(|error| Err(error.into())),
+                Err(error) => Err(ResticError::Invalid(format!(
+                    "{error}; every host must be up, or be removed"
+                ))),
+            };
+            (host.name.clone(), result)
+        });
+    }
+    calls.join_all().await.into_iter().collect()
+}
+
+/// The ID that all hosts have read, or else a message that names the hosts.
+fn agreed_id(results: Results) -> Result<String, String> {
+    let (mut versions, mut failed, mut ids) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for (host, result) in results {
+        match result {
+            Ok(id) => drop(ids.insert(id, host)),
+            Err(ResticError::Version(found)) => {
+                versions.push(format!("{host} has {}", found.as_deref().unwrap_or("none")))
+            }
+            Err(error) => failed.push((host, error)),
+        }
+    }
+    if !versions.is_empty() {
+        return Err(format!("{REQUIREMENT}: {}. {INSTALL_HINT}", versions.join(", ")));
+    }
+    if let Some(((host, error), others)) = failed.split_first() {
+        let others: Vec<&str> = others.iter().map(|(host, _)| host.as_str()).collect();
+        let more = if others.is_empty() {
+            String::new()
+        } else {
+            format!(" (nor can {})", others.join(", "))
+        };
+        return Err(format!("{host} cannot open the repository: {error}{more}"));
+    }
+    let (mut ids, hosts): (Vec<String>, Vec<String>) = ids.into_iter().unzip();
+    let id = ids.pop().filter(|_| hosts.len() == 1);
+    id.ok_or_else(|| format!("{} find different repositories at this location", hosts.join(" and ")))
+}

@@ -1,0 +1,148 @@
+//! The backup repository: saves and lists snapshots with restic, by the rules of [`backups`].
+
+use std::sync::Arc;
+
+use berth_scheduler::volumes::backups::{self, RepositoryEntry, Setting, Snapshot};
+use berth_volumes::pause;
+use berth_volumes::restic::{Access, Backup, Entry, Progress, Restic, ResticError, Source};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::error::ClusterError;
+use crate::identity::machine::now;
+use crate::secrets::{KeyRing, SecretKeys};
+
+/// The secret ID and version under which the key and credentials are sealed. Stored data depends on them.
+const SEALED_AS: (&str, &str) = ("backup-access", "1");
+
+impl From<ResticError> for ClusterError {
+    fn from(error: ResticError) -> Self {
+        if matches!(error, ResticError::Invalid(_)) {
+            Self::BadRequest(error.to_string())
+        } else {
+            Self::Unavailable(error.to_string())
+        }
+    }
+}
+
+/// The repository of one setting.
+#[derive(Debug, Clone)]
+pub(crate) struct Repository {
+    pub(crate) restic: Restic,
+    pub(crate) setting: Setting,
+}
+
+impl Repository {
+    /// Fails if the repository cannot be opened, or another one has taken its location.
+    pub(crate) async fn probe(&self) -> Result<(), ClusterError> {
+        let id = self.restic.id().await?;
+        if self.setting.repository.starts_with(&id) {
+            return Ok(());
+        }
+        Err(ClusterError::Conflict(format!(
+            "another repository has replaced the one at {}: berth cluster set --backup-to accepts it",
+            self.setting.location
+        )))
+    }
+
+    /// Those of [`all_snapshots`] that this cluster or its ancestors have saved.
+    pub(crate) async fn snapshots(&self) -> Result<Vec<Snapshot>, ClusterError> {
+        let mut snapshots = all_snapshots(&self.restic).await?;
+        snapshots.retain(|snapshot| self.setting.includes(&snapshot.cluster));
+        Ok(snapshots)
+    }
+
+    /// Stores a snapshot and its receipt. Returns it with its ID, cluster and size.
+    pub(crate) async fn save(
+        &self,
+        mut snapshot: Snapshot,
+        sources: Vec<(String, Source)>,
+        progress: &Arc<Progress>,
+    ) -> Result<Snapshot, ClusterError> {
+        if !self.setting.is_saving {
+            return Err(backups_off_error());
+        }
+        snapshot.cluster.clone_from(&self.setting.cluster);
+        let backup = Backup {
+            sources,
+            tags: snapshot.tags(),
+            host: snapshot.host_name.clone(),
+            time: format_time(snapshot.time),
+        };
+        let summary = self.restic.back_up(backup, progress).await?;
+        (snapshot.id, snapshot.bytes) = (summary.snapshot_id, summary.total_bytes_processed);
+        pause::wait_at("backup-stored").await;
+        let text = "The snapshot in this one's tag berth-receipt is complete.\n";
+        let receipt = Backup {
+            sources: vec![(".receipt".to_owned(), Source::Text(text.to_owned()))],
+            tags: snapshot.receipt_tags(),
+            host: snapshot.host_name.clone(),
+            // `restic restore latest` must not choose it.
+            time: format_time(snapshot.time - 1),
+        };
+        self.restic.back_up(receipt, &Arc::default()).await?;
+        Ok(snapshot)
+    }
+
+    /// Deletes this cluster's expired snapshots, unless any snapshot or receipt is unreadable.
+    pub(crate) async fn apply_retention(&self) -> Result<(), ClusterError> {
+        let (entries, warning) = self.restic.list().await?;
+        if let Some(warning) = warning {
+            return Err(ResticError::Failed(warning).into());
+        }
+        let entries: Vec<RepositoryEntry> = entries.into_iter().filter_map(convert).collect();
+        let expired = backups::expired_snapshots(&entries, &self.setting, now());
+        Ok(self.restic.forget(&expired).await?)
+    }
+}
+
+/// Lists the complete snapshots of all clusters, in the order of [`backups::complete_snapshots`].
+///
+/// # Errors
+/// If the repository cannot be read.
+pub async fn all_snapshots(restic: &Restic) -> Result<Vec<Snapshot>, ClusterError> {
+    let (entries, warning) = restic.list().await?;
+    if let Some(warning) = warning {
+        tracing::warn!("the list of snapshots may be incomplete: {warning}");
+    }
+    let entries: Vec<RepositoryEntry> = entries.into_iter().filter_map(convert).collect();
+    Ok(backups::complete_snapshots(&entries, now()))
+}
+
+pub(crate) fn backups_off_error() -> ClusterError {
+    ClusterError::Conflict("backups are off: berth cluster set --backup-to switches them on".to_owned())
+}
+
+/// Makes the value of [`Setting::sealed`].
+pub(crate) fn seal_access(keys: &KeyRing, access: &Access) -> Result<String, ClusterError> {
+    let sealed = serde_json::to_vec(access)
+        .ok()
+        .and_then(|data| keys.seal(SEALED_AS.0, SEALED_AS.1, &data));
+    sealed.ok_or_else(|| ClusterError::Internal("cannot encrypt the repository's key".to_owned()))
+}
+
+pub(crate) async fn open_access(keys: &SecretKeys, sealed: &str) -> Result<Access, ClusterError> {
+    let data = keys.current().await?.open(SEALED_AS.0, SEALED_AS.1, sealed);
+    let message = "cannot decrypt the repository's key: repeat berth cluster set with --backup-to and --backup-key";
+    data.and_then(|data| serde_json::from_slice(&data).ok())
+        .ok_or_else(|| ClusterError::Conflict(message.to_owned()))
+}
+
+fn convert(entry: Entry) -> Option<RepositoryEntry> {
+    let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
+    Some(RepositoryEntry {
+        original: entry.original.unwrap_or_else(|| entry.id.clone()),
+        id: entry.id,
+        time: parse(&entry.time)?.unix_timestamp(),
+        started: parse(&entry.summary.backup_start).map_or(0, OffsetDateTime::unix_timestamp_nanos),
+        host_name: entry.hostname,
+        bytes: entry.summary.total_bytes_processed,
+        tags: entry.tags,
+    })
+}
+
+fn format_time(seconds: i64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (hour, minute, second) = time.to_hms();
+    format!("{} {hour:02}:{minute:02}:{second:02}", time.date())
+}
