@@ -12,6 +12,7 @@ pub(crate) mod grants;
 pub mod keys;
 pub(crate) mod network;
 pub(crate) mod parts;
+pub(crate) mod restores;
 mod rule;
 pub(crate) mod services;
 pub(crate) mod sizes;

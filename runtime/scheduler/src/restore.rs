@@ -47,6 +47,9 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     for source in state.volume_moves.keys() {
         writes.delete(keys::volume_move(source));
     }
+    for id in state.restores.unfinished.keys() {
+        writes.delete(keys::volume_restore(id));
+    }
     for host in state.volume_drains.keys() {
         writes.delete(keys::volume_drain(host));
     }

@@ -15,6 +15,7 @@ mod handover;
 mod host_paths;
 mod moves;
 mod requests;
+mod restores;
 mod round;
 mod services;
 pub(crate) mod simulation;

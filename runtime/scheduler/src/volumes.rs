@@ -15,6 +15,7 @@ pub mod mover;
 pub mod orders;
 pub mod promotion;
 pub(crate) mod records;
+pub mod restores;
 pub mod users;
 
 pub use crate::model::slot_volumes::{SlotVolumes, VolumeCopy, VolumeUser};

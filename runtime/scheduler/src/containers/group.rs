@@ -84,6 +84,20 @@ impl<'a> ColocationGroup<'a> {
         self.members.iter().map(|member| (member.id, member.container))
     }
 
+    /// The volumes that its containers mount by name.
+    pub(crate) fn volumes(&self) -> BTreeSet<&'a str> {
+        let mut volumes = BTreeSet::new();
+        for &GroupMember { request, observed, .. } in &self.members {
+            volumes.extend(
+                request
+                    .value
+                    .named_volumes()
+                    .chain(observed.requirements.bound_volume()),
+            );
+        }
+        volumes
+    }
+
     pub(crate) fn plans(&self) -> impl Iterator<Item = &'a Plan> {
         self.containers().filter_map(|(_, container)| container.plan.as_deref())
     }

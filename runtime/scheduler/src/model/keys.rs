@@ -15,6 +15,7 @@
 //! | `containers/ID/uploads` | files that Compose copied in before the first start | the host that received the request |
 //! | `volume-moves/HOST` | the volumes that are leaving the host | the scheduler; both hosts advance it |
 //! | `volume-drains/HOST` | which of its volumes have moved, and why others stay | the scheduler |
+//! | `volume-restores/ID` | a restore, and the copies that it supersedes | any host, by order; its hosts and the scheduler advance it |
 //! | `slot-volumes/HOST` | the volumes that slots have used there | the scheduler; any host, by order |
 //! | `backups/…` | see [`crate::volumes::backups::BackupState`] | any host |
 //! | `faults/HOST` | images that the host cannot fetch, and hosts that it cannot reach | that host |
@@ -129,4 +130,10 @@ pub fn volume_move(source: &str) -> String {
 #[must_use]
 pub fn volume_drain(host: &str) -> String {
     document_key("volume-drains", host)
+}
+
+/// The key of the restore with this ID.
+#[must_use]
+pub fn volume_restore(id: &str) -> String {
+    document_key("volume-restores", id)
 }

@@ -153,7 +153,11 @@ impl State {
             let copy = self.recorded_copy(host, name);
             copy.is_some_and(|copy| copy.is_lost(self, host, name) && copy.heir(self, host).is_none())
         };
-        self.slot_volumes.keys().map(String::as_str).filter(has_lost).collect()
+        let mut hosts: BTreeSet<&str> = self.slot_volumes.keys().map(String::as_str).filter(has_lost).collect();
+        let records = self.backups.records.values().filter(|record| record.volume == name);
+        let recorded = records.map(|record| record.value.host.as_str());
+        hosts.extend(recorded.filter(|host| !self.hosts.contains_key(*host) && self.is_out_of_reach(host, name)));
+        hosts.into_iter().collect()
     }
 
     /// The command that gives up this copy and no other.
@@ -242,6 +246,10 @@ impl State {
                 format!("is on {holder}, which has left the cluster"),
                 "berth join there brings it back",
             )
+        };
+        let remedy = match self.restore_advice(host, name) {
+            Some(advice) => format!("{advice}; or {remedy}"),
+            None => remedy.to_owned(),
         };
         let others = || self.hosts.values();
         let has_spare =

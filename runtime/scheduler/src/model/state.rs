@@ -16,6 +16,7 @@ use crate::model::backups::BackupState;
 use crate::model::grants::Grant;
 use crate::model::network::NetworkState;
 use crate::model::parts::Layout;
+use crate::model::restores::Restores;
 use crate::model::services::ServiceState;
 use crate::model::sizes::DocumentSizes;
 use crate::model::slot_volumes::SlotVolumes;
@@ -327,6 +328,8 @@ pub struct State {
     pub slot_volumes: OrdMap<String, Stored<SlotVolumes>>,
     /// The volume moves in progress, by source host.
     pub volume_moves: OrdMap<String, Stored<VolumeMove>>,
+    /// The restores of volumes.
+    pub restores: Restores,
     /// The results of drains with volumes, by host.
     pub volume_drains: OrdMap<String, Stored<VolumeDrain>>,
     /// The settings and results of backups.
@@ -395,6 +398,7 @@ impl State {
             "volume-moves" => insert_or_remove(&mut self.volume_moves, id, parse_document(value, index)),
             "volume-drains" => insert_or_remove(&mut self.volume_drains, id, parse_document(value, index)),
             "backups" if self.backups.apply(rest, value, index) => {}
+            "volume-restores" => self.restores.apply(id, parse_document(value, index)),
             "refusals" => insert_or_remove(&mut self.rejections, id, parse_document(value, index)),
             "names" => insert_or_remove(&mut self.claimed_names, id, value.map(drop)),
             "restored" => insert_or_remove(&mut self.restored, id, value.map(drop)),
@@ -546,9 +550,11 @@ impl State {
     #[must_use]
     pub fn host_name<'a>(&'a self, host: &'a str) -> &'a str {
         let recorded = || {
-            self.slot_volumes
-                .get(host)
-                .map_or(host, |record| record.value.host_name.as_str())
+            let of_slots = self.slot_volumes.get(host).map(|record| &record.value.host_name);
+            let records = (!host.is_empty()).then_some(&self.backups.records);
+            let of_backup = || records?.values().find(|record| record.host == host);
+            let name = of_slots.or_else(|| Some(&of_backup()?.value.host_name));
+            name.map_or(host, String::as_str)
         };
         self.hosts.get(host).map_or_else(recorded, |host| host.name.as_str())
     }

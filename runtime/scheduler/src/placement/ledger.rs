@@ -41,6 +41,8 @@ pub(crate) struct HostUsage<'a> {
     pub(crate) task_count: usize,
     /// The local volumes of those tasks, which the host may not have created or reported yet.
     task_volumes: BTreeSet<&'a String>,
+    /// The volumes that a restore has replaced, although the host may still list them.
+    replaced_volumes: BTreeSet<&'a String>,
 }
 
 /// A container's reservations and all its host ports; `None` if it has exited.
@@ -114,6 +116,11 @@ impl<'a> HostUsage<'a> {
             settings: state.settings.get(&host.id).map(|settings| &settings.value.host),
             status,
             is_ready: state.is_host_ready(&host.id),
+            replaced_volumes: state
+                .releases_due(&host.id)
+                .into_iter()
+                .flat_map(|(_, restore)| restore.value.volumes.keys())
+                .collect(),
             is_disk_full: disk.is_some_and(|disk| disk.free < MIN_FREE_DISK_BYTES),
             memory: local.map_or(0, |local| local.memory),
             nano_cpus: local.map_or(0, |local| local.nano_cpus),
@@ -184,7 +191,8 @@ impl<'a> HostUsage<'a> {
     }
 
     pub(crate) fn has_volume(&self, name: &String) -> bool {
-        self.task_volumes.contains(name) || self.status.is_some_and(|status| status.has_volume(name) == Some(true))
+        let is_listed = self.status.is_some_and(|status| status.has_volume(name) == Some(true));
+        (is_listed || self.task_volumes.contains(name)) && !self.replaced_volumes.contains(name)
     }
 
     /// Whether a volume has moved away from this host, which still keeps its old copy.

@@ -36,7 +36,18 @@ fn explain_selected(state: &State, is_selected: impl Fn(&str) -> bool) -> Vec<Pl
     }
     let selected = state.containers.iter().filter(|(id, _)| is_selected(id));
     let rows = selected.map(|(id, container)| {
-        let plan = container.clone_plan();
+        let mut plan = container.clone_plan();
+        if let Some((host, request)) = container
+            .host()
+            .filter(|host| state.is_host_lost(host))
+            .zip(container.request.as_ref())
+        {
+            plan.reasons.extend(
+                request
+                    .named_volumes()
+                    .filter_map(|name| state.restore_advice(host, name)),
+            );
+        }
         PlacementRow {
             id: id.clone(),
             name: container.name().to_owned(),

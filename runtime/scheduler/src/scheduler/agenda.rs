@@ -96,6 +96,7 @@ fn concern_all_services(changes: Changes<'_>) -> bool {
     changes.touch_hosts()
         || changes.touch(|state| &state.settings)
         || changes.touch(|state| &state.volume_moves)
+        || changes.touch(|state| &state.restores.all)
         || changes.touch(|state| &state.network.overlays)
 }
 

@@ -17,6 +17,7 @@ use crate::containers::group::{ColocationGroup, GroupMember};
 use crate::containers::host_selection::{HostCheck, HostSelection, PlacementQuery};
 use crate::model::{ContainerState, Health, Placement, Plan, State, Stored, TransactionBuilder, keys};
 use crate::volumes::VolumeMove;
+use crate::volumes::restores::VolumeRestore;
 
 /// Maximum containers moved per transaction. The store allows 100 conditions and writes, and a container
 /// needs at most eight.
@@ -33,6 +34,8 @@ pub(super) enum Relocation<'r> {
     Handover(&'r BTreeMap<String, String>),
     /// A handover that also waits for this move.
     WithVolumes(&'r Stored<VolumeMove>),
+    /// Like `Recreate`, but all start that ran before this restore, whatever their restart policy.
+    AfterRestore(&'r VolumeRestore),
 }
 
 impl Relocation<'_> {
@@ -43,7 +46,7 @@ impl Relocation<'_> {
             ..Plan::default()
         };
         match self {
-            Self::Recreate => return plan,
+            Self::Recreate | Self::AfterRestore(_) => return plan,
             Self::Handover(failed) => plan.failed.clone_from(failed),
             Self::WithVolumes(moving) => plan.volume_move.clone_from(&moving.id),
         }
@@ -54,7 +57,7 @@ impl Relocation<'_> {
 
 impl<'a> SchedulingRound<'a, '_> {
     pub(super) fn reconcile_group(&mut self, group: &ColocationGroup<'a>) {
-        if self.follow_volume_move(group) {
+        if self.follow_volume_move(group) || self.follow_restore(group) {
             return;
         }
         let (state, current_host) = (self.state, group.current_host());
@@ -111,7 +114,10 @@ impl<'a> SchedulingRound<'a, '_> {
                 .is_some_and(|instance| instance.host == holder)
         });
         let is_elsewhere = group.members.iter().any(|member| member.placement.host != holder);
-        (has_all && is_elsewhere && self.state.is_host_ready(holder)).then_some(holder)
+        let has_data =
+            |name: &str| !self.state.is_replaced(holder, name) && self.state.old_copy_on(holder, name).is_none();
+        (has_all && is_elsewhere && self.state.is_host_ready(holder) && group.volumes().into_iter().all(has_data))
+            .then_some(holder)
     }
 
     fn fail_over(&mut self, group: &ColocationGroup<'a>) {
@@ -124,7 +130,8 @@ impl<'a> SchedulingRound<'a, '_> {
                 .any(|member| member.container.is_created_on_assigned_host())
         });
         if pin_reason.is_some() || group.is_created_on_one_host() && !group.fails_over() {
-            if !state.hosts.contains_key(current_host) {
+            let can_be_restored = |volume: &str| state.lost_with_backup(volume).contains(&current_host);
+            if !state.hosts.contains_key(current_host) && !group.volumes().into_iter().any(can_be_restored) {
                 return self.delete_group_records(group);
             }
             let is_running = group.members.iter().any(GroupMember::is_running);
@@ -434,6 +441,9 @@ impl<'a> SchedulingRound<'a, '_> {
                     keeps_ports: account.is_some_and(|account| query.is_satisfied(&chosen, account)),
                     ..shared.clone()
                 };
+                if let Relocation::AfterRestore(restore) = relocation {
+                    plan.starts = member.starts_after_handover() || restore.stopped.contains_key(member.id);
+                }
                 if plan.volume_move.is_empty() {
                     plan.reasons
                         .extend(describe_abandoned_volumes(state, group, member, host));
@@ -451,7 +461,9 @@ impl<'a> SchedulingRound<'a, '_> {
     fn has_alternative(&self, group: &ColocationGroup<'a>, host: &'a str, plan: &Plan) -> bool {
         let mut tried: Vec<&str> = group.failed_hosts().collect();
         // A handover remembers only its last failure, so it could alternate between two hosts for ever.
-        let may_retry = plan.volume_move.is_empty() && (plan.handover.is_empty() || tried.is_empty());
+        let may_retry = plan.volume_move.is_empty()
+            && group.pin_reason().is_none()
+            && (plan.handover.is_empty() || tried.is_empty());
         tried.extend([host, group.current_host()]);
         let others = vec![HostCheck::NoneOf(String::new(), tried)];
         may_retry && self.select_host_for_group(group, others).host.is_some()

@@ -82,6 +82,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     pub(super) fn decide(mut self, agenda: &mut Agenda, last: Option<&State>, wall_clock: i64) -> Vec<Transaction> {
         let groups = colocation_groups(self.state.containers.iter());
         self.reconcile_volume_moves(&groups);
+        self.reconcile_restores(&groups, wall_clock);
         let guard = start_splitting(self.state, || self.new_transaction());
         self.transactions.extend(guard);
         self.delete_orphaned_evictions();

@@ -186,6 +186,7 @@ impl<'a> SchedulingRound<'a, '_> {
             }
         }
         slot.follow_volume_moves(rollout);
+        slot.follow_restores(rollout);
         if slot.demand == Demand::Wanted {
             slot.trim_history();
         }

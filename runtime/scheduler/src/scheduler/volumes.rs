@@ -46,6 +46,8 @@ impl<'a> SchedulingRound<'a, '_> {
             .collect();
         let moves = state.volume_moves.values();
         let mut in_transit: BTreeSet<String> = moves.flat_map(|moving| moving.volumes.iter().cloned()).collect();
+        let restores = state.restores.unfinished.values();
+        in_transit.extend(restores.flat_map(|restore| restore.volumes.keys().cloned()));
         for source in sources {
             let sets = if is_draining(state, source) {
                 volume_sets(state, source, groups)
@@ -91,7 +93,9 @@ impl<'a> SchedulingRound<'a, '_> {
             .values()
             .any(|moving| moving.source == source || moving.target == source);
         for set in sets {
-            let verdict = if set.volumes.is_disjoint(in_transit) {
+            let is_replaced =
+                state.is_host_ready(source) && set.volumes.iter().any(|name| state.is_replaced(source, name));
+            let verdict = if set.volumes.is_disjoint(in_transit) && !is_replaced {
                 self.select_volume_target(source, set, drain, None)
             } else {
                 Err(Obstacle::Waits)
@@ -198,7 +202,9 @@ fn departed_volumes(state: &State, host: &str) -> Vec<String> {
         return Vec::new();
     };
     let originals = listed.iter().filter_map(|name| original_name(name));
-    let departed = originals.filter(|name| !listed.contains(*name) && state.move_of_volume(name).is_none());
+    let departed = originals.filter(|name| {
+        !listed.contains(*name) && state.move_of_volume(name).is_none() && state.restore_of_volume(name).is_none()
+    });
     departed.map(str::to_owned).collect()
 }
 

@@ -16,7 +16,9 @@ use super::{Constraint, Deployment, Revision, Service, ServiceError, Task, TaskR
 use crate::model::{State, former_ids};
 use crate::placement::host_label;
 
-pub(crate) use volumes::{awaited_move, belongs_to_move, is_bound, pinning_volumes, slots_have_followed};
+pub(crate) use volumes::{
+    awaited_move, belongs_to_move, is_bound, pinning_volumes, slots_have_followed, uses_replaced_volume,
+};
 pub use volumes::{bound_replica_on, task_volumes};
 
 /// The `GOARCH` names that hosts report, with the `uname` names that Swarm uses.

@@ -193,6 +193,7 @@ impl Cluster {
                 Feature::SlotVolumes,
                 Feature::SplitDocuments,
                 Feature::Projects,
+                Feature::Backups,
             ]
             .map(Feature::advertisement)
             .into(),

@@ -11,6 +11,7 @@ mod ownership;
 mod placement;
 mod rebalance;
 mod redeploys;
+mod restores;
 mod sharing;
 mod status;
 mod stopping;

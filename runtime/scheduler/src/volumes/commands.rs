@@ -52,7 +52,7 @@ pub fn volume_moving_error(volume: &str) -> ServiceError {
 /// Checks that a volume can be removed or get a new user.
 ///
 /// # Errors
-/// 409 from the start of its move until it has arrived.
+/// 409 from the start of its move until it has arrived, and during a restore.
 pub fn check_not_moving(state: &State, volume: &str) -> Result<(), ServiceError> {
     if state
         .move_of_volume(volume)
@@ -60,7 +60,14 @@ pub fn check_not_moving(state: &State, volume: &str) -> Result<(), ServiceError>
     {
         return Err(volume_moving_error(volume));
     }
-    Ok(())
+    check_not_restoring(state, volume)
+}
+
+pub(super) fn check_not_restoring(state: &State, volume: &str) -> Result<(), ServiceError> {
+    state.restore_of_volume(volume).map_or(Ok(()), |restore| {
+        let host = state.host_name(&restore.target);
+        Err(error(409, format!("volume {volume} is being restored on {host}")))
+    })
 }
 
 /// The volume that stands for several in a message: the first named one, if there is one.

@@ -95,7 +95,7 @@ pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalVolumes) -> Vec<
     }
     for (name, mark) in &local.marks {
         steps.extend(match (mark.is_incoming, phase_of(&mark.move_id)) {
-            (false, None) => Some(MoverStep::Unmark(name.clone())),
+            (false, None) => (!state.needs_marks(&mark.move_id)).then(|| MoverStep::Unmark(name.clone())),
             (false, Some(phase)) => (phase >= MovePhase::Committed).then(|| MoverStep::SetAside(name.clone())),
             (true, None) => Some(MoverStep::Discard(name.clone())),
             (true, Some(phase)) => (phase >= MovePhase::Released).then(|| MoverStep::Unmark(name.clone())),

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use berth_wire::transaction::Transaction;
 
+use super::commands::check_not_restoring;
 use super::records::Records;
 use super::users::users_of;
 use super::{VolumeCopy, original_name};
+use crate::model::backups::record_key;
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::binds::stopped_writer_on;
 use crate::services::constraints::{bound_replica_on, pinning_volumes, task_volumes};
@@ -17,6 +19,7 @@ use crate::services::{Desired, ServiceError, TaskState, error};
 /// # Errors
 /// 409 if its hosts still have it or several have lost it, and 404 if it is not recorded.
 pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Transaction, ServiceError> {
+    check_not_restoring(state, name)?;
     let mut records = Records::stored(state);
     let is_meant = |host: &str| on.is_none_or(|on| on == host || on == state.host_name(host));
     let (meant, others): (Vec<&str>, Vec<&str>) =
@@ -31,13 +34,23 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
     if let Some(host) = meant.first() {
         records.remove(host, name);
         // A promoted copy that several slots could claim goes to the one that no longer waits.
-        for other in others {
+        for other in others
+            .into_iter()
+            .filter(|other| state.recorded_copy(other, name).is_some())
+        {
             let fallbacks = &mut records.edit(other, name).fallbacks;
             fallbacks.retain(|host| state.reports_volume(host, name) != Some(true));
         }
     }
-    let holders = records.hosts_where(name, |host, _| is_meant(host));
-    records.into_transaction(TransactionBuilder::default()).ok_or_else(|| {
+    let mut holders = records.hosts_where(name, |host, _| is_meant(host));
+    holders.extend(
+        state
+            .lost_with_backup(name)
+            .into_iter()
+            .filter(|host| is_meant(host))
+            .map(str::to_owned),
+    );
+    write_abandonment(state, records, meant.first().copied().unwrap_or_default(), &[name]).ok_or_else(|| {
         let Some(id) = holders.iter().min_by_key(|host| !state.is_host_lost(host)) else {
             let place = on.map(|on| format!(" of {on}")).unwrap_or_default();
             return error(404, format!("no lost volume{place} has the name {name}"));
@@ -55,6 +68,45 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
     })
 }
 
+/// Writes `records`, and forgets the backups of these volumes of `host`. Their snapshots stay.
+fn write_abandonment(state: &State, records: Records<'_>, host: &str, names: &[&str]) -> Option<Transaction> {
+    let mut writes = TransactionBuilder(
+        records
+            .into_transaction(TransactionBuilder::default())
+            .unwrap_or_default(),
+    );
+    for (copy, record) in &state.backups.records {
+        if record.host == host && names.contains(&record.volume.as_str()) {
+            writes.delete(record_key(copy));
+        }
+    }
+    writes.build_unless_empty()
+}
+
+/// Whether `volume rm` of a name that no host has stands for [`abandon_volume`]. A service's volume needs that command.
+#[must_use]
+pub fn is_abandoned_by_removal(state: &State, name: &str) -> bool {
+    let used = Records::stored(state).hosts_where(name, |_, copy| copy.has_live_user(state));
+    used.is_empty() && !state.lost_with_backup(name).is_empty()
+}
+
+/// Fails if a new volume would stand in for one that is being restored, or is lost and has a snapshot.
+fn check_not_restorable(state: &State, name: &str) -> Result<(), ServiceError> {
+    check_not_restoring(state, name)?;
+    let Some(id) = state.lost_with_backup(name).pop() else {
+        return Ok(());
+    };
+    if !state.hosts.contains_key(id) {
+        return Err(error(409, state.describe_lost_copy(id, name)));
+    }
+    let (host, advice) = (state.host_name(id), state.restore_advice(id, name).unwrap_or_default());
+    let message = format!(
+        "volume {name} is on {host}, which does not respond: {advice}; berth hosts rm --force --abandon-volume {name} \
+         {host} gives it up"
+    );
+    Err(error(409, message))
+}
+
 /// Forgets a volume that a client has removed from `host`; `None` if no slot would wait for it.
 #[must_use]
 pub fn forget_removed_volume(state: &State, host: &str, name: &str) -> Option<Transaction> {
@@ -70,6 +122,14 @@ pub fn forget_removed_volume(state: &State, host: &str, name: &str) -> Option<Tr
 /// # Errors
 /// 409 otherwise.
 pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) -> Result<(), ServiceError> {
+    // Another replica or a global task gets a copy of its own: the scheduler places none whose data is lost.
+    let mut tasks = state.services.tasks_on(host);
+    let is_for_task =
+        tasks.any(|one| !one.task.is_retired() && !one.has_ended() && task_volumes(state, one.task).contains(name));
+    let mut restores = state.restores.unfinished.values();
+    if !is_for_task || restores.any(|one| one.target == host && one.volumes.contains_key(name)) {
+        check_not_restorable(state, name)?;
+    }
     let replaced = Records::stored(state).hosts_where(name, |holder, copy| {
         if holder == host {
             return copy.was_reported && copy.needs_order(state);
@@ -108,8 +168,9 @@ pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) 
 /// Checks that a container would not get an empty volume in place of one that a slot waits for.
 ///
 /// # Errors
-/// 409 if a slot's copy is lost.
+/// 409 if a slot's copy is lost, or one that has a snapshot.
 pub fn check_not_lost(state: &State, name: &str) -> Result<(), ServiceError> {
+    check_not_restorable(state, name)?;
     let lost = Records::stored(state).hosts_where(name, |host, copy| {
         !copy.users.is_empty() && copy.is_lost(state, host, name)
     });
@@ -141,6 +202,7 @@ fn volumes_on(state: &State, host: &str) -> BTreeSet<String> {
             .flat_map(|record| record.volumes.keys().cloned()),
     );
     names.extend(used);
+    names.retain(|name| !state.is_replaced(host, name));
     names
 }
 
@@ -166,7 +228,7 @@ pub fn abandon_on_host(state: &State, host: &str, names: &[&str]) -> Option<Tran
     for name in names {
         records.remove(host, name);
     }
-    records.into_transaction(TransactionBuilder::default())
+    write_abandonment(state, records, host, names)
 }
 
 /// Checks that no host remains whose scheduler would start `replica` without the volume that it has on host `id`.
@@ -213,7 +275,10 @@ pub fn check_joint_removal(
     companions: &[String],
 ) -> Result<(), ServiceError> {
     let (host, volumes) = (state.host_name(id), volumes_on(state, id));
-    if let Some(name) = abandoned.iter().find(|name| !volumes.contains(**name)) {
+    if let Some(name) = abandoned
+        .iter()
+        .find(|name| !volumes.contains(**name) && !state.lost_with_backup(name).contains(&id))
+    {
         return Err(error(
             404,
             format!("{host} has no volume {name} that a service could wait for"),

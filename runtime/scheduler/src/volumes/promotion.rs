@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::cluster::Availability;
 use serde::{Deserialize, Serialize};
 
-use super::commands::volume_moving_error;
+use super::commands::{check_not_restoring, volume_moving_error};
 use super::users::users_of;
 use super::{is_volume_reported, original_name};
 use crate::model::State;
@@ -58,6 +58,7 @@ pub fn plan_promotion(
     if state.move_of_volume(volume).is_some() {
         return Err(volume_moving_error(volume));
     }
+    check_not_restoring(state, volume)?;
     let copies = Copies {
         state,
         listings,

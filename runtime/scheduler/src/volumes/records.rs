@@ -9,6 +9,7 @@ use std::sync::Arc;
 use berth_wire::transaction::Transaction;
 
 use super::{MovePhase, SlotVolumes, VolumeCopy};
+use crate::model::restores::VolumeRestore;
 use crate::model::slot_volumes::user_key;
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::constraints::{pinning_volumes, task_volumes};
@@ -42,7 +43,10 @@ impl<'a> Records<'a> {
         let mut records = Self::stored(state);
         for (host, record) in &state.slot_volumes {
             for (name, copy) in &record.volumes {
-                records.review(host, name, copy);
+                // A restore hides the volume for a while, and passes its record on by itself.
+                if state.restore_of_volume(name).is_none() {
+                    records.review(host, name, copy);
+                }
             }
         }
         let mut tasks = state.services.tasks_where(|task| {
@@ -64,6 +68,19 @@ impl<'a> Records<'a> {
         if Feature::SlotVolumes.hosts_without(state).next().is_some() {
             for service in state.services.live() {
                 records.note_idle_service(service);
+            }
+        }
+        records
+    }
+
+    /// The stored records, in which the slots of a restore's source have the new copies.
+    pub(crate) fn after_restore(state: &'a State, restore: &VolumeRestore) -> Self {
+        let mut records = Self::stored(state);
+        for name in restore.volumes.keys() {
+            if records.get(&restore.source, name).is_some_and(VolumeCopy::has_replica) {
+                records.transfer(name, &restore.source, &restore.target).was_reported = true;
+            } else {
+                records.remove(&restore.source, name);
             }
         }
         records
@@ -169,7 +186,7 @@ impl<'a> Records<'a> {
             let may_have_written =
                 has_started || is_reported && matches!(one.state(), TaskState::Complete | TaskState::Failed);
             let others = self.hosts_where(&name, |other, copy| task.slot != 0 && other != host && has_slot(copy));
-            if runs || may_have_written && others.is_empty() {
+            if (runs || may_have_written && others.is_empty()) && !state.is_replaced(host, &name) {
                 for other in others {
                     self.release(&other, &name, service, |slot| slot == task.slot);
                 }
@@ -324,6 +341,7 @@ fn new_holder<'a>(state: &'a State, host: &str, name: &str, copy: &VolumeCopy) -
             })
         };
         state.reports_volume(other, name) == Some(true)
+            && !state.is_replaced(other, name)
             && copy.would_follow(state, host, name, other)
             && state.move_of_volume(name).is_none()
             && !state.slot_volumes.keys().any(is_rival)

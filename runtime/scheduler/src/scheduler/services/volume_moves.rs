@@ -7,16 +7,17 @@
 use super::rollout::Rollout;
 use super::slots::Slot;
 use crate::model::State;
-use crate::services::constraints::belongs_to_move;
 use crate::services::constraints::restart::Restart;
+use crate::services::constraints::{belongs_to_move, uses_replaced_volume};
 use crate::services::{Desired, Task};
+use crate::volumes::restores::RestorePhase;
 use crate::volumes::{MovePhase, VolumeMove};
 
 impl Slot<'_> {
     pub(super) fn follow_volume_moves(&mut self, rollout: &Rollout<'_>) {
         for moving in rollout.state.volume_moves.values() {
             if moving.phase >= MovePhase::Stopping {
-                self.leave_source(rollout, moving);
+                self.leave_source(rollout, |task| belongs_to_move(rollout.state, task, moving));
             }
             if moving.phase == MovePhase::Arrived {
                 self.point_to_target(rollout.state, moving);
@@ -24,11 +25,22 @@ impl Slot<'_> {
         }
     }
 
+    pub(super) fn follow_restores(&mut self, rollout: &Rollout<'_>) {
+        self.leave_source(rollout, |task| uses_replaced_volume(rollout.state, task));
+        for restore in rollout.state.restores.unfinished.values() {
+            if restore.phase == RestorePhase::Arrived && restore.changes_host() {
+                let moving = restore.as_move();
+                self.leave_source(rollout, |task| belongs_to_move(rollout.state, task, &moving));
+                self.point_to_target(rollout.state, &moving);
+            }
+        }
+    }
+
     /// Ignores the update policy: the last pass of the copy waits for all users of the volumes.
-    fn leave_source(&mut self, rollout: &Rollout<'_>, moving: &VolumeMove) {
+    fn leave_source(&mut self, rollout: &Rollout<'_>, must_leave: impl Fn(&Task) -> bool) {
         let mut newest_stopped = None;
         for (index, task) in self.tasks.iter_mut().enumerate() {
-            if task.occupies_host() && belongs_to_move(rollout.state, task, moving) {
+            if task.occupies_host() && must_leave(task) {
                 task.desire(Desired::Shutdown);
                 newest_stopped = Some(index);
             }
@@ -46,7 +58,7 @@ impl Slot<'_> {
         if self.newest().is_none() {
             let old = &self.tasks[stopped];
             let task = Task {
-                home: moving.source.clone(),
+                home: old.data_host().to_owned(),
                 ..self.successor(rollout, old, Restart::blameless(old.attempts))
             };
             self.push(task);

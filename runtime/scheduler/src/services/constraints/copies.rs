@@ -134,15 +134,17 @@ impl<'a> SlotCopies<'_, 'a> {
         let own =
             own.find(|one| self.task.slot != 0 && state.is_host_lost(one.host) && state.hosts.contains_key(one.host))?;
         let host = state.host_name(own.host);
+        let restore = state.restore_advice(own.host, &own.name);
+        let restore = restore.map(|advice| format!("{advice}; or ")).unwrap_or_default();
         Some(match state.successor_of(own.host) {
             Some(new) => format!(
                 "{host} has joined again as {}: berth hosts rm {host} hands its volumes over",
                 new.name
             ),
             None => format!(
-                "start {host} again, or repair its links to the other hosts: its tasks may still run and take writes. \
-                 If it cannot return to the cluster: berth hosts rm --force {host}, after which the service waits for \
-                 berth join there, berth volume promote of an old copy, or berth volume abandon"
+                "{restore}start {host} again, or repair its links to the other hosts: its tasks may still run and take \
+                 writes. If it cannot return to the cluster: berth hosts rm --force {host}, after which the service \
+                 waits for berth join there, berth volume promote of an old copy, or berth volume abandon"
             ),
         })
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::State;
+use crate::model::restores::RestorePhase;
 use crate::model::volumes::{MovePhase, VolumeMove};
 use crate::services::template::expand;
 use crate::services::{Service, Task};
@@ -63,10 +64,52 @@ fn stateful_service<'a>(state: &'a State, task: &Task) -> Option<&'a Service> {
     (!service.is_removed() && !service.current.settings.is_stateless).then_some(service)
 }
 
-/// Describes the volume move that keeps a pending task from being placed.
+/// Whether a restore has replaced one of the volumes that the task has on its `data_host()`.
+pub(crate) fn uses_replaced_volume(state: &State, task: &Task) -> bool {
+    let due = state.releases_due(task.data_host());
+    due.iter().any(|(_, restore)| {
+        task_volumes(state, task)
+            .iter()
+            .any(|name| restore.volumes.contains_key(name))
+    })
+}
+
+/// Until a restore's commit, only a task that has no data waits for it.
+fn awaited_restore(state: &State, task: &Task) -> Option<String> {
+    for restore in state
+        .restores
+        .unfinished
+        .values()
+        .filter(|one| one.phase < RestorePhase::Followed)
+    {
+        let home = if task.home.is_empty() {
+            &restore.source
+        } else {
+            &task.home
+        };
+        let is_affected = restore.source.is_empty() || [&restore.source, &restore.target].contains(&home);
+        let has_data = |name: &str| {
+            !restore.is_committed() && !state.is_host_lost(home) && state.reports_volume(home, name) == Some(true)
+        };
+        let mut volumes = task_volumes(state, task).into_iter();
+        if let Some(name) = volumes.find(|name| is_affected && restore.volumes.contains_key(name) && !has_data(name)) {
+            let host = state.host_name(&restore.target);
+            return Some(format!(
+                "waits for its volume {name}, which is being restored on {host}"
+            ));
+        }
+    }
+    None
+}
+
+/// Describes the volume move or restore that keeps a pending task from being placed.
 pub(crate) fn awaited_move(state: &State, service: &Service, task: &Task) -> Option<String> {
-    if state.volume_moves.is_empty() || !task.host.is_empty() {
+    if !task.host.is_empty() {
         return None;
+    }
+    let restore = awaited_restore(state, task);
+    if restore.is_some() || state.volume_moves.is_empty() {
+        return restore;
     }
     let (settings, own) = (&service.current.settings, task_volumes(state, task));
     // A new volume belongs on the host that gets the rest of its set.

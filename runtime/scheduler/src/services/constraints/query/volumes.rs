@@ -242,7 +242,8 @@ impl<'a> TaskQuery<'_, 'a> {
                 format_args!("an old copy of {name} on another host"),
             );
             candidates.require(&description, |usage| {
-                !usage.has_only_old_copy(&self.name_on(volume, &usage.host.id))
+                let name = self.name_on(volume, &usage.host.id);
+                !usage.has_only_old_copy(&name) && !self.ledger.state.is_replaced(&usage.host.id, &name)
             });
         }
     }

@@ -1,0 +1,231 @@
+//! The documents of volume restores. A finished one stays, as the record of the copies that it has superseded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::model::volumes::VolumeMove;
+use crate::model::{State, Stored, former_ids, insert_or_remove};
+
+/// One attempt to fill volumes from the repository, and to give them to their users.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeRestore {
+    /// Identifies the attempt and its old copies, like the ID of a move.
+    pub id: String,
+    /// The host that has the volumes or has lost them; empty if there is none.
+    pub source: String,
+    /// Whether the plan said that the source is lost.
+    pub is_source_lost: bool,
+    /// The host that gets the volumes, which may be the source.
+    pub target: String,
+    /// The value of the target's lease at the start. A download does not outlive its process.
+    pub target_lease: String,
+    /// By the names that they get.
+    pub volumes: BTreeMap<String, RestoredVolume>,
+    /// How far it is.
+    pub phase: RestorePhase,
+    /// From the commit on, the hosts that have yet to set aside their volumes of these names.
+    pub unreleased: BTreeSet<String>,
+    /// The containers other than tasks that were stopped for it, by ID.
+    pub stopped: BTreeMap<String, StoppedContainer>,
+    /// The size of the snapshots.
+    pub total_bytes: u64,
+    /// How much of that has arrived.
+    pub copied_bytes: u64,
+    /// Whether to begin although that size exceeds the free space.
+    pub skips_space_check: bool,
+    /// Why it has failed, a step is being retried, or a container does not run again; otherwise empty.
+    pub error: String,
+}
+
+/// Where one volume's data comes from, and what it replaces.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoredVolume {
+    /// Its new copy ID.
+    pub copy: String,
+    /// The ID of the snapshot.
+    pub snapshot: String,
+    /// The snapshot's time, in Unix seconds.
+    pub time: i64,
+    /// Its name in the snapshot.
+    pub saved_name: String,
+    /// Its copy ID there; empty if it gets another name, and so succeeds no copy.
+    pub saved_copy: String,
+    /// The ID of the copy that it replaces on each host; empty if that is unknown.
+    pub replaced: BTreeMap<String, String>,
+}
+
+/// A container that runs again after the restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoppedContainer {
+    /// The host that has stopped it.
+    pub host: String,
+    /// Whether its user had paused it.
+    pub is_paused: bool,
+}
+
+/// How far a restore is. It only increases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RestorePhase {
+    /// The target fills a directory that no container can reach.
+    #[default]
+    Downloading,
+    /// That directory is verified and durable.
+    Downloaded,
+    /// The old data is superseded: its users stop, and its hosts set it aside.
+    Committed,
+    /// The target has the volumes under their names.
+    Arrived,
+    /// Slots and placed containers belong to the target.
+    Followed,
+    /// The stopped containers have been started again.
+    Done,
+    /// It has ended and supersedes nothing.
+    Failed,
+}
+
+impl VolumeRestore {
+    /// Whether the new copies are the current ones.
+    #[must_use]
+    pub fn is_committed(&self) -> bool {
+        (RestorePhase::Committed..=RestorePhase::Done).contains(&self.phase)
+    }
+
+    /// Whether the volumes' users have to change their host.
+    #[must_use]
+    pub fn changes_host(&self) -> bool {
+        !self.source.is_empty() && self.source != self.target
+    }
+
+    /// The move that would take the same users to the target.
+    #[must_use]
+    pub fn as_move(&self) -> VolumeMove {
+        VolumeMove {
+            source: self.source.clone(),
+            target: self.target.clone(),
+            volumes: self.volumes.keys().cloned().collect(),
+            ..VolumeMove::default()
+        }
+    }
+
+    pub(crate) fn in_phase(&self, phase: RestorePhase, error: &str) -> Self {
+        let mut next = self.clone();
+        (next.phase, next.error) = (phase, error.to_owned());
+        if phase == RestorePhase::Failed {
+            next.unreleased.clear();
+        }
+        next
+    }
+}
+
+/// The restores, indexed so that finished ones cost the loops nothing.
+#[derive(Debug, Clone, Default)]
+pub struct Restores {
+    /// By ID.
+    pub all: OrdMap<String, Stored<VolumeRestore>>,
+    /// Those that are neither done nor failed.
+    pub unfinished: OrdMap<String, Stored<VolumeRestore>>,
+    /// By each of their unreleased hosts, and ID.
+    unreleased: OrdMap<(String, String), Stored<VolumeRestore>>,
+}
+
+impl Restores {
+    pub(crate) fn apply(&mut self, id: String, new: Option<Stored<VolumeRestore>>) {
+        for host in self.all.get(&id).into_iter().flat_map(|old| &old.unreleased) {
+            self.unreleased.remove(&(host.clone(), id.clone()));
+        }
+        if let Some(new) = &new {
+            for host in &new.unreleased {
+                self.unreleased.insert((host.clone(), id.clone()), new.clone());
+            }
+        }
+        let unfinished = new.clone().filter(|new| new.phase < RestorePhase::Done);
+        insert_or_remove(&mut self.unfinished, id.clone(), unfinished);
+        insert_or_remove(&mut self.all, id, new);
+    }
+
+    /// The volumes of the committed restores, with their names.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = (&String, &RestoredVolume)> {
+        let committed = self.all.values().filter(|restore| restore.is_committed());
+        committed.flat_map(|restore| &restore.value.volumes)
+    }
+}
+
+impl State {
+    /// An unfinished restore of a volume with this name.
+    #[must_use]
+    pub fn restore_of_volume(&self, name: &str) -> Option<&Stored<VolumeRestore>> {
+        let mut unfinished = self.restores.unfinished.values();
+        unfinished.find(|restore| restore.volumes.contains_key(name))
+    }
+
+    /// The restores for which `host` has yet to set volumes aside, each with the ID that the host had then.
+    #[must_use]
+    pub fn releases_due(&self, host: &str) -> Vec<(&str, &Stored<VolumeRestore>)> {
+        let (index, mut due) = (&self.restores.unreleased, Vec::new());
+        if index.is_empty() {
+            return due;
+        }
+        let former = self.hosts.get(host).into_iter().flat_map(|host| former_ids(host));
+        for id in former.chain([host]) {
+            let entries = index.range((id.to_owned(), String::new())..);
+            let entries = entries.map(|(key, restore)| (key.0.as_str(), restore));
+            due.extend(entries.take_while(|(other, _)| *other == id));
+        }
+        due
+    }
+
+    /// Whether a restore has replaced the volume that `host` may still have under this name.
+    #[must_use]
+    pub fn is_replaced(&self, host: &str, name: &str) -> bool {
+        let due = self.releases_due(host);
+        due.iter().any(|(_, restore)| restore.volumes.contains_key(name))
+    }
+
+    /// Whether a restored copy has taken the place of this one, and no promotion has brought it back.
+    #[must_use]
+    pub fn is_superseded(&self, copy: &str) -> bool {
+        let (record, mut volumes) = (self.backups.records.get(copy), self.restores.volumes());
+        record.is_none_or(|record| self.is_replaced(&record.host, &record.volume))
+            && volumes.any(|(_, new)| new.saved_copy == copy || new.replaced.values().any(|old| old == copy))
+    }
+
+    /// Whether the marks with this ID belong to a move or restore that still needs them.
+    #[must_use]
+    pub fn needs_marks(&self, id: &str) -> bool {
+        self.volume_move(id).is_some() || self.restores.all.get(id).is_some_and(|one| !one.unreleased.is_empty())
+    }
+
+    /// Whether `host` is lost or removed, and has not brought the volume back under a new ID.
+    pub(crate) fn is_out_of_reach(&self, host: &str, name: &str) -> bool {
+        self.is_host_lost(host)
+            && self
+                .successor_of(host)
+                .is_none_or(|new| self.reports_volume(&new.id, name) != Some(true))
+    }
+
+    /// The lost or removed hosts whose volume of this name has a snapshot, and is neither restored nor abandoned.
+    pub(crate) fn lost_with_backup(&self, name: &str) -> Vec<&str> {
+        let records = self.backups.records.values();
+        let saved = records.filter(|record| record.volume == name && record.last.is_some());
+        let hosts = saved.map(|record| record.value.host.as_str());
+        hosts.filter(|host| self.is_out_of_reach(host, name)).collect()
+    }
+
+    /// Names the command that brings back the volume of `host`, if that has a snapshot.
+    #[must_use]
+    pub fn restore_advice(&self, host: &str, name: &str) -> Option<String> {
+        if let Some(restore) = self.restore_of_volume(name).filter(|restore| restore.source == host) {
+            let target = self.host_name(&restore.target);
+            return Some(format!("volume {name} is being restored on {target}"));
+        }
+        let mut records = self.backups.records_of(name);
+        let is_saved = records.any(|(_, record)| record.host == host && record.last.is_some());
+        is_saved.then(|| format!("berth volume restore {name} brings back its last snapshot"))
+    }
+}

@@ -1,0 +1,150 @@
+//! The scheduler's part in [`crate::volumes::restores`]: commits or fails them, and lets records and users follow.
+
+use berth_wire::clock::NANOS_PER_SECOND;
+use berth_wire::reasons::MoveNote;
+
+use super::moves::Relocation;
+use super::round::SchedulingRound;
+use crate::containers::group::ColocationGroup;
+use crate::model::backups::{BackupRecord, BackupSuccess, record_key};
+use crate::model::{Stored, TransactionBuilder, keys};
+use crate::services::constraints::slots_have_followed;
+use crate::volumes::records::Records;
+use crate::volumes::restores::{RestorePhase, VolumeRestore, check_restore, update};
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// `groups` are all colocation groups of the cluster.
+    pub(super) fn reconcile_restores(&mut self, groups: &[ColocationGroup<'a>], wall_clock: i64) {
+        let state = self.state;
+        for restore in state.restores.unfinished.values() {
+            let mut writes = self.new_transaction();
+            let next = if !state.hosts.contains_key(&restore.target) {
+                Some(restore.in_phase(RestorePhase::Failed, "its host has left the cluster"))
+            } else if !restore.is_committed() {
+                self.commit_restore(restore, &mut writes)
+            } else if restore.phase == RestorePhase::Arrived && self.replace_backup_records(restore, wall_clock) {
+                self.hand_over_slots(restore, groups, &mut writes)
+            } else {
+                None
+            };
+            if let Some(next) = next {
+                update(&mut writes, restore, &next);
+                self.queue_transaction(&mut writes);
+            }
+        }
+    }
+
+    fn commit_restore(&self, restore: &VolumeRestore, writes: &mut TransactionBuilder) -> Option<VolumeRestore> {
+        if let Err(cause) = check_restore(self.state, restore) {
+            return Some(restore.in_phase(RestorePhase::Failed, &cause.message));
+        }
+        if restore.phase != RestorePhase::Downloaded {
+            return None;
+        }
+        writes.if_lease(&restore.target, &restore.target_lease);
+        if restore.is_source_lost {
+            writes.if_missing(keys::document_key("leases", &restore.source));
+        }
+        let mut next = restore.in_phase(RestorePhase::Committed, "");
+        next.unreleased = [restore.source.clone(), restore.target.clone()].into();
+        next.unreleased.remove("");
+        Some(next)
+    }
+
+    /// A new copy counts as saved by the snapshot that it came from. Returns whether the store says so already.
+    fn replace_backup_records(&mut self, restore: &Stored<VolumeRestore>, wall_clock: i64) -> bool {
+        let (state, mut is_done) = (self.state, true);
+        let repository = state.backups.setting.as_ref().map(|setting| &setting.repository);
+        for (name, volume) in &restore.volumes {
+            let (mut writes, stored) = (self.new_transaction(), state.backups.records.get(&volume.copy));
+            if stored.is_none_or(|record| record.last.is_none() && record.exemption.is_none()) {
+                let record = BackupRecord {
+                    volume: name.clone(),
+                    host: restore.target.clone(),
+                    host_name: state.host_name(&restore.target).to_owned(),
+                    since: wall_clock / NANOS_PER_SECOND,
+                    last: Some(BackupSuccess {
+                        snapshot: volume.snapshot.clone(),
+                        repository: repository.cloned().unwrap_or_default(),
+                        time: volume.time,
+                        ..BackupSuccess::default()
+                    }),
+                    ..BackupRecord::default()
+                };
+                writes.replace(record_key(&volume.copy), stored, Some(&record));
+            }
+            for (copy, old) in state.backups.records_of(name) {
+                if copy != volume.copy && [&restore.source, &restore.target].contains(&&old.host) {
+                    writes.replace(record_key(copy), Some(old), None);
+                }
+            }
+            if !writes.0.writes.is_empty() {
+                self.queue_transaction(writes.if_key_unchanged(keys::volume_restore(&restore.id), Some(restore)));
+                is_done = false;
+            }
+        }
+        is_done
+    }
+
+    /// Once tasks and placed containers have left the source, gives its slots the new copies.
+    fn hand_over_slots(
+        &self,
+        restore: &VolumeRestore,
+        groups: &[ColocationGroup<'a>],
+        writes: &mut TransactionBuilder,
+    ) -> Option<VolumeRestore> {
+        let (state, mut next) = (self.state, restore.in_phase(RestorePhase::Followed, ""));
+        if !restore.changes_host() {
+            return Some(next);
+        }
+        slots_have_followed(state, &restore.as_move()).then_some(())?;
+        for member in groups
+            .iter()
+            .filter(|group| can_follow(group, restore))
+            .flat_map(|group| &group.members)
+        {
+            if member.placement.host == restore.source {
+                return None;
+            }
+            if member.placement.host == restore.target && !member.container.is_created_on_assigned_host() {
+                let failure = member.container.current_failure()?;
+                next.error = format!("container {}: {}", member.observed.name, failure.message);
+            }
+        }
+        let records = Records::after_restore(state, restore).into_transaction(TransactionBuilder::default());
+        let records = records.unwrap_or_default();
+        writes.0.conditions.extend(records.conditions);
+        writes.0.writes.extend(records.writes);
+        Some(next)
+    }
+
+    /// Handles a group whose volumes are being restored on another host. Returns false for other groups.
+    pub(super) fn follow_restore(&mut self, group: &ColocationGroup<'a>) -> bool {
+        let state = self.state;
+        let restore = state.restores.unfinished.values().find(|restore| {
+            let is_on_source = group
+                .members
+                .iter()
+                .any(|member| member.placement.host == restore.source);
+            restore.is_committed() && restore.changes_host() && is_on_source && can_follow(group, restore)
+        });
+        let Some(restore) = restore else { return false };
+        self.mark_moving(group);
+        if restore.phase >= RestorePhase::Arrived && state.is_host_ready(&restore.target) {
+            let reason = MoveNote::Origin(state.host_name(&restore.source), "to follow its restored volumes");
+            self.relocate(
+                group,
+                &restore.value.target,
+                &[reason.to_string()],
+                Relocation::AfterRestore(restore),
+            );
+        }
+        true
+    }
+}
+
+fn can_follow(group: &ColocationGroup<'_>, restore: &VolumeRestore) -> bool {
+    group.volumes().iter().any(|name| restore.volumes.contains_key(*name))
+        && group.reason_to_stay_with_volumes().is_none()
+        && !group.members.iter().any(|member| member.container.is_handing_over())
+}

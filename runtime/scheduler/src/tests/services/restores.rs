@@ -1,0 +1,384 @@
+//! Restores with the real plan, scheduler and restorer, on disks that act instantly.
+
+use berth_wire::transaction::Transaction;
+
+use super::lost_volumes::{abandon, remove_host};
+use super::*;
+use crate::services::Job;
+use crate::volumes::backups::{BackupRecord, BackupSuccess, Contents, SavedVolume, Snapshot, record_key};
+use crate::volumes::commands::drain_with_volumes;
+use crate::volumes::old_copy_name;
+use crate::volumes::orders::{check_creation, check_not_lost};
+use crate::volumes::restores::plan::{RestoreOrder, RestorePlan, plan_restores};
+use crate::volumes::restores::restorer::{self, Download, LocalRestores, RestoreStep};
+use crate::volumes::restores::{RestorePhase, cancel_restore, start_restore};
+
+/// Each replica has a volume `data` with one snapshot. Its copy ID is its host's name.
+struct Site {
+    web: Web,
+    disks: BTreeMap<String, LocalRestores>,
+    snapshots: Vec<Snapshot>,
+}
+
+fn named(to: Option<&str>) -> RestoreOrder {
+    RestoreOrder {
+        volume: Some("data".to_owned()),
+        to: to.map(str::to_owned),
+        ..RestoreOrder::default()
+    }
+}
+
+impl Site {
+    fn new(replicas: usize) -> Self {
+        let web = Web::create(|spec| {
+            (spec.settings.replicas, spec.task.volumes) = (Some(replicas as u64), ["data".to_owned()].into())
+        });
+        let mut site = Self {
+            web,
+            disks: BTreeMap::new(),
+            snapshots: Vec::new(),
+        };
+        for host in &HOSTS[..replicas] {
+            site.create(host, "data", host);
+            site.save(host, "data", host, None);
+        }
+        site
+    }
+
+    fn create(&mut self, host: &str, name: &str, copy: &str) {
+        let disk = self.disks.entry(host.to_owned()).or_default();
+        if let Some(old) = disk.copies.insert(name.to_owned(), copy.to_owned()) {
+            self.web.cluster.put(&record_key(&old), None);
+        }
+        let record = BackupRecord {
+            volume: name.to_owned(),
+            host: host.to_owned(),
+            host_name: host.to_owned(),
+            last: Some(BackupSuccess::default()),
+            ..BackupRecord::default()
+        };
+        self.web.cluster.put_json(&record_key(copy), &record);
+        self.report(host);
+    }
+
+    /// The snapshots' IDs count from 1.
+    fn save(&mut self, host: &str, name: &str, copy: &str, restored_from: Option<&str>) {
+        let saved = SavedVolume {
+            name: name.to_owned(),
+            copy: copy.to_owned(),
+            restored_from: restored_from.map(str::to_owned),
+        };
+        let time = i64::try_from(self.snapshots.len()).unwrap() + 1;
+        let snapshot = Snapshot {
+            id: time.to_string(),
+            time,
+            host: host.to_owned(),
+            host_name: host.to_owned(),
+            contents: Contents::Volumes(vec![saved]),
+            ..Snapshot::default()
+        };
+        self.snapshots.insert(0, snapshot);
+    }
+
+    fn report(&mut self, host: &str) {
+        let names = self.disks[host].copies.keys().cloned().collect();
+        self.web
+            .cluster
+            .publish_status(host, |status| status.inventory.volumes = names);
+        self.web.settle();
+    }
+
+    fn plan(&self, order: &RestoreOrder) -> Result<RestorePlan, String> {
+        let state = &self.web.cluster.state;
+        plan_restores(state, &self.snapshots, order, &format!("{:08x}", state.index)).map_err(|error| error.message)
+    }
+
+    fn default_snapshot(&self) -> String {
+        self.plan(&named(None))
+            .map_or_else(|error| error, |plan| plan.restores[0].volumes["data"].snapshot.clone())
+    }
+
+    fn start(&mut self, order: &RestoreOrder) -> RestorePlan {
+        let plan = self.plan(order).unwrap();
+        for restore in &plan.restores {
+            let start = start_restore(&self.web.cluster.state, restore).unwrap();
+            assert!(self.web.cluster.write(&start));
+        }
+        plan
+    }
+
+    /// Returns the phases of all restores so far.
+    fn finish(&mut self) -> Vec<RestorePhase> {
+        self.web.settle();
+        for host in HOSTS.repeat(30) {
+            let (agent, disk) = (
+                Agent {
+                    host,
+                    lease: HOST_LEASE_VALUE,
+                },
+                self.disks.entry(host.to_owned()).or_default(),
+            );
+            for (id, step) in restorer::plan_steps(&self.web.cluster.state, agent, disk) {
+                self.execute(host, id, step);
+                self.report(host);
+            }
+        }
+        self.web.wait(MONITOR_MS);
+        self.web
+            .cluster
+            .state
+            .restores
+            .all
+            .values()
+            .map(|restore| restore.phase)
+            .collect()
+    }
+
+    fn execute(&mut self, host: &str, id: String, step: RestoreStep) {
+        let disk = self.disks.get_mut(host).unwrap();
+        match step {
+            RestoreStep::Write(transaction) => assert!(self.web.cluster.write(&transaction)),
+            RestoreStep::Download => {
+                disk.staged.insert(id.clone());
+                disk.download = Some((id, Download::Verified));
+            }
+            RestoreStep::Cancel => disk.download = None,
+            RestoreStep::Discard => assert!(disk.staged.remove(&id)),
+            RestoreStep::Stop(ids) => panic!("only the scheduler stops tasks: {ids:?}"),
+            RestoreStep::SetAside(names) => {
+                let mut containers = self.web.engines[host]
+                    .values()
+                    .filter_map(|task| task.container.as_ref());
+                assert!(containers.all(|one| one.run_state != RunState::Running));
+                for name in names {
+                    let copy = disk.copies.remove(&name).unwrap();
+                    disk.copies.insert(old_copy_name(&name, &id), copy);
+                }
+            }
+            RestoreStep::Install(names) => {
+                for name in names {
+                    let copy = self.web.cluster.state.restores.all[&id].volumes[&name].copy.clone();
+                    assert_eq!(disk.copies.insert(name, copy), None);
+                }
+            }
+            RestoreStep::Resume(_) => assert!(disk.resumed.insert(id)),
+        }
+    }
+}
+
+#[test]
+fn a_replica_runs_again_and_the_replaced_copy_stays() {
+    for to in ["a", "c"] {
+        let mut site = Site::new(1);
+        site.save("a", "data", "a", None);
+        let plan = site.start(&RestoreOrder {
+            snapshot: Some("1".to_owned()),
+            ..named(Some(to))
+        });
+        site.web.settle();
+        assert_eq!(site.web.min_running, 1);
+        assert_eq!(site.finish(), [RestorePhase::Done]);
+        assert_eq!((site.web.hosts(), site.web.task_count()), (vec![to], 2));
+        assert_eq!(
+            site.disks["a"].copies[&old_copy_name("data", &plan.restores[0].id)],
+            "a"
+        );
+        assert!(site.web.cluster.state.is_superseded("a"));
+        assert_eq!(site.default_snapshot(), "1");
+    }
+}
+
+#[test]
+fn a_returning_host_gives_up_its_copy_and_its_late_snapshot_is_no_default() {
+    let mut site = Site::new(1);
+    site.web.cluster.lose_hosts(&["a"]);
+    let reasons = explain_service(&site.web.cluster.state, "web").unwrap().reasons;
+    assert!(reasons.concat().contains("berth volume restore data"), "{reasons:?}");
+    site.start(&named(None));
+    assert_eq!(site.finish(), [RestorePhase::Done]);
+    assert!(site.web.hosts() == ["b"] && site.web.cluster.state.is_replaced("a", "data"));
+    site.save("a", "data", "a", None);
+    site.web.cluster.revive("a");
+    site.finish();
+    assert!(site.web.hosts() == ["b"] && !site.disks["a"].copies.contains_key("data"));
+    assert_eq!(site.default_snapshot(), "1");
+}
+
+#[test]
+fn a_change_of_the_plans_premises_fails_the_restore_and_stops_nothing() {
+    let changes: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.revive("a"),
+        |cluster| cluster.lose_hosts(&["b"]),
+        |cluster| assert!(cluster.write(&cancel_restore(&cluster.state, "data").unwrap())),
+    ];
+    for change in changes {
+        let mut site = Site::new(1);
+        site.web.cluster.lose_hosts(&["a"]);
+        site.start(&named(None));
+        change(&mut site.web.cluster);
+        assert_eq!(site.finish(), [RestorePhase::Failed]);
+        assert!(site.web.task_count() == 1 && !site.web.cluster.state.is_superseded("a"));
+    }
+}
+
+#[test]
+fn a_second_restore_and_a_drain_do_not_overlap_the_first() {
+    let mut site = Site::new(1);
+    let mut second = site.plan(&named(Some("c"))).unwrap().restores.remove(0);
+    second.id = "f".repeat(12);
+    let racing = start_restore(&site.web.cluster.state, &second).unwrap();
+    site.start(&named(None));
+    let drain = drain_with_volumes(&site.web.cluster.state, "a").unwrap();
+    assert!(
+        site.web.cluster.write(&Transaction {
+            conditions: Vec::new(),
+            ..racing
+        }) && site.web.cluster.write(&drain)
+    );
+    site.web.settle();
+    assert!(site.web.cluster.state.volume_moves.is_empty());
+    assert_eq!(site.finish(), [RestorePhase::Done, RestorePhase::Failed]);
+    assert!(site.default_snapshot().contains("is moving"));
+}
+
+#[test]
+fn each_lost_replica_gets_its_own_copy_on_its_own_host() {
+    let mut site = Site::new(2);
+    remove_host(&mut site.web, "a");
+    remove_host(&mut site.web, "b");
+    assert!(site.default_snapshot().contains("2 separate copies (a, b)"));
+    let plan = site.start(&RestoreOrder::default());
+    assert!(
+        plan.errors.len() == 1 && plan.errors[0].starts_with("data of b: no host fits"),
+        "{plan:?}"
+    );
+    assert_eq!(site.finish(), [RestorePhase::Done]);
+    assert_eq!(site.web.hosts(), ["c"]);
+    assert!(site.plan(&named(Some("c"))).unwrap_err().contains("another replica's"));
+    site.web.cluster.set_host_document("d", |_| {});
+    site.web.cluster.revive("d");
+    assert_eq!(
+        (
+            plan.restores[0].volumes["data"].snapshot.as_str(),
+            site.default_snapshot().as_str()
+        ),
+        ("1", "2")
+    );
+}
+
+#[test]
+fn lost_volumes_spread_unless_a_user_needs_both() {
+    let mut site = Site::new(1);
+    site.web.update(|spec| spec.task.volumes.extend(["logs".to_owned()]));
+    for (name, copy) in [("logs", "a1"), ("unused", "a2")] {
+        site.create("a", name, copy);
+        site.save("a", name, copy, None);
+    }
+    remove_host(&mut site.web, "a");
+    let plan = site.start(&RestoreOrder::default());
+    let targets = Vec::from_iter(plan.restores.iter().map(|one| (one.target.as_str(), one.volumes.len())));
+    assert_eq!(targets, [("b", 2), ("c", 1)]);
+    assert_eq!(site.finish(), [RestorePhase::Done; 2]);
+    assert_eq!(site.web.hosts(), ["b"]);
+    assert_eq!(site.plan(&RestoreOrder::default()).unwrap().restores, []);
+}
+
+#[test]
+fn only_an_explicit_target_overrides_a_constraint() {
+    let mut site = Site::new(1);
+    site.web.update(|spec| {
+        spec.settings
+            .constraints
+            .push(parse_constraint("node.hostname==a").unwrap())
+    });
+    site.web.cluster.lose_hosts(&["a"]);
+    assert!(site.default_snapshot().contains("--to HOST"));
+    assert!(
+        site.start(&named(Some("c")))
+            .notes
+            .concat()
+            .contains("node.hostname==a")
+    );
+    site.finish();
+    assert_eq!(site.web.hosts(), ["c"]);
+}
+
+#[test]
+fn the_snapshot_of_a_recreated_volume_does_not_hide_the_earlier_ones() {
+    let mut site = Site::new(1);
+    site.create("a", "data", "e");
+    assert_eq!(site.default_snapshot(), "1");
+    site.save("a", "data", "e", None);
+    assert!(site.default_snapshot().contains("snapshots of 2 separate copies"));
+}
+
+#[test]
+fn a_restore_that_only_the_repository_knows_supersedes_the_recorded_copy() {
+    let mut site = Site::new(1);
+    remove_host(&mut site.web, "a");
+    site.save("gone", "data", "e", Some("a"));
+    assert_eq!(site.default_snapshot(), "2");
+}
+
+#[test]
+fn a_lost_volume_with_a_snapshot_is_created_only_after_an_order() {
+    let mut site = Site::new(0);
+    site.create("a", "files", "f");
+    remove_host(&mut site.web, "a");
+    let state = &site.web.cluster.state;
+    for result in [
+        check_creation(state, "b", "files", true),
+        check_not_lost(state, "files"),
+    ] {
+        assert!(result.unwrap_err().message.contains("berth volume restore files"));
+    }
+    abandon(&mut site.web, "files");
+    check_creation(&site.web.cluster.state, "b", "files", false).unwrap();
+}
+
+#[test]
+fn a_new_name_must_be_valid_and_free_and_supersedes_nothing() {
+    let mut site = Site::new(1);
+    let renamed = |name: &str| RestoreOrder {
+        new_name: Some(name.to_owned()),
+        ..named(Some("a"))
+    };
+    for name in ["data", "../x", "", "x.moved-0123456789ab"] {
+        assert!(site.plan(&renamed(name)).is_err(), "{name}");
+    }
+    site.start(&renamed("trial"));
+    assert_eq!(site.finish(), [RestorePhase::Done]);
+    assert_eq!((site.web.task_count(), site.disks["a"].copies.len()), (1, 2));
+}
+
+#[test]
+fn a_job_that_ran_after_the_snapshot_is_named() {
+    let web = Web::create(|spec| {
+        (spec.settings.replicas, spec.settings.job) = (Some(1), Some(Job::default()));
+        spec.task.volumes = ["data".to_owned()].into();
+    });
+    let mut site = Site { web, ..Site::new(1) };
+    site.create("a", "data", "a");
+    site.web.exit(1, "v1", 0);
+    assert!(
+        site.plan(&named(None))
+            .unwrap()
+            .notes
+            .concat()
+            .contains("job web ran after the snapshot")
+    );
+}
+
+#[test]
+fn a_lost_volume_without_a_snapshot_is_an_error_if_a_replica_waits() {
+    let mut site = Site::new(1);
+    site.create("a", "unused", "f");
+    site.snapshots.clear();
+    remove_host(&mut site.web, "a");
+    let RestorePlan { errors, notes, .. } = site.plan(&RestoreOrder::default()).unwrap();
+    assert!(
+        errors.len() == 1 && errors[0].contains("abandon data lets web.1 start"),
+        "{errors:?}"
+    );
+    assert_eq!(notes, ["unused of a has no current snapshot, and stays lost"]);
+}

@@ -1,0 +1,222 @@
+//! Finds the copy that a restore replaces, and the snapshot that it takes. Where that is ambiguous, the user chooses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::clock::{NANOS_PER_SECOND, render};
+
+use crate::model::State;
+use crate::model::backups::{SavedVolume, Snapshot};
+use crate::services::{ServiceError, error};
+
+/// A host that has a current copy of a volume, or has lost one.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Holder<'a> {
+    pub(super) host: &'a str,
+    /// Empty if it is unknown.
+    pub(super) copy: &'a str,
+    /// Whether the host is out of reach, or the volume has vanished from it.
+    pub(super) is_lost: bool,
+}
+
+/// The holders of a volume, those whose copy slots have used first.
+pub(super) fn holders<'a>(state: &'a State, name: &str) -> Vec<Holder<'a>> {
+    let lost = state.hosts_that_lost(name);
+    let hosts = state.hosts.keys().map(String::as_str);
+    let listing = hosts.filter(|host| state.reports_volume(host, name) == Some(true));
+    let mut copies: BTreeMap<&str, &str> = listing.chain(lost.iter().copied()).map(|host| (host, "")).collect();
+    for (copy, record) in state.backups.records.iter().filter(|(_, record)| record.volume == name) {
+        let host = record.value.host.as_str();
+        // A record outlasts the removal of its volume by a moment.
+        if state.is_out_of_reach(host, name)
+            || copies.contains_key(host)
+            || state.is_host_ready(host) && state.reports_volume(host, name).is_none()
+        {
+            copies.insert(host, copy.as_str());
+        }
+    }
+    copies.retain(|host, _| {
+        !state.is_replaced(host, name) && (!state.is_host_lost(host) || state.is_out_of_reach(host, name))
+    });
+    let holders = copies.into_iter().map(|(host, copy)| Holder {
+        host,
+        copy,
+        is_lost: state.is_host_lost(host) || lost.contains(&host),
+    });
+    let mut holders: Vec<_> = holders.collect();
+    holders.sort_by_key(|holder| {
+        state
+            .recorded_copy(holder.host, name)
+            .is_none_or(|copy| copy.users.is_empty())
+    });
+    holders
+}
+
+/// A state of a volume that the repository has.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Version<'a> {
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) saved: &'a SavedVolume,
+    /// The copy that was saved, or one that was restored from this snapshot.
+    pub(super) copy: &'a str,
+}
+
+impl<'a> Version<'a> {
+    pub(super) fn of(snapshot: &'a Snapshot, saved: &'a SavedVolume) -> Self {
+        Self {
+            snapshot,
+            saved,
+            copy: &saved.copy,
+        }
+    }
+
+    pub(super) fn describe(self) -> String {
+        let time = render(self.snapshot.time.saturating_mul(NANOS_PER_SECOND));
+        format!("{} of {time}", self.snapshot.short_id())
+    }
+}
+
+/// What is known about the volumes of one name.
+pub(super) struct History<'a> {
+    state: &'a State,
+    name: String,
+    pub(super) holders: Vec<Holder<'a>>,
+    /// The snapshots, newest first, and then the first states of restored copies.
+    pub(super) versions: Vec<Version<'a>>,
+}
+
+impl<'a> History<'a> {
+    pub(super) fn new(state: &'a State, snapshots: &'a [Snapshot], name: &str) -> Self {
+        let saved = snapshots
+            .iter()
+            .filter_map(|one| Some(Version::of(one, one.volume(name)?)));
+        let restored = state.restores.volumes().filter(|(other, _)| *other == name);
+        let origins = restored.filter_map(|(_, volume)| {
+            let snapshot = snapshots.iter().find(|one| one.id == volume.snapshot)?;
+            let saved = snapshot.volume(&volume.saved_name)?;
+            Some(Version {
+                snapshot,
+                saved,
+                copy: &volume.copy,
+            })
+        });
+        Self {
+            state,
+            name: name.to_owned(),
+            holders: holders(state, name),
+            versions: saved.chain(origins).collect(),
+        }
+    }
+
+    pub(super) fn holder_on(&self, host: &str) -> Option<Holder<'a>> {
+        self.holders.iter().copied().find(|holder| holder.host == host)
+    }
+
+    /// The snapshot whose ID begins with `prefix`.
+    pub(super) fn find(&self, prefix: &str) -> Result<Version<'a>, ServiceError> {
+        let name = &self.name;
+        let mut found = self.versions.iter().filter(|one| one.snapshot.id.starts_with(prefix));
+        let Some(first) = found.next().filter(|_| !prefix.is_empty()) else {
+            return Err(error(
+                409,
+                format!("{name} has no snapshot {prefix:?}: see berth volume snapshots {name}"),
+            ));
+        };
+        if found.any(|other| other.snapshot.id != first.snapshot.id) {
+            return Err(error(
+                409,
+                format!("the IDs of several snapshots of {name} begin with {prefix}"),
+            ));
+        }
+        Ok(*first)
+    }
+
+    /// The copy that is meant: the only one, that of the `chosen` snapshot, the only lost one, or that on `to`.
+    pub(super) fn choose_holder(
+        &self,
+        chosen: Option<Version<'a>>,
+        to: Option<&str>,
+    ) -> Result<Option<Holder<'a>>, ServiceError> {
+        if self.holders.len() <= 1 {
+            return Ok(self.holders.first().copied());
+        }
+        let only = |passes: &dyn Fn(&Holder<'a>) -> bool| {
+            let mut passing = self.holders.iter().copied().filter(|holder| passes(holder));
+            passing.next().filter(|_| passing.next().is_none())
+        };
+        let holder = match chosen {
+            Some(chosen) => only(&|holder| holder.copy == chosen.copy)
+                .or_else(|| only(&|holder| self.succeeds(holder.copy, chosen.copy)))
+                .or_else(|| self.holder_on(to.unwrap_or(&chosen.snapshot.host))),
+            None => only(&|holder| holder.is_lost).or_else(|| self.holder_on(to?)),
+        };
+        holder.map(Some).ok_or_else(|| {
+            let hosts = Vec::from_iter(self.holders.iter().map(|holder| self.state.host_name(holder.host)));
+            let (name, count, hosts) = (&self.name, hosts.len(), hosts.join(", "));
+            error(
+                409,
+                format!("{name} has {count} separate copies ({hosts}): choose with --snapshot, --to or --lost"),
+            )
+        })
+    }
+
+    /// Whether the store records that `new` was restored in place of `old`.
+    fn succeeds(&self, new: &str, old: &str) -> bool {
+        let mut volumes = self.state.restores.volumes();
+        volumes.any(|(_, one)| one.copy == new && (one.saved_copy == old || one.replaced.values().any(|id| id == old)))
+    }
+
+    /// Also knows, from the snapshots, the restores that a recovered store has missed.
+    fn is_superseded(&self, head: Version<'_>) -> bool {
+        let is_recorded = self.state.backups.records.contains_key(head.copy);
+        self.state.is_superseded(head.copy)
+            || self.versions.iter().any(|other| {
+                other.saved.restored_from.as_deref() == Some(head.copy)
+                    && (!is_recorded
+                        || other.snapshot.time >= head.snapshot.time && !self.succeeds(&other.saved.copy, head.copy))
+            })
+    }
+
+    /// The newest snapshot of each copy that `holder` may continue.
+    pub(super) fn heads(&self, holder: Option<Holder<'a>>) -> Vec<Version<'a>> {
+        let (host, copy) = holder.map_or(("", ""), |holder| (holder.host, holder.copy));
+        let (mut heads, mut seen) = (self.versions.clone(), BTreeSet::new());
+        heads.retain(|one| seen.insert(one.copy) && !self.is_superseded(*one));
+        heads.retain(|one| {
+            let is_theirs =
+                |other: &Holder<'_>| other.copy == one.copy || other.copy.is_empty() && other.host == one.snapshot.host;
+            one.copy == copy || !self.holders.iter().any(|other| other.host != host && is_theirs(other))
+        });
+        heads
+    }
+
+    /// The snapshot that a restore of the holder's copy takes by default.
+    pub(super) fn latest(&self, holder: Option<Holder<'a>>) -> Result<Version<'a>, ServiceError> {
+        let (name, heads) = (&self.name, self.heads(holder));
+        if let Some(holder) = holder
+            && let Some(own) = heads.iter().find(|one| one.copy == holder.copy)
+        {
+            // Any other copy may be an empty one that has followed a removal by mistake.
+            let was_restored = own.saved.restored_from.is_some() || own.saved.copy != own.copy;
+            if was_restored || holder.is_lost && heads[0].copy == own.copy {
+                return Ok(*own);
+            }
+        }
+        let message = match heads[..] {
+            [only] => return Ok(only),
+            [] if self.versions.is_empty() => format!("{name} has no snapshot"),
+            [] => format!("{name} has only snapshots of other or superseded copies: choose with --snapshot"),
+            _ => {
+                let hosts = Vec::from_iter(heads.iter().map(|one| one.snapshot.host_name.as_str())).join(", ");
+                let (count, newest) = (
+                    heads.len(),
+                    Vec::from_iter(heads.iter().map(|one| one.describe())).join(", "),
+                );
+                format!(
+                    "{name} has snapshots of {count} separate copies ({hosts}): choose with --snapshot; their \
+                     newest are {newest}"
+                )
+            }
+        };
+        Err(error(409, message))
+    }
+}

@@ -1,0 +1,413 @@
+//! Turns the arguments of `berth volume restore` into restores, and says what they will do. Writes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::choice::{History, Holder, Version, holders};
+use super::target::Users;
+use super::{RestoredVolume, VolumeRestore, check_form, check_restore};
+use crate::containers::host_selection::HostCheck;
+use crate::model::State;
+use crate::model::backups::{CLUSTER, Snapshot};
+use crate::placement::ResourceLedger;
+use crate::services::{ServiceError, error};
+use crate::volumes::commands::check_not_moving;
+use crate::volumes::{VolumeCopy, old_copy_name};
+
+/// The arguments of `berth volume restore`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RestoreOrder {
+    /// `None` stands for all lost volumes.
+    pub volume: Option<String>,
+    /// The beginning of a snapshot's ID.
+    pub snapshot: Option<String>,
+    /// The target's ID. The API also takes its name.
+    pub to: Option<String>,
+    /// Restore only this volume, as a new one with that name.
+    pub new_name: Option<String>,
+}
+
+/// What an order would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePlan {
+    /// The common beginning of the restores' IDs.
+    pub id: String,
+    /// Each is started by itself.
+    pub restores: Vec<VolumeRestore>,
+    /// What the user confirms, line by line.
+    pub notes: Vec<String>,
+    /// Why lost volumes are left out that have snapshots or waiting replicas.
+    pub errors: Vec<String>,
+}
+
+/// Plans an order. `snapshots` are newest first, and `seed` begins with 8 random hexadecimal digits.
+///
+/// # Errors
+/// If a named volume cannot be restored as ordered.
+pub fn plan_restores(
+    state: &State,
+    snapshots: &[Snapshot],
+    order: &RestoreOrder,
+    seed: &str,
+) -> Result<RestorePlan, ServiceError> {
+    let to = order.to.as_deref();
+    if let Some(host) = to.filter(|host| !state.is_host_ready(host)) {
+        return Err(error(409, format!("host {} is not ready", state.host_name(host))));
+    }
+    let mut planner = Planner {
+        state,
+        snapshots,
+        to,
+        ledger: ResourceLedger::from_state(state),
+        plan: RestorePlan {
+            id: format!("{seed:.8}"),
+            ..RestorePlan::default()
+        },
+    };
+    match &order.volume {
+        Some(name) => planner.add_named(name, order)?,
+        None if order.snapshot.is_none() && order.new_name.is_none() => planner.add_lost(),
+        None => return Err(error(400, "a snapshot or a new name needs a volume")),
+    }
+    Ok(planner.plan)
+}
+
+/// A restore that has no target yet.
+#[derive(Default)]
+struct Draft<'a> {
+    source: &'a str,
+    versions: BTreeMap<String, Version<'a>>,
+    notes: BTreeSet<String>,
+}
+
+impl<'a> Draft<'a> {
+    fn users(&self, state: &'a State, host: &'a str) -> Users<'a> {
+        Users::find(state, host, &self.versions.keys().cloned().collect())
+    }
+}
+
+struct Planner<'a> {
+    state: &'a State,
+    snapshots: &'a [Snapshot],
+    to: Option<&'a str>,
+    ledger: ResourceLedger<'a>,
+    plan: RestorePlan,
+}
+
+impl<'a> Planner<'a> {
+    fn history(&self, name: &str) -> History<'a> {
+        History::new(self.state, self.snapshots, name)
+    }
+
+    /// The restores of this plan, and those that are running.
+    fn others(&self) -> Vec<&VolumeRestore> {
+        let running = self.state.restores.unfinished.values().map(|stored| &*stored.value);
+        running.chain(&self.plan.restores).collect()
+    }
+
+    fn add_named(&mut self, name: &str, order: &RestoreOrder) -> Result<(), ServiceError> {
+        check_not_moving(self.state, order.new_name.as_deref().unwrap_or(name))?;
+        let history = self.history(name);
+        let chosen = order.snapshot.as_ref().map(|id| history.find(id)).transpose()?;
+        let to = self.to;
+        let holder = || history.choose_holder(chosen, to);
+        let version = chosen.map_or_else(|| history.latest(holder()?), Ok)?;
+        let Some(new_name) = &order.new_name else {
+            return self.add_set(name, holder()?, version);
+        };
+        if let Some(other) = holders(self.state, new_name).first() {
+            let host = self.state.host_name(other.host);
+            return Err(error(
+                409,
+                format!("volume {new_name} exists on {host}: choose another name"),
+            ));
+        }
+        self.add(Draft {
+            versions: [(new_name.clone(), version)].into(),
+            ..Draft::default()
+        })
+    }
+
+    fn add_lost(&mut self) {
+        let state = self.state;
+        let mut names: BTreeSet<&String> = state.backups.records.values().map(|one| &one.value.volume).collect();
+        names.extend(state.slot_volumes.values().flat_map(|one| one.value.volumes.keys()));
+        names.extend(
+            self.snapshots
+                .iter()
+                .flat_map(Snapshot::volumes)
+                .map(|saved| &saved.name),
+        );
+        for name in names.into_iter().filter(|name| *name != CLUSTER) {
+            for holder in holders(state, name).into_iter().filter(|holder| holder.is_lost) {
+                let covers = |one: &VolumeRestore| one.source == holder.host && one.volumes.contains_key(name);
+                let (history, host) = (self.history(name), state.host_name(holder.host));
+                if self.plan.restores.iter().any(covers) {
+                    continue;
+                }
+                if history.heads(Some(holder)).is_empty() {
+                    self.leave_lost(name, holder.host);
+                } else if let Err(cause) = history
+                    .latest(Some(holder))
+                    .and_then(|latest| self.add_set(name, Some(holder), latest))
+                {
+                    self.plan.errors.push(format!("{name} of {host}: {}", cause.message));
+                }
+            }
+        }
+    }
+
+    /// A lost volume without a snapshot is an error only if a replica waits for it.
+    fn leave_lost(&mut self, name: &str, host: &str) {
+        let state = self.state;
+        let line = format!(
+            "{name} of {} has no current snapshot, and stays lost",
+            state.host_name(host)
+        );
+        match state
+            .recorded_copy(host, name)
+            .filter(|copy| copy.has_replica() && copy.has_live_user(state))
+        {
+            Some(copy) => {
+                let (users, command) = (copy.describe_users(), state.abandon_command(host, name));
+                self.plan
+                    .errors
+                    .push(format!("{line}: {command} lets {users} start without it"));
+            }
+            None => self.plan.notes.push(line),
+        }
+    }
+
+    fn add_set(&mut self, name: &str, holder: Option<Holder<'a>>, version: Version<'a>) -> Result<(), ServiceError> {
+        let source = holder.map_or("", |holder| holder.host);
+        let mut draft = Draft {
+            source,
+            ..Draft::default()
+        };
+        if holder.is_some_and(|holder| ![version.copy, ""].contains(&holder.copy)) {
+            draft.notes.insert(format!(
+                "the snapshot is of another copy of {name} than the current one"
+            ));
+        }
+        self.include_snapshot(&mut draft, name, version);
+        if holder.is_some() && (self.state.is_host_lost(source) || self.to.is_some_and(|to| to != source)) {
+            while self.include_companions(&mut draft)? {}
+        }
+        self.add(draft)
+    }
+
+    /// Adds a volume and those that were saved with it, unless they have gone to another host since.
+    fn include_snapshot(&self, draft: &mut Draft<'a>, name: &str, version: Version<'a>) {
+        draft.versions.insert(name.to_owned(), version);
+        let others = version.snapshot.volumes().iter();
+        for saved in others.filter(|saved| version.saved.name == name && saved.name != name) {
+            let (other, history) = (&saved.name, self.history(&saved.name));
+            // After a `volume rm` of one volume, the rest of its set shows where it belongs.
+            if let ("", [only]) = (draft.source, &history.holders[..]) {
+                draft.source = only.host;
+            }
+            let holder = history.holder_on(draft.source);
+            let is_planned = |one: &VolumeRestore| one.source == draft.source && one.volumes.contains_key(other);
+            // A volume that has left the set has later snapshots, which the loss of its host is no reason to ignore.
+            let has_left = holder.is_some_and(|holder| holder.is_lost)
+                && history
+                    .latest(holder)
+                    .is_ok_and(|latest| latest.snapshot.volume(name).is_none());
+            if holder.is_none() && !history.holders.is_empty() || has_left || self.plan.restores.iter().any(is_planned)
+            {
+                draft
+                    .notes
+                    .insert(format!("{other} is in the same snapshot, but has left the set since"));
+            } else {
+                draft
+                    .versions
+                    .entry(other.clone())
+                    .or_insert(Version::of(version.snapshot, saved));
+            }
+        }
+    }
+
+    /// Adds the source's other volumes that the users need on their new host. Returns whether there were any.
+    fn include_companions(&self, draft: &mut Draft<'a>) -> Result<bool, ServiceError> {
+        let (state, count) = (self.state, draft.versions.len());
+        for name in draft.users(state, draft.source).volumes() {
+            let history = self.history(&name);
+            let holder = history.holder_on(draft.source);
+            if holder.is_none() || draft.versions.contains_key(&name) {
+                continue;
+            }
+            if !state.is_host_lost(draft.source) {
+                let host = state.host_name(draft.source);
+                let message = format!(
+                    "its users also need volume {name} on {host}: omit --to, and then use berth drain --volumes"
+                );
+                return Err(error(409, message));
+            }
+            if let Some(newest) = history.heads(holder).first() {
+                // The user can choose only one snapshot, so an ambiguous second one must not fail the plan.
+                self.include_snapshot(draft, &name, history.latest(holder).unwrap_or(*newest));
+            } else {
+                draft.notes.insert(format!(
+                    "its users also need {name}, which has no snapshot: containers get an empty one, and services wait \
+                     for berth volume abandon"
+                ));
+            }
+        }
+        Ok(draft.versions.len() > count)
+    }
+
+    fn select_target(&self, draft: &mut Draft<'a>, users: &Users<'a>) -> Result<&'a str, ServiceError> {
+        let (state, ledger, others) = (self.state, &self.ledger, self.others());
+        if !state.is_host_lost(draft.source) && self.to.is_none_or(|to| to == draft.source) {
+            return Ok(draft.source);
+        }
+        let gets = |host: &str, name: &String| {
+            others
+                .iter()
+                .any(|one| one.target == host && one.volumes.contains_key(name))
+        };
+        if let Some(to) = self.to {
+            let host = state.host_name(to);
+            let is_taken = |name: &&String| {
+                gets(to, name)
+                    || !draft.source.is_empty() && state.recorded_copy(to, name).is_some_and(VolumeCopy::has_replica)
+            };
+            if let Some(name) = draft.versions.keys().find(is_taken) {
+                return Err(error(409, format!("volume {name} on {host} is another replica's")));
+            }
+            if let Err(reason) = users.select_host(ledger, HostCheck::OneOf("--to".to_owned(), vec![to]), Vec::new()) {
+                draft.notes.insert(format!(
+                    "{host} does not fit its users, so change them afterwards: {reason}"
+                ));
+            }
+            return Ok(to);
+        }
+        let taken = ledger.hosts_where(|usage| {
+            draft
+                .versions
+                .keys()
+                .any(|name| usage.has_volume(name) || gets(&usage.host.id, name))
+        });
+        let filter = HostCheck::NoneOf("has no volume of that name".to_owned(), taken);
+        let origins = draft.versions.values().map(|one| one.snapshot.host.as_str());
+        let origins = origins.filter(|_| draft.source.is_empty()).collect();
+        let mut preferences = vec![HostCheck::DiskSpace, HostCheck::OneOf(String::new(), origins)];
+        let mut by_load: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        for host in state.hosts.keys() {
+            let incoming = others.iter().filter(|one| one.target == *host);
+            by_load
+                .entry(incoming.map(|one| one.total_bytes + 1).sum())
+                .or_default()
+                .push(host);
+        }
+        preferences.extend(
+            by_load
+                .into_values()
+                .map(|hosts| HostCheck::OneOf(String::new(), hosts)),
+        );
+        let selected = users.select_host(ledger, filter, preferences);
+        selected.map_err(|reason| error(409, format!("{reason}; --to HOST restores it there anyway")))
+    }
+
+    fn add(&mut self, mut draft: Draft<'a>) -> Result<(), ServiceError> {
+        let (state, source) = (self.state, draft.source);
+        let users = draft.users(state, source);
+        let target = self.select_target(&mut draft, &users)?;
+        let sizes = BTreeMap::from_iter(
+            draft
+                .versions
+                .values()
+                .map(|one| (&one.snapshot.id, one.snapshot.bytes)),
+        );
+        let mut restore = VolumeRestore {
+            id: format!("{}{:04x}", self.plan.id, self.plan.restores.len()),
+            source: source.to_owned(),
+            is_source_lost: !source.is_empty() && state.is_host_lost(source),
+            target: target.to_owned(),
+            target_lease: state.leases.get(target).cloned().unwrap_or_default(),
+            total_bytes: sizes.values().sum(),
+            ..VolumeRestore::default()
+        };
+        for (index, (name, Version { snapshot, saved, copy })) in draft.versions.iter().enumerate() {
+            let replaced = holders(state, name)
+                .into_iter()
+                .filter(|holder| [source, target].contains(&holder.host));
+            let volume = RestoredVolume {
+                copy: format!("{}{index:04x}", restore.id),
+                snapshot: snapshot.id.clone(),
+                time: snapshot.time,
+                saved_name: saved.name.clone(),
+                saved_copy: if saved.name == *name { *copy } else { "" }.to_owned(),
+                replaced: replaced
+                    .map(|holder| (holder.host.to_owned(), holder.copy.to_owned()))
+                    .collect(),
+            };
+            restore.volumes.insert(name.clone(), volume);
+        }
+        check_form(&restore)?;
+        check_restore(state, &restore)?;
+        let effects = describe_effects(state, &restore, &users)?;
+        for (name, version) in &draft.versions {
+            let (host, version) = (state.host_name(target), version.describe());
+            self.plan.notes.push(format!(
+                "restore {name} on {host} from snapshot {version}, without later writes"
+            ));
+        }
+        self.plan
+            .notes
+            .extend(effects.into_iter().chain(draft.notes).map(|note| format!("  {note}")));
+        users.reserve(&mut self.ledger, target);
+        self.plan.restores.push(restore);
+        Ok(())
+    }
+}
+
+/// Says what becomes of the old data and its users. Fails if one that runs could not run again.
+fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -> Result<Vec<String>, ServiceError> {
+    let (source, mut notes) = (state.host_name(&restore.source), Vec::new());
+    if restore.is_source_lost {
+        notes.push(format!(
+            "{source} is lost. Keep it off: until it reaches the cluster, it may serve its old data"
+        ));
+    } else if !users.running.is_empty() {
+        notes.push(format!(
+            "after the download, this restarts {}",
+            users.running.join(", ")
+        ));
+    }
+    for (name, volume) in &restore.volumes {
+        for host in volume
+            .replaced
+            .keys()
+            .filter(|host| state.reports_volume(host, name) == Some(true))
+        {
+            let (host, old) = (state.host_name(host), old_copy_name(name, &restore.id));
+            notes.push(format!("the data that {host} has now stays there as {old}"));
+        }
+    }
+    if restore.changes_host() {
+        for (user, runs) in &users.staying {
+            if *runs && !restore.is_source_lost {
+                return Err(error(
+                    409,
+                    format!("{user} cannot leave {source}: stop it, or omit --to"),
+                ));
+            }
+            notes.push(format!("{user} does not follow: create it again"));
+        }
+        let placed = users.placed().join(", ");
+        notes.extend(
+            (!placed.is_empty()).then(|| format!("created again, without files outside named volumes: {placed}")),
+        );
+    }
+    let time = restore.volumes.values().map(|volume| volume.time).min();
+    for job in users.jobs_since(time.unwrap_or(0)) {
+        notes.push(format!(
+            "job {job} ran after the snapshot and still counts as done: docker service update --force {job} \
+             repeats it"
+        ));
+    }
+    Ok(notes)
+}

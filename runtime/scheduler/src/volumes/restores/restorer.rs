@@ -1,0 +1,263 @@
+//! A host's part in restores: compares those in the store with its disk and its containers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::transaction::Transaction;
+
+use super::{RestorePhase, StoppedContainer, VolumeRestore, update};
+use crate::model::{Agent, State, Stored};
+use crate::services::constraints::task_volumes;
+use crate::volumes::is_volume_reported;
+
+/// How far a download is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Download {
+    /// This many bytes have arrived. Each change is written to the store, so the caller throttles them.
+    Running(u64),
+    /// All volumes are staged, verified and durable.
+    Verified,
+    /// It has ended with this error.
+    Failed(String),
+}
+
+/// A container that runs, is paused or is about to restart.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RunningUser {
+    /// The volumes that it mounts.
+    pub volumes: BTreeSet<String>,
+    /// Whether its user has paused it.
+    pub is_paused: bool,
+}
+
+/// What a host knows about its restores.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalRestores {
+    /// The IDs of the restores that have a staging directory.
+    pub staged: BTreeSet<String>,
+    /// The copy ID of each volume, marked or not.
+    pub copies: BTreeMap<String, String>,
+    /// By container ID. Needed only while [`State::releases_due`] has any.
+    pub running: BTreeMap<String, RunningUser>,
+    /// The one download, with its restore's ID. It ends with the process.
+    pub download: Option<(String, Download)>,
+    /// The restores whose `Resume` has run in this process.
+    pub resumed: BTreeSet<String>,
+    /// By restore, why its last step on the disk or on containers has failed.
+    pub errors: BTreeMap<String, String>,
+}
+
+/// An action of a host for one restore. Each can be repeated after a crash in its middle.
+#[derive(Debug, Clone, PartialEq)]
+pub enum RestoreStep {
+    /// Send this transaction to the store.
+    Write(Transaction),
+    /// Begin the download into the staging directory.
+    Download,
+    /// End the download and forget it.
+    Cancel,
+    /// Remove the staging directory.
+    Discard,
+    /// Stop these containers.
+    Stop(Vec<String>),
+    /// Mark all these volumes with the restore's ID, and then rename each to its old copy.
+    SetAside(BTreeSet<String>),
+    /// Move these volumes out of the staging directory.
+    Install(Vec<String>),
+    /// Start these containers if they exist, and pause those with `true`.
+    Resume(Vec<(String, bool)>),
+}
+
+/// Whether any restore may need a step of this host.
+#[must_use]
+pub fn is_involved(state: &State, host: &str) -> bool {
+    state.restores.unfinished.values().any(|restore| restore.target == host) || !state.releases_due(host).is_empty()
+}
+
+/// The host's next steps, each with its restore's ID. The caller runs them in order, then observes and plans again.
+#[must_use]
+pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalRestores) -> Vec<(String, RestoreStep)> {
+    // An older view may lack a restore that is committed.
+    if !agent.sees_own_lease(state) {
+        return Vec::new();
+    }
+    let unfinished = &state.restores.unfinished;
+    if let Some((id, _)) = &local.download
+        && unfinished
+            .get(id)
+            .is_none_or(|restore| restore.phase != RestorePhase::Downloading)
+    {
+        return vec![(id.clone(), RestoreStep::Cancel)];
+    }
+    let leftovers = local.staged.iter().filter(|id| !unfinished.contains_key(*id));
+    let mut steps: Vec<_> = leftovers.map(|id| (id.clone(), RestoreStep::Discard)).collect();
+    for (listed_as, restore) in state.releases_due(agent.host) {
+        let restorer = Restorer {
+            state,
+            agent,
+            local,
+            restore,
+        };
+        let own = restorer.release(listed_as).into_iter().chain(restorer.report_error());
+        steps.extend(own.map(|step| (restore.id.clone(), step)));
+    }
+    let mut is_busy = local.download.is_some();
+    for restore in unfinished.values().filter(|restore| restore.target == agent.host) {
+        let restorer = Restorer {
+            state,
+            agent,
+            local,
+            restore,
+        };
+        let step = match restore.phase {
+            RestorePhase::Downloading if restore.target_lease == agent.lease => restorer.download(&mut is_busy),
+            RestorePhase::Committed if restore.unreleased.iter().all(|host| state.is_host_lost(host)) => {
+                restorer.report_error().or_else(|| restorer.install())
+            }
+            RestorePhase::Followed => Some(restorer.resume()),
+            RestorePhase::Downloading
+            | RestorePhase::Downloaded
+            | RestorePhase::Committed
+            | RestorePhase::Arrived
+            | RestorePhase::Done
+            | RestorePhase::Failed => None,
+        };
+        steps.extend(step.map(|step| (restore.id.clone(), step)));
+    }
+    steps
+}
+
+/// One restore, as one host sees it.
+struct Restorer<'a> {
+    state: &'a State,
+    agent: Agent<'a>,
+    local: &'a LocalRestores,
+    restore: &'a Stored<VolumeRestore>,
+}
+
+impl Restorer<'_> {
+    /// Downloads take turns, so that each finds the space that it has checked.
+    fn download(&self, is_busy: &mut bool) -> Option<RestoreStep> {
+        let Some((_, download)) = self.local.download.as_ref().filter(|(id, _)| *id == self.restore.id) else {
+            return (!std::mem::replace(is_busy, true)).then_some(RestoreStep::Download);
+        };
+        match download {
+            Download::Running(bytes) => {
+                (*bytes != self.restore.copied_bytes).then(|| self.write(|next| next.copied_bytes = *bytes))
+            }
+            Download::Verified => {
+                Some(self.write(|next| (next.phase, next.copied_bytes) = (RestorePhase::Downloaded, next.total_bytes)))
+            }
+            Download::Failed(error) => Some(self.advance(RestorePhase::Failed, error)),
+        }
+    }
+
+    /// The host's volumes that the restore replaces. A late order spares another copy, since a restored store may
+    /// repeat one that was carried out long ago.
+    fn replaced(&self, listed_as: &str) -> BTreeSet<String> {
+        let is_late = self.restore.phase == RestorePhase::Done;
+        let replaced = self.restore.volumes.iter().filter(|(name, volume)| {
+            let expected = volume.replaced.get(listed_as).filter(|id| is_late && !id.is_empty());
+            let copy = self.local.copies.get(*name);
+            copy.is_some_and(|copy| *copy != volume.copy && expected.is_none_or(|expected| expected == copy))
+        });
+        replaced.map(|(name, _)| name.clone()).collect()
+    }
+
+    fn release(&self, listed_as: &str) -> Option<RestoreStep> {
+        let (state, host, volumes) = (self.state, self.agent.host, self.replaced(listed_as));
+        // The users of a volume that has vanished still have its deleted directory.
+        let absent = self
+            .restore
+            .volumes
+            .keys()
+            .filter(|name| !self.local.copies.contains_key(*name));
+        let given_up: BTreeSet<String> = absent.chain(&volumes).cloned().collect();
+        let is_task = |id: &str| state.services.task(id).is_some_and(|one| one.task.host == host);
+        let mut users = self.local.running.clone();
+        users.retain(|id, user| !user.volumes.is_disjoint(&given_up) && !is_task(id));
+        if !users.is_empty() {
+            return Some(self.stop(users));
+        }
+        // The scheduler retires these.
+        let mut tasks = state.services.tasks_on(host);
+        if tasks.any(|one| !one.has_ended() && !task_volumes(state, one.task).is_disjoint(&given_up)) {
+            return None;
+        }
+        if !volumes.is_empty() {
+            return Some(RestoreStep::SetAside(volumes));
+        }
+        // Other hosts locate volumes by the stored inventory.
+        let is_unlisted = state
+            .status
+            .get(host)
+            .is_none_or(|status| status.inventory.volumes.is_disjoint(&given_up));
+        is_unlisted.then(|| self.write(|next| next.unreleased.retain(|other| other != listed_as)))
+    }
+
+    /// A container is recorded before it stops, so that a crash cannot leave it stopped.
+    fn stop(&self, mut users: BTreeMap<String, RunningUser>) -> RestoreStep {
+        let ids = users.keys().cloned().collect();
+        users.retain(|id, _| !self.restore.stopped.contains_key(id));
+        if users.is_empty() || self.restore.phase >= RestorePhase::Followed {
+            return RestoreStep::Stop(ids);
+        }
+        self.write(|next| {
+            for (id, RunningUser { is_paused, .. }) in users {
+                let host = self.agent.host.to_owned();
+                next.stopped.insert(id, StoppedContainer { host, is_paused });
+            }
+        })
+    }
+
+    fn install(&self) -> Option<RestoreStep> {
+        let volumes = &self.restore.volumes;
+        let missing = volumes
+            .iter()
+            .filter(|(name, volume)| self.local.copies.get(*name) != Some(&volume.copy));
+        let missing: Vec<String> = missing.map(|(name, _)| name.clone()).collect();
+        if missing.is_empty() {
+            let is_listed = volumes
+                .keys()
+                .all(|name| is_volume_reported(self.state, self.agent.host, name));
+            is_listed.then(|| self.advance(RestorePhase::Arrived, ""))
+        } else if self.local.staged.contains(&self.restore.id) {
+            Some(RestoreStep::Install(missing))
+        } else {
+            Some(self.advance(RestorePhase::Failed, "the downloaded files have vanished"))
+        }
+    }
+
+    /// The agent starts the containers that have come from another host, in the order of their dependencies.
+    fn resume(&self) -> RestoreStep {
+        let restore = self.restore;
+        if self.local.resumed.contains(&restore.id) {
+            return self.advance(
+                RestorePhase::Done,
+                self.local.errors.get(&restore.id).unwrap_or(&restore.error),
+            );
+        }
+        let own = restore
+            .stopped
+            .iter()
+            .filter(|(_, one)| one.host == self.agent.host || one.is_paused);
+        RestoreStep::Resume(own.map(|(id, one)| (id.clone(), one.is_paused)).collect())
+    }
+
+    /// Only the first error is written, since two hosts may have one.
+    fn report_error(&self) -> Option<RestoreStep> {
+        let error = self.local.errors.get(&self.restore.id)?;
+        (self.restore.phase == RestorePhase::Committed && self.restore.error.is_empty())
+            .then(|| self.advance(RestorePhase::Committed, error))
+    }
+
+    fn advance(&self, phase: RestorePhase, error: &str) -> RestoreStep {
+        self.write(|next| *next = next.in_phase(phase, error))
+    }
+
+    fn write(&self, change: impl FnOnce(&mut VolumeRestore)) -> RestoreStep {
+        let (mut next, mut writes) = (VolumeRestore::clone(self.restore), self.agent.new_transaction());
+        change(&mut next);
+        update(&mut writes, self.restore, &next);
+        RestoreStep::Write(writes.build())
+    }
+}
