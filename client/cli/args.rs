@@ -64,7 +64,7 @@ pub(crate) use dns::DnsFlags;
 pub(crate) use groups::{
     ContainerArgs, ContainerCommand, DockerCommand, ImageArgs, ImageCommand, InfoArgs, InspectByNameArgs, ListArgs,
     NetworkArgs, NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand, SystemPruneArgs,
-    VolumeArgs, VolumeCommand, VolumeCreateArgs,
+    VolumeArgs, VolumeCommand, VolumeCreateArgs, VolumeRestoreArgs,
 };
 pub(crate) use hosts::{
     BackupSettingFlags, ClusterAction, ClusterCommand, ClusterInitArgs, ClusterSettingFlags, DrainArgs, HostsArgs,

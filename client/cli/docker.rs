@@ -12,6 +12,7 @@ mod promote;
 pub(crate) mod proxies;
 pub(crate) mod prune;
 pub(crate) mod registry;
+mod restore;
 pub(crate) mod run_request;
 pub(crate) mod stats;
 pub(crate) mod system;

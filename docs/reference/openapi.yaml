@@ -810,6 +810,101 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/backups/plans:
+    post:
+      operationId: planRestores
+      tags: [engine]
+      x-role: admin
+      summary: Plan a `berth volume restore`, without changing anything
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              additionalProperties: false
+              properties:
+                volume: {type: [string, 'null'], description: 'Without it, all lost volumes.'}
+                snapshot: {type: [string, 'null'], description: The beginning of a snapshot's ID.}
+                to: {type: [string, 'null'], description: The host that gets the volumes.}
+                new_name: {type: [string, 'null']}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [id, restores, notes, errors]
+                properties:
+                  id: {type: string}
+                  restores: {type: array, items: {type: object}, description: Bodies for `startRestore`.}
+                  notes: {type: array, items: {type: string}, description: What they will do.}
+                  errors: {type: array, items: {type: string}, description: Why lost volumes are left out.}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/backups/restores:
+    get:
+      operationId: listRestores
+      tags: [engine]
+      x-role: read-only
+      summary: List running and finished restores
+      parameters:
+        - {name: plan, in: query, schema: {type: string}, description: Only those of the plan with this ID.}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: array
+                items:
+                  type: object
+                  required: [id, volumes, host, phase, copied_bytes, total_bytes, error, old_copies]
+                  properties:
+                    id: {type: string}
+                    volumes: {type: array, items: {type: string}}
+                    host: {type: string}
+                    phase: {type: string, enum: [downloading, downloaded, committed, arrived, followed, done, failed]}
+                    copied_bytes: {type: integer}
+                    total_bytes: {type: integer}
+                    error: {type: string}
+                    old_copies:
+                      type: array
+                      items: {type: array, items: {type: string}}
+                      description: Pairs of a name and its host.
+        '400': {$ref: '#/components/responses/Rejected'}
+        default: {$ref: '#/components/responses/EngineError'}
+    post:
+      operationId: startRestore
+      tags: [engine]
+      x-role: admin
+      summary: Start one restore of a plan, unless the cluster has changed since
+      requestBody:
+        required: true
+        content: {application/json: {schema: {type: object}}}
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/backups/restores/{name}:
+    delete:
+      operationId: cancelRestore
+      tags: [engine]
+      x-role: admin
+      summary: End a volume's restore while it is downloading
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/abandonments:
     post:
       operationId: abandonVolume

@@ -1,6 +1,7 @@
 //! Backups, restores and recovery, with the real restic.
 
 mod repository;
+mod restores;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

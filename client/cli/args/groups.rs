@@ -172,9 +172,42 @@ pub(crate) enum VolumeCommand {
     },
     /// Remove unused anonymous volumes, or all unused volumes with --all
     Prune(PruneArgs),
+    Restore(VolumeRestoreArgs),
     /// Remove volumes
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
+}
+
+/// Bring back a volume from its backup, with the volumes that were saved together with it
+///
+/// Shows what it will do and asks first. The volume's users stop only once the download is verified, and then start
+/// again. The replaced data stays as NAME.moved-ID. The restore continues if this command is interrupted.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct VolumeRestoreArgs {
+    /// Volume name
+    #[arg(required_unless_present = "lost")]
+    pub(crate) volume: Option<String>,
+    /// Restore every volume whose host is lost or removed, or no longer has it
+    #[arg(long, conflicts_with_all = ["volume", "snapshot", "new_name"])]
+    pub(crate) lost: bool,
+    /// Use this snapshot of berth volume snapshots VOLUME instead of the newest
+    #[arg(long, value_name = "ID")]
+    pub(crate) snapshot: Option<String>,
+    /// Restore on this host, even against the constraints of the volume's users
+    #[arg(long, value_name = "HOST")]
+    pub(crate) to: Option<String>,
+    /// Restore only this volume, under a new name; stops nothing
+    #[arg(long = "as", value_name = "NAME")]
+    pub(crate) new_name: Option<String>,
+    /// Begin although the snapshot is larger than the free space, as with sparse files
+    #[arg(long)]
+    pub(crate) skip_space_check: bool,
+    /// End the volume's restore while it is still downloading
+    #[arg(long, conflicts_with_all = ["lost", "snapshot", "to", "new_name", "skip_space_check"])]
+    pub(crate) cancel: bool,
+    /// Do not ask; needed without a terminal
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 /// Flags of `berth volume create`.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use berth_cluster::{EngineFuture, LocalEngine, Mark, Thaw, VolumeSettings, VolumeUsers};
@@ -162,6 +162,23 @@ impl LocalEngine for InProcessEngine {
 
     fn promote(&self, old_copy: &str, is_forced: bool) -> io::Result<()> {
         self.0.volumes().promote(old_copy, is_forced).map_err(io::Error::other)
+    }
+
+    fn restores_dir(&self) -> PathBuf {
+        self.0.volumes().restores_dir()
+    }
+
+    fn stage(&self, restore: &str, volume: &VolumeSettings, data: &Path) -> io::Result<()> {
+        let (labels, lineage) = (volume.labels.clone(), lineage_of(volume));
+        self.0.volumes().stage(restore, &volume.name, labels, lineage, data)
+    }
+
+    fn install(&self, restore: &str, volume: &str) -> io::Result<()> {
+        self.0.volumes().install(restore, volume)
+    }
+
+    fn discard_staged(&self, restore: &str) -> io::Result<()> {
+        self.0.volumes().discard_staged(restore)
     }
 
     fn discard(&self, volume: &str, move_id: &str) -> io::Result<()> {

@@ -124,6 +124,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
         VolumeCommand::Ls(args) => list_volumes(global, args).await,
         VolumeCommand::Promote { name, replace, force } => super::promote::promote(global, &name, replace, force).await,
         VolumeCommand::Prune(args) => prune(global, &args, PruneKind::Volumes).await,
+        VolumeCommand::Restore(args) => super::restore::restore(global, args).await,
         VolumeCommand::Rm(RemoveArgs { names, force }) => {
             let client = engine_client(global)?;
             let remove = async |name: &str| client.remove_volume(name, force).await;

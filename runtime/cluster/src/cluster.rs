@@ -424,6 +424,7 @@ impl Cluster {
             Arc::clone(&joined.agent),
             Arc::clone(&joined.network),
         ));
+        agents.spawn(agent::volumes::restorer::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::old_images::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::backups::repository::maintain(Arc::clone(&joined.agent)));

@@ -56,6 +56,7 @@ pub use berth_scheduler::report::leftovers::Leftovers;
 pub use berth_scheduler::services::releases;
 pub use berth_scheduler::volumes::backups;
 pub use berth_scheduler::volumes::mover::Mark;
+pub use berth_scheduler::volumes::restores;
 pub use berth_scheduler::{restore_warnings, writes_after_restore};
 pub use berth_volumes::restic;
 pub use berth_volumes::{Thaw, VolumeSettings};

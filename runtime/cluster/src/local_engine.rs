@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -98,6 +98,27 @@ pub trait LocalEngine: Debug + Send + Sync {
     /// # Errors
     /// As [`Self::check_promotable`], if that name is taken, or on I/O errors.
     fn promote(&self, old_copy: &str, is_forced: bool) -> io::Result<()>;
+
+    /// The directory in which each restore has its own, named by its ID. It outlives a crash.
+    fn restores_dir(&self) -> PathBuf;
+
+    /// Turns the directory `data` into a hidden volume of a restore. The caller syncs the file system.
+    ///
+    /// # Errors
+    /// If the name is invalid, or on I/O errors.
+    fn stage(&self, restore: &str, volume: &VolumeSettings, data: &Path) -> io::Result<()>;
+
+    /// Durably makes a staged volume usable.
+    ///
+    /// # Errors
+    /// If its name is taken, or on I/O errors.
+    fn install(&self, restore: &str, volume: &str) -> io::Result<()>;
+
+    /// Removes a restore's directory.
+    ///
+    /// # Errors
+    /// On I/O errors.
+    fn discard_staged(&self, restore: &str) -> io::Result<()>;
 
     /// Removes an incoming volume.
     ///

@@ -180,6 +180,10 @@ def check_services_and_volumes():
     call("stopService", id="none", status=404)
     call("startService", id="db")
     call("abandonVolume", {"name": "data"}, 409)
+    call("planRestores", {"volume": "data"}, 409)
+    call("startRestore", {}, 400)
+    call("cancelRestore", name="data", status=409)
+    assert call("listRestores") == []
     call("startDrain", host=host)
     [moved] = call("getDrain", host=host, until=lambda drain: drain["is_finished"] and drain["moved"])["moved"]
     call("changeHost", {"availability": "active", "labels": {"zone": "a", "rack": None}}, host=moved["to"])

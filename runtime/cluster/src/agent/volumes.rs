@@ -1,8 +1,10 @@
 //! The mover: executes this host's steps in volume moves, which [`plan_steps`] chooses (ADR 30).
 
+mod download;
 mod dry_run;
 mod incoming;
 mod outgoing;
+pub(crate) mod restorer;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -58,7 +60,7 @@ impl AgentState {
             drop(self.mover.marking.lock().await);
             loop {
                 let (marks, view) = (engine.marks(), self.store.snapshot());
-                if marks.values().all(|mark| view.volume_move(&mark.move_id).is_some()) {
+                if marks.values().all(|mark| view.needs_marks(&mark.move_id)) {
                     return;
                 }
                 tokio::select! {
@@ -189,7 +191,7 @@ impl Mover {
     async fn set_aside(&self, mark: Mark, name: String) -> io::Result<()> {
         let move_id = mark.move_id.clone();
         self.pause_at("committed", &move_id).await;
-        self.change_disk(move |engine| engine.set_aside(&name, &mark)).await?;
+        change_disk(&self.agent, &self.engine, move |engine| engine.set_aside(&name, &mark)).await?;
         self.pause_at("set-aside", &move_id).await;
         Ok(())
     }
@@ -197,7 +199,7 @@ impl Mover {
     async fn unmark(&self, mark: Mark, name: String) -> io::Result<()> {
         let move_id = mark.move_id.clone();
         self.pause_at("released", &move_id).await;
-        self.change_disk(move |engine| engine.unmark(&name, &mark)).await?;
+        change_disk(&self.agent, &self.engine, move |engine| engine.unmark(&name, &mark)).await?;
         self.pause_at("unlocked", &move_id).await;
         Ok(())
     }
@@ -206,19 +208,10 @@ impl Mover {
         let lock = self.agent.mover.incoming_lock(&mark.move_id);
         let guard = timeout(RETRY_INTERVAL, lock.write_owned()).await;
         let _guard = guard.map_err(|_| io::Error::other(format!("volume {name} is still being received")))?;
-        self.change_disk(move |engine| engine.discard(&name, &mark.move_id))
-            .await
-    }
-
-    async fn change_disk(
-        &self,
-        change: impl FnOnce(&dyn LocalEngine) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
-        let engine = Arc::clone(&self.engine);
-        run_blocking(move || change(&*engine)).await?;
-        self.agent.mover.notify();
-        self.agent.events.for_status.notify_one();
-        Ok(())
+        change_disk(&self.agent, &self.engine, move |engine| {
+            engine.discard(&name, &mark.move_id)
+        })
+        .await
     }
 
     /// The steps that undo an aborted move never pause.
@@ -231,9 +224,26 @@ impl Mover {
     }
 }
 
+async fn change_disk(
+    agent: &AgentState,
+    engine: &Arc<dyn LocalEngine>,
+    change: impl FnOnce(&dyn LocalEngine) -> io::Result<()> + Send + 'static,
+) -> io::Result<()> {
+    let engine = Arc::clone(engine);
+    run_blocking(move || change(&*engine)).await?;
+    agent.mover.notify();
+    agent.events.for_status.notify_one();
+    Ok(())
+}
+
 /// Removes the marks of a host that has left its cluster. An incoming volume may be incomplete or the only copy, so it
 /// is neither used nor deleted.
 pub(crate) async fn abandon_moves(engine: Arc<dyn LocalEngine>) {
+    for restore in restorer::list_staged(&*engine).unwrap_or_default() {
+        if let Err(error) = engine.discard_staged(&restore) {
+            tracing::warn!(%error, "the download of an unfinished restore stays until the next start of berth");
+        }
+    }
     for (name, mark) in engine.marks() {
         tracing::warn!(
             volume = name,

@@ -1,6 +1,7 @@
 //! The routes under `/berth/backups`.
 
 mod probe;
+mod restores;
 mod setting;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use crate::cluster::Cluster;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
+        .merge(restores::routes())
         .route("/berth/backups/setting", post(setting::change))
         .route("/berth/backups/probe", post(probe::respond))
 }

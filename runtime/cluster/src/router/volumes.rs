@@ -7,11 +7,11 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::volumes::commands::{check_not_moving, volume_moving_error};
-use berth_scheduler::volumes::orders::check_not_lost;
-use berth_scheduler::{LocalResource, Request};
+use berth_scheduler::volumes::orders::{abandon_volume, check_not_lost, is_abandoned_by_removal};
+use berth_scheduler::{LocalResource, Request, State};
 use berth_wire::docker::{VolumeKind, VolumeResource};
 use berth_wire::verbatim::Verbatim;
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -73,8 +73,10 @@ impl Router {
         let view = self.store.snapshot();
         let others = self.locate_on_other_hosts(&view, &path, |inventory| inventory.volumes.contains(name));
         let mut others = self.rank_same_named_volumes(name, others.await).await;
+        others.retain(|(host, _)| !view.is_replaced(host, name));
         if others.is_empty() && (own.is_none() || is_placeholder) {
             others = self.locate_unreported_volume(&view, name).await?;
+            others.retain(|(host, _)| !view.is_replaced(host, name));
             // For a moment neither host of a move shows the volume, which must not lead to a new, empty one.
             if others.is_empty() && (was_moving || is_moving()) {
                 return Err(volume_moving_error(name).into());
@@ -192,10 +194,11 @@ impl Router {
         let (host, volume) = holders.swap_remove(0);
         if volume.is_null() {
             let view = self.store.view.borrow();
-            let host = view.host_name(&host);
+            let advice = view.restore_advice(&host, name).map(|advice| format!("; {advice}"));
+            let (host, advice) = (view.host_name(&host), advice.unwrap_or_default());
             return Err(ClusterError::unavailable(format!(
                 "volume {name} is on {host}, which does not respond. If that host and its disk are gone for good: berth \
-                 hosts rm {host}"
+                 hosts rm {host}{advice}"
             )));
         }
         Ok(host)
@@ -220,6 +223,12 @@ impl Router {
             )));
         }
         let host = self.find_volume(name).await?;
+        if host == self.identity.id && is_abandoned_by_removal(&self.store.snapshot(), name) {
+            self.store
+                .commit_guarded(&|state: &State| abandon_volume(state, name, None))
+                .await?;
+            return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
+        }
         if !head.flag("force") {
             super::older_hosts::check_removal(&self.store.snapshot(), &host, "volume", name)?;
         }

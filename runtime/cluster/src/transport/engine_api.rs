@@ -158,6 +158,12 @@ impl Engine<'_> {
             .map(drop)
     }
 
+    pub(crate) async fn pause(self, id: &str) -> Result<(), ClusterError> {
+        self.post(&format!("/containers/{id}/pause"), &Value::Null)
+            .await
+            .map(drop)
+    }
+
     /// Force-removes a container. `with_volumes` affects only anonymous volumes.
     pub(crate) async fn remove_container(self, id: &str, with_volumes: bool) -> Result<(), ClusterError> {
         self.delete(&format!("/containers/{id}?force=1&v={with_volumes}")).await

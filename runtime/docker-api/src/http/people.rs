@@ -139,6 +139,7 @@ fn is_read(method: &str, path: &str) -> bool {
             ]
             | ["berth", "placements" | "stacks" | "releases" | "drains", _]
             | ["berth", "access", "containers"]
+            | ["berth", "backups", "restores"]
             | ["berth", "network", "local" | "path"]
     );
     matches!((method, path), ("GET", _) | ("HEAD", "/_ping")) && is_listed && segments.iter().all(is_plain)

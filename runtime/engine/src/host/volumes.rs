@@ -8,6 +8,7 @@ mod mirrors;
 mod mounted;
 mod moves;
 mod populate;
+mod restores;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -118,7 +119,7 @@ impl Volumes {
         for entry in fs::read_dir(root).map_err(failed("reading the directory of volumes"))? {
             let entry = entry.map_err(failed("reading the directory of volumes"))?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name == mirrors::MIRRORS_DIR {
+            if name == mirrors::MIRRORS_DIR || name == restores::RESTORES_DIR {
                 continue;
             }
             if let Some(number) = name.strip_prefix("..") {

@@ -2,6 +2,7 @@
 
 mod backups;
 mod moves;
+mod restores;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

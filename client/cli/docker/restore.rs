@@ -1,0 +1,178 @@
+//! `berth volume restore`: shows the plan, starts exactly that, and follows it. The cluster does not need the client.
+
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+use berth_cluster::restores::plan::{RestoreOrder, RestorePlan};
+use berth_cluster::restores::{RestorePhase, RestoreProgress};
+use berth_sdk::{EngineClient, SdkError};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::args::{GlobalFlags, Output, VolumeRestoreArgs};
+use crate::docker::output::format_size;
+use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome};
+use crate::progress::Progress;
+use crate::remote::engine_client;
+use crate::terminal::{
+    StopSignals, confirm, eprint_line, escape_as_single_line, print_diagnostic, print_line, write_stderr,
+};
+
+const RESTORES: &str = "/berth/backups/restores";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the command outlasts an election, a restart or a failing step. Then it exits, and the restore continues.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
+
+fn request_failure(error: SdkError) -> Failure {
+    match error.engine_status() {
+        Some(404) => Failure::usage("this daemon cannot restore volumes: upgrade berth on every host".to_owned()),
+        Some(_) | None => error.into(),
+    }
+}
+
+pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Outcome {
+    let client = engine_client(global)?;
+    if let Some(name) = args.volume.as_ref().filter(|_| args.cancel) {
+        return cancel(global, &client, name).await;
+    }
+    let order = RestoreOrder {
+        volume: args.volume.filter(|_| !args.lost),
+        snapshot: args.snapshot,
+        to: args.to,
+        new_name: args.new_name,
+    };
+    let plan = client.post_value("/berth/backups/plans", &json!(order)).await;
+    let mut plan: RestorePlan = serde_json::from_value(plan.map_err(request_failure)?)?;
+    for note in &plan.notes {
+        write_stderr(&escape_as_single_line(note))?;
+    }
+    for error in &plan.errors {
+        print_diagnostic(error);
+    }
+    if plan.restores.is_empty() {
+        eprint_line("nothing to restore");
+    } else if !args.yes && order.new_name.is_none() {
+        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Err(Failure::usage(
+                "nothing was restored: without a terminal, confirm this with --yes".to_owned(),
+            ));
+        }
+        if !confirm("", "nothing was restored")? {
+            return Ok(FAILED);
+        }
+    }
+    let mut signals = StopSignals::new()?;
+    for restore in &mut plan.restores {
+        restore.skips_space_check = args.skip_space_check;
+        if let Err(error) = client.post_value(RESTORES, &json!(restore)).await {
+            print_diagnostic(&error.chain());
+            plan.errors.push(error.chain());
+        }
+    }
+    let results = tokio::select! {
+        results = follow(&client, &plan.id) => results?,
+        _ = signals.next() => {
+            eprint_line("the restore continues; while it downloads, berth volume restore --cancel VOLUME ends it");
+            return Ok(INTERRUPTED);
+        }
+    };
+    if global.output == Output::Json {
+        print_line(&json!({ "restores": results, "notes": plan.notes, "errors": plan.errors }).to_string())?;
+    } else {
+        results.iter().try_for_each(print_result)?;
+    }
+    let is_complete = results.len() == plan.restores.len() && results.iter().all(|one| one.error.is_empty());
+    Ok(if is_complete && plan.errors.is_empty() {
+        0
+    } else {
+        FAILED
+    })
+}
+
+async fn cancel(global: &GlobalFlags, client: &EngineClient, name: &str) -> Outcome {
+    if name.is_empty()
+        || !name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+    {
+        return Err(Failure::usage(format!("{name:?} is not the name of a volume")));
+    }
+    client
+        .delete_value(&format!("{RESTORES}/{name}"))
+        .await
+        .map_err(request_failure)?;
+    print_line(&if global.output == Output::Json {
+        json!({ "cancelled": name }).to_string()
+    } else {
+        format!("the restore of {name} was cancelled, and has changed nothing")
+    })?;
+    Ok(0)
+}
+
+/// Waits until each restore of the plan has ended, or keeps having an error.
+async fn follow(client: &EngineClient, plan: &str) -> Result<Vec<RestoreProgress>, Failure> {
+    let (mut progress, mut last_good) = (Progress::new(false), Instant::now());
+    loop {
+        match client.get_value(&format!("{RESTORES}?plan={plan}")).await {
+            Ok(list) => {
+                let all: Vec<RestoreProgress> = serde_json::from_value(list)?;
+                for one in &all {
+                    progress.set_status(&one.volumes.join(", "), &describe_phase(one));
+                }
+                if all
+                    .iter()
+                    .any(|one| one.phase < RestorePhase::Done && one.error.is_empty())
+                {
+                    last_good = Instant::now();
+                } else if all.iter().all(|one| one.phase >= RestorePhase::Done) || last_good.elapsed() > ERROR_TIMEOUT {
+                    progress.finish();
+                    return Ok(all);
+                }
+            }
+            Err(error) if last_good.elapsed() > ERROR_TIMEOUT => {
+                return Err(Failure::usage(format!(
+                    "cannot follow the restore, which may continue: {}",
+                    error.chain()
+                )));
+            }
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn describe_phase(restore: &RestoreProgress) -> String {
+    let [copied, total] = [restore.copied_bytes, restore.total_bytes].map(|bytes| format_size(bytes.cast_signed()));
+    match restore.phase {
+        RestorePhase::Downloading | RestorePhase::Downloaded => {
+            format!("downloading and verifying on {}, {copied} of {total}", restore.host)
+        }
+        RestorePhase::Committed => "switching to the restored data".to_owned(),
+        RestorePhase::Arrived | RestorePhase::Followed => "starting its users".to_owned(),
+        RestorePhase::Done => "done".to_owned(),
+        RestorePhase::Failed => "failed".to_owned(),
+    }
+}
+
+fn print_result(restore: &RestoreProgress) -> io::Result<()> {
+    let (names, RestoreProgress { host, error, .. }) = (restore.volumes.join(", "), restore);
+    if restore.phase == RestorePhase::Failed {
+        print_diagnostic(&format!("cannot restore {names} on {host}: {error}"));
+    } else if restore.phase < RestorePhase::Done {
+        print_diagnostic(&format!(
+            "the restore of {names} continues by itself once this has passed: {error}"
+        ));
+    } else {
+        print_line(&format!("restored {names} on {host}"))?;
+        if !error.is_empty() {
+            print_diagnostic(error);
+        }
+    }
+    for (name, host) in &restore.old_copies {
+        print_line(&format!(
+            "the replaced data stays on {host} until you remove {name}. To return to it, stop its users and run: berth \
+             volume promote --replace {name}"
+        ))?;
+    }
+    Ok(())
+}

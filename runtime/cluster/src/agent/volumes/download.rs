@@ -1,0 +1,226 @@
+//! Fills a restore's staging directory from the repository, while the old volumes stay in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::volumes::restores::restorer::Download;
+use berth_scheduler::volumes::restores::{RestoredVolume, VolumeRestore, container_images};
+use berth_volumes::restic::{Progress, Restic};
+use berth_volumes::{VolumeSettings, check_space, pause};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::dry_run::check_tasks;
+use super::run_blocking;
+use crate::agent::{AgentState, images};
+use crate::local_engine::LocalEngine;
+
+/// How often the progress is reported and the space is checked. Each report is a write that every host receives.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer `volume.json` counts as damaged.
+const MAX_SETTINGS_BYTES: u64 = 1 << 20;
+/// From this size on, another run of restic is worth finding out beforehand that the owners would be wrong.
+const LARGE_DOWNLOAD_BYTES: u64 = 4 << 30;
+
+/// One download. Dropping its future ends restic.
+pub(super) struct Downloader {
+    pub(super) agent: Arc<AgentState>,
+    pub(super) engine: Arc<dyn LocalEngine>,
+    pub(super) restore: Arc<VolumeRestore>,
+    pub(super) state: watch::Sender<Download>,
+}
+
+impl Downloader {
+    pub(super) async fn run(self) {
+        self.state.send_replace(match self.download().await {
+            Ok(()) => Download::Verified,
+            Err(error) => {
+                tracing::warn!(restore = self.restore.id, %error, "cannot restore volumes");
+                Download::Failed(error.to_string())
+            }
+        });
+    }
+
+    async fn download(&self) -> io::Result<()> {
+        pause::wait_at("restore-begun").await;
+        let restic = self.agent.repository().await.map_err(io::Error::other)?.restic;
+        // No volume's name begins with a dot.
+        let directory = self.engine.restores_dir().join(&self.restore.id).join(".download");
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        let disk = File::open(&directory)?;
+        if !self.restore.skips_space_check {
+            check_space(&disk, self.restore.total_bytes).map_err(|error| {
+                io::Error::other(format!(
+                    "{error}; if the files are sparse, --skip-space-check tries anyway"
+                ))
+            })?;
+        }
+        self.check_users().await?;
+        if self.restore.total_bytes >= LARGE_DOWNLOAD_BYTES
+            && let Some((name, volume)) = self.restore.volumes.first_key_value()
+        {
+            let text = restic
+                .read(&volume.snapshot, &format!("{}/volume.json", volume.saved_name))
+                .await;
+            new_settings(
+                &text.map_err(io::Error::other)?,
+                name,
+                volume,
+                self.engine.remapped_root(),
+            )?;
+        }
+        self.fetch(&restic, &directory, &disk).await?;
+        pause::wait_at("restore-downloaded").await;
+        let (engine, restore) = (Arc::clone(&self.engine), Arc::clone(&self.restore));
+        run_blocking(move || {
+            for (name, volume) in &restore.volumes {
+                let saved = directory.join(&volume.snapshot).join(&volume.saved_name);
+                let settings = new_settings(&read_settings(&saved)?, name, volume, engine.remapped_root())?;
+                engine.stage(&restore.id, &settings, &saved.join("_data"))?;
+            }
+            Ok(rustix::fs::syncfs(&disk)?)
+        })
+        .await?;
+        pause::wait_at("restore-verified").await;
+        self.check_users().await
+    }
+
+    async fn fetch(&self, restic: &Restic, directory: &Path, disk: &File) -> io::Result<()> {
+        let (mut snapshots, mut earlier) = (BTreeMap::<String, Vec<String>>::new(), 0);
+        for volume in self.restore.volumes.values() {
+            snapshots
+                .entry(volume.snapshot.clone())
+                .or_default()
+                .push(volume.saved_name.clone());
+        }
+        for (id, names) in snapshots {
+            let (progress, target) = (Arc::new(Progress::default()), directory.join(&id));
+            let mut running = Box::pin(restic.restore(&id, "", &names, &target, &progress));
+            loop {
+                if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut running).await {
+                    result.map_err(io::Error::other)?;
+                    break;
+                }
+                check_space(disk, 0)?;
+                self.state.send_replace(Download::Running(earlier + progress.bytes().0));
+            }
+            earlier += progress.bytes().0;
+        }
+        Ok(())
+    }
+
+    /// Fails if something that runs now could not run after the restore. Lost data is restored in any case.
+    async fn check_users(&self) -> io::Result<()> {
+        let (agent, restore) = (&*self.agent, &*self.restore);
+        let (mut users, mut ids) = (self.engine.volume_users().await?, BTreeSet::new());
+        for name in restore.volumes.keys() {
+            if self.engine.volume(name).is_some_and(|volume| volume.has_options) {
+                return Err(io::Error::other(format!(
+                    "volume {name} has driver options now: use --as"
+                )));
+            }
+            ids.extend(users.remove(name).unwrap_or_default());
+        }
+        for id in ids {
+            let container = agent.engines.local().container(&id).await.map_err(io::Error::other)?;
+            if let Some(one) = container.filter(|one| one.state.running && one.host_config.auto_remove) {
+                let name = one.name.trim_start_matches('/');
+                return Err(io::Error::other(format!(
+                    "a stop would remove container {name} (--rm): stop it first"
+                )));
+            }
+        }
+        if restore.changes_host() && !restore.is_source_lost {
+            let needed = container_images(&agent.store.snapshot(), restore);
+            for image in needed {
+                images::fetch_from(agent, &image, &[restore.source.as_str()], None)
+                    .await
+                    .map_err(io::Error::other)?;
+            }
+            check_tasks(agent, &restore.as_move()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Anyone with the key can write a snapshot, so a link must not make a directory of this host the volume.
+fn read_settings(saved: &Path) -> io::Result<Vec<u8>> {
+    let (file, mut text) = (saved.join("volume.json"), Vec::new());
+    let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
+    if !(is_directory(saved)
+        && is_directory(&saved.join("_data"))
+        && fs::symlink_metadata(&file).is_ok_and(|found| found.is_file()))
+    {
+        return Err(io::Error::other("the snapshot lacks the volume's _data or volume.json"));
+    }
+    File::open(file)?.take(MAX_SETTINGS_BYTES).read_to_end(&mut text)?;
+    Ok(text)
+}
+
+/// Takes only the labels from a snapshot's `volume.json`.
+fn new_settings(
+    text: &[u8],
+    name: &str,
+    volume: &RestoredVolume,
+    root: Option<(u32, u32)>,
+) -> io::Result<VolumeSettings> {
+    let mut saved: VolumeSettings = serde_json::from_slice(text)
+        .map_err(|error| io::Error::other(format!("the snapshot's volume.json is damaged: {error}")))?;
+    if name != volume.saved_name {
+        // The original's project would take the volume for its own, and remove it with `down -v`.
+        saved
+            .labels
+            .retain(|key, _| !key.starts_with("com.docker.") && !key.starts_with("berth."));
+    } else if saved.remapped_root != root {
+        return Err(io::Error::other(
+            "the snapshot's host differed in --userns-remap, so the files would have the wrong owners: choose another \
+             host with --to, or get them as they are with --as",
+        ));
+    }
+    Ok(VolumeSettings {
+        name: name.to_owned(),
+        labels: saved.labels,
+        copy_id: volume.copy.clone(),
+        restored_from: Some(volume.saved_copy.clone()).filter(|copy| !copy.is_empty()),
+        ..VolumeSettings::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_gives_only_labels_and_must_have_the_same_owners() {
+        let text = br#"{"name": "../x", "labels": {"a": "", "com.docker.x": ""},
+            "is_anonymous": true, "has_options": true}"#;
+        let volume = RestoredVolume {
+            saved_name: "data".to_owned(),
+            ..RestoredVolume::default()
+        };
+        let same = new_settings(text, "data", &volume, None).unwrap();
+        assert!(same.name == "data" && same.labels.len() == 2 && !same.is_anonymous && !same.has_options);
+        assert!(new_settings(text, "data", &volume, Some((7, 7))).is_err());
+        assert_eq!(
+            new_settings(text, "trial", &volume, Some((7, 7))).unwrap().labels.len(),
+            1
+        );
+    }
+
+    #[test]
+    fn a_link_is_no_volume() {
+        let saved = tempfile::tempdir().unwrap();
+        let data = saved.path().join("_data");
+        fs::write(saved.path().join("volume.json"), "{}").unwrap();
+        std::os::unix::fs::symlink(saved.path(), &data).unwrap();
+        assert!(read_settings(saved.path()).is_err());
+        fs::remove_file(&data).unwrap();
+        fs::create_dir(data).unwrap();
+        assert_eq!(read_settings(saved.path()).unwrap(), b"{}");
+    }
+}

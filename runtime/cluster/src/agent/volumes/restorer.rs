@@ -1,0 +1,237 @@
+//! Executes this host's steps in restores, which [`plan_steps`] chooses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use berth_scheduler::State;
+use berth_scheduler::volumes::mover::Mark;
+use berth_scheduler::volumes::restores::restorer::{
+    Download, LocalRestores, RestoreStep, RunningUser, is_involved, plan_steps,
+};
+use berth_volumes::pause;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::download::Downloader;
+use super::{change_disk, run_blocking};
+use crate::agent::{AgentState, RETRY_INTERVAL, commit_transaction};
+use crate::error::ClusterError;
+use crate::local_engine::LocalEngine;
+
+/// How often the engine and the download are observed during a restore.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs until the host leaves or the daemon exits, which cancels a download.
+pub(crate) async fn run(agent: Arc<AgentState>) {
+    let (mut views, engine) = (agent.store.view.clone(), agent.local_engine().await);
+    let host = agent.identity.id.clone();
+    let mut restorer = Restorer {
+        agent,
+        engine,
+        local: LocalRestores::default(),
+        download: None,
+    };
+    loop {
+        let view = Arc::clone(&views.borrow_and_update());
+        match restorer.advance(&view).await {
+            Ok(true) => continue,
+            Ok(false) => drop(view),
+            Err(error) => {
+                tracing::warn!(%error, "a step of a restore has failed");
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        }
+        let is_idle = restorer.local.staged.is_empty() && restorer.download.is_none();
+        if matches!(timeout(POLL_INTERVAL, views.changed()).await, Ok(Err(_))) {
+            return;
+        }
+        if is_idle && views.wait_for(|view| is_involved(view, &host)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The IDs of the restores that have a staging directory.
+pub(super) fn list_staged(engine: &dyn LocalEngine) -> io::Result<BTreeSet<String>> {
+    match fs::read_dir(engine.restores_dir()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+        entries => entries?
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect(),
+    }
+}
+
+struct Restorer {
+    agent: Arc<AgentState>,
+    engine: Arc<dyn LocalEngine>,
+    local: LocalRestores,
+    /// Its restore's ID, its state and its task.
+    download: Option<(String, watch::Receiver<Download>, JoinSet<()>)>,
+}
+
+impl Restorer {
+    /// Returns whether there was a step.
+    async fn advance(&mut self, state: &State) -> io::Result<bool> {
+        self.observe(state).await?;
+        let mut outcome = Ok(false);
+        for (id, step) in plan_steps(state, self.agent.identity.as_agent(), &self.local) {
+            if !matches!(step, RestoreStep::Write(_)) {
+                self.local.errors.remove(&id);
+            }
+            if let Err(error) = self.execute(&id, step, state).await {
+                self.local
+                    .errors
+                    .insert(id, format!("{}: {error}", self.agent.identity.name()));
+                outcome = Err(error);
+            }
+            outcome = outcome.and(Ok(true));
+        }
+        outcome
+    }
+
+    async fn observe(&mut self, state: &State) -> io::Result<()> {
+        let (engine, local) = (Arc::clone(&self.engine), &mut self.local);
+        local.download = self
+            .download
+            .as_ref()
+            .map(|(id, state, _)| (id.clone(), state.borrow().clone()));
+        let (staged, volumes) = run_blocking(move || Ok((list_staged(&*engine)?, engine.volumes()))).await?;
+        local.staged = staged;
+        local.copies = volumes
+            .into_iter()
+            .map(|volume| (volume.name, volume.copy_id))
+            .collect();
+        local.resumed.retain(|id| state.restores.unfinished.contains_key(id));
+        local.running.clear();
+        if state.releases_due(&self.agent.identity.id).is_empty() {
+            return Ok(());
+        }
+        for one in self
+            .agent
+            .engines
+            .local()
+            .containers()
+            .await
+            .map_err(io::Error::other)?
+        {
+            if matches!(one.state.as_str(), "running" | "restarting" | "paused") {
+                let volumes = one.mounts.into_iter().map(|mount| mount.name).collect();
+                local.running.insert(
+                    one.id,
+                    RunningUser {
+                        volumes,
+                        is_paused: one.state == "paused",
+                    },
+                );
+            }
+        }
+        Ok(())
+    }
+
+    async fn execute(&mut self, id: &str, step: RestoreStep, state: &State) -> io::Result<()> {
+        match step {
+            RestoreStep::Write(transaction) => drop(commit_transaction(&self.agent, "", &transaction, false).await),
+            RestoreStep::Download => {
+                let ((sender, receiver), mut task) = (watch::channel(Download::Running(0)), JoinSet::new());
+                let downloader = Downloader {
+                    agent: Arc::clone(&self.agent),
+                    engine: Arc::clone(&self.engine),
+                    restore: Arc::clone(&state.restores.all[id].value),
+                    state: sender,
+                };
+                task.spawn(Box::pin(downloader.run()));
+                self.download = Some((id.to_owned(), receiver, task));
+            }
+            RestoreStep::Cancel => {
+                if let Some((_, _, mut task)) = self.download.take() {
+                    task.shutdown().await;
+                }
+            }
+            RestoreStep::Discard => {
+                let id = id.to_owned();
+                change_disk(&self.agent, &self.engine, move |engine| engine.discard_staged(&id)).await?;
+            }
+            RestoreStep::Stop(containers) => self.stop(containers).await.map_err(io::Error::other)?,
+            RestoreStep::SetAside(names) => self.set_aside(id, names).await?,
+            RestoreStep::Install(names) => {
+                for name in names {
+                    let id = id.to_owned();
+                    change_disk(&self.agent, &self.engine, move |engine| engine.install(&id, &name)).await?;
+                    pause::wait_at("restore-installed").await;
+                }
+            }
+            RestoreStep::Resume(containers) => {
+                pause::wait_at("restore-resuming").await;
+                self.local.resumed.insert(id.to_owned());
+                self.resume_all(containers).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn stop(&self, containers: Vec<String>) -> Result<(), ClusterError> {
+        pause::wait_at("restore-committed").await;
+        let mut stops = JoinSet::new();
+        for id in containers {
+            let agent = Arc::clone(&self.agent);
+            stops.spawn(async move { agent.engines.local().stop(&id).await });
+        }
+        stops.join_all().await.into_iter().collect()
+    }
+
+    /// All are marked before the first is renamed, so that no crash lets a container start on a part of the set.
+    async fn set_aside(&self, id: &str, names: BTreeSet<String>) -> io::Result<()> {
+        pause::wait_at("restore-committed").await;
+        pause::wait_at("restore-stopped").await;
+        let mark = Mark {
+            move_id: id.to_owned(),
+            is_incoming: false,
+        };
+        let (marks, mut unmarked) = (self.engine.marks(), names.clone());
+        unmarked.retain(|name| marks.get(name) != Some(&mark));
+        let result = self.engine.mark_outgoing(&unmarked, id).await;
+        // The mover removes the marks if the restore fails.
+        self.agent.mover.notify();
+        result?;
+        pause::wait_at("restore-marked").await;
+        for name in names {
+            let mark = mark.clone();
+            change_disk(&self.agent, &self.engine, move |engine| engine.set_aside(&name, &mark)).await?;
+            pause::wait_at("restore-set-aside").await;
+        }
+        Ok(())
+    }
+
+    /// Tries again for as long as that starts any, since one may need the namespaces of another.
+    async fn resume_all(&self, mut containers: Vec<(String, bool)>) -> io::Result<()> {
+        loop {
+            let (count, mut outcome) = (containers.len(), Ok(()));
+            for (id, is_paused) in std::mem::take(&mut containers) {
+                if let Err(error) = self.resume(&id, is_paused).await {
+                    outcome = Err(io::Error::other(format!(
+                        "container {id:.12} does not run again: {error}"
+                    )));
+                    containers.push((id, is_paused));
+                }
+            }
+            if containers.len() == count {
+                return outcome;
+            }
+        }
+    }
+
+    async fn resume(&self, id: &str, is_paused: bool) -> Result<(), ClusterError> {
+        let engine = self.agent.engines.local();
+        if engine.container(id).await?.is_some_and(|found| !found.state.paused) {
+            engine.start(id).await?;
+            if is_paused {
+                engine.pause(id).await?;
+            }
+        }
+        Ok(())
+    }
+}

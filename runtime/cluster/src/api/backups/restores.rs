@@ -1,0 +1,72 @@
+//! API handlers for `berth volume restore`. The client gets a plan, and sends back the restores that it has confirmed.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{Path, Query};
+use axum::routing::{delete, get, post};
+use berth_scheduler::State;
+use berth_scheduler::volumes::restores::plan::{RestoreOrder, plan_restores};
+use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, restore_progress, start_restore};
+use serde::Deserialize;
+
+use crate::api::{ApiResult, InCluster, json_response, parse};
+use crate::cluster::Cluster;
+use crate::error::ClusterError;
+use crate::identity::random_id;
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/berth/backups/plans", post(plan))
+        .route("/berth/backups/restores", get(list).post(start))
+        .route("/berth/backups/restores/{name}", delete(cancel))
+}
+
+async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let mut order: RestoreOrder = parse(&body)?;
+    joined.store.confirmed_services_view().await?;
+    if let Some(to) = &mut order.to {
+        // A client takes 404 for a daemon without this route.
+        *to = joined
+            .host_row(to)
+            .map_err(|error| ClusterError::bad_request(error.to_string()))?
+            .host
+            .id;
+    }
+    let snapshots = joined.agent.repository().await?.snapshots().await?;
+    let (view, seed) = (joined.store.snapshot(), random_id()?);
+    let planned = tokio::task::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
+    json_response(&planned.map_err(|error| ClusterError::internal("planning a restore", &error))??)
+}
+
+async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let restore: VolumeRestore = parse(&body)?;
+    joined
+        .store
+        .commit_guarded(&|state: &State| start_restore(state, &restore))
+        .await?;
+    tracing::info!(restore = restore.id, volumes = ?restore.volumes.keys(), "restoring volumes");
+    json_response(&())
+}
+
+#[derive(Debug, Deserialize)]
+struct ListQuery {
+    #[serde(default)]
+    plan: String,
+}
+
+async fn list(InCluster(joined): InCluster, Query(query): Query<ListQuery>) -> ApiResult {
+    let view = joined.store.confirmed_services_view().await?;
+    let selected = view.restores.all.values().filter(|one| one.id.starts_with(&query.plan));
+    json_response(&Vec::from_iter(selected.map(|one| restore_progress(&view, one))))
+}
+
+async fn cancel(InCluster(joined): InCluster, Path(name): Path<String>) -> ApiResult {
+    joined.store.confirm_view().await;
+    joined
+        .store
+        .commit_guarded(&|state: &State| cancel_restore(state, &name))
+        .await?;
+    json_response(&())
+}

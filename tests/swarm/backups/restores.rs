@@ -1,0 +1,166 @@
+//! `berth volume restore` with each kind of user, in place and on another host.
+
+use std::fs;
+
+use super::{BACKUP_TIMEOUT, Site};
+use crate::network::{expect_eq, expect_that};
+use crate::volumes::{expect_old_copy, volume_names};
+use crate::{expect_berth_why_contains, expect_recorded_as_running, expect_voters, schedule_only_on};
+
+const IDLE: &str = "--stop-signal KILL app sleep 10000";
+
+/// The containers on a host that have not exited, as `NAME:STATE`, with only the service's name for a task.
+#[track_caller]
+fn expect_states(site: &Site, index: u8, expected: &str) {
+    let states = || {
+        let listed = site.docker_on(index, "ps -a --format {{.Names}}.{{.State}}").stdout;
+        let lines = listed.lines().filter(|line| !line.ends_with(".exited"));
+        let mut states = Vec::from_iter(lines.map(|line| {
+            format!(
+                "{}:{}",
+                line.split('.').next().unwrap(),
+                line.rsplit('.').next().unwrap()
+            )
+        }));
+        states.sort();
+        states.join(" ")
+    };
+    expect_eq(states, expected);
+}
+
+#[track_caller]
+fn restore(site: &Site, arguments: &str) -> String {
+    site.berth(&format!("volume restore --yes {arguments}")).ok().to_owned()
+}
+
+/// <https://github.com/Dokploy/dokploy/issues/3995>, <https://github.com/infiniflow/ragflow/issues/18354>
+#[test]
+fn a_set_is_replaced_whole_and_each_user_returns_to_its_state() {
+    let site = Site::start(1);
+    site.docker("volume create --label team=shop data").ok();
+    site.docker(&format!(
+        "service create -d --no-resolve-image --name db --mount src=data,dst=/data {IDLE}"
+    ))
+    .ok();
+    site.docker(&format!("run -d --name placed -v data:/data -v logs:/logs {IDLE}"))
+        .ok();
+    for (name, command) in [("held", "pause"), ("ended", "stop")] {
+        site.docker_on(0, &format!("run -d --name {name} -v data:/data {IDLE}"))
+            .ok();
+        site.docker_on(0, &format!("{command} {name}")).ok();
+    }
+    let states = "db:running held:paused placed:running";
+    expect_states(&site, 0, states);
+    site.write(0, "data", "file", "saved");
+    let order = format!("data --snapshot {}", site.back_up("data"));
+    site.write(0, "data", "file", "later");
+    site.write(0, "logs", "new", "later");
+
+    site.berth(&format!("volume restore {order}")).assert_fails("--yes");
+    site.berth("volume restore --yes data --snapshot none")
+        .assert_fails("has no snapshot");
+    let pause = site.hosts.pause_at(0, "restore-verified");
+    let mut client = site.spawn(0, &format!("volume restore --yes {order}"));
+    pause.wait_until_reached();
+    expect_states(&site, 0, states);
+    site.berth("volume restore --yes logs")
+        .assert_fails("is being restored");
+    site.berth("volume restore --cancel data").ok();
+    assert_eq!(client.wait(BACKUP_TIMEOUT).code(), Some(1), "{}", client.output());
+    drop(pause);
+    expect_eq(
+        || {
+            fs::read_dir(site.hosts.path(0, "data/engine/volumes/._restores"))
+                .unwrap()
+                .count()
+        },
+        0,
+    );
+    restore(&site, &format!("{order} --as trial"));
+    assert_eq!(
+        [site.read(0, "trial", "file"), site.read(0, "data", "file")],
+        ["saved", "later"]
+    );
+
+    let output = restore(&site, &order);
+    expect_states(&site, 0, states);
+    assert_eq!(
+        site.docker("exec placed sh -c 'cat /data/file; ls /logs'").ok(),
+        "saved"
+    );
+    assert_eq!(site.docker("volume inspect -f {{.Labels.team}} data").ok(), "shop");
+
+    site.docker("service rm db").ok();
+    site.docker("rm -f placed held ended").ok();
+    expect_eq(|| site.docker("ps -aq").stdout, String::new());
+    let (_, way_back) = output.lines().find_map(|line| line.split_once("run: berth ")).unwrap();
+    site.berth(way_back).ok();
+    assert_eq!(site.read(0, "data", "file"), "later");
+    site.docker("volume rm trial").ok();
+    expect_that(
+        || site.berth("volume restore trial").stderr,
+        |plan| !plan.contains("stays there"),
+    );
+    restore(&site, "trial");
+    assert_eq!(site.read(0, "trial", "file"), "saved");
+}
+
+#[test]
+fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
+    let mut site = Site::start(3);
+    let states = "db:running idle:created placed:running";
+    schedule_only_on(&site.hosts, 1, || {
+        let placed = site.docker(&format!("run -d --name placed -v data:/data {IDLE}"));
+        expect_recorded_as_running(&site.hosts, placed.ok());
+        site.docker(&format!("create --name idle -v data:/data {IDLE}")).ok();
+        site.docker(&format!(
+            "service create -d --no-resolve-image --name db --mount src=data,dst=/data {IDLE}"
+        ))
+        .ok();
+        expect_states(&site, 1, states);
+    });
+    site.write(1, "data", "file", "saved");
+    site.back_up("data");
+    restore(&site, "data --to host2");
+    expect_states(&site, 2, states);
+    expect_states(&site, 1, "");
+    expect_old_copy(&site.hosts, "data", 1, 2);
+
+    site.docker_on(2, &format!("run -d --name local --restart always -v data:/data {IDLE}"))
+        .ok();
+    site.hosts.power_off(2);
+    site.write(2, "data", "file", "later");
+    for user in ["db", "placed"] {
+        expect_berth_why_contains(&site.hosts, 0, user, "berth volume restore data");
+    }
+    site.docker_on(0, "volume create data")
+        .assert_fails("berth volume restore data");
+    restore(&site, "data --to host1");
+    expect_states(&site, 1, states);
+    site.hosts.start_host(2, "host2");
+    site.hosts.lan.heal();
+    let old = expect_old_copy(&site.hosts, "data", 2, 1);
+    expect_states(&site, 2, "");
+    assert_eq!(
+        [site.read(1, "data", "file"), site.read(2, &old, "file")],
+        ["saved", "later"]
+    );
+
+    site.berth("volume restore data --as spare --to host1").ok();
+    expect_voters(&site.hosts, 3);
+    site.hosts.power_off(1);
+    expect_berth_why_contains(&site.hosts, 0, "db", "berth volume restore data");
+    site.berth("hosts rm --force host1").ok();
+    site.docker("create -v spare:/data app true")
+        .assert_fails("berth volume restore spare");
+    site.docker_on(0, "create -v spare:/data app true")
+        .assert_fails("berth volume restore spare");
+    site.docker("volume rm spare").ok();
+    restore(&site, "--lost --to host0");
+    expect_states(&site, 0, states);
+    assert_eq!(
+        (site.read(0, "data", "file"), volume_names(&site.hosts, 0).len()),
+        ("saved".to_owned(), 1)
+    );
+    site.docker("volume create spare").ok();
+}
