@@ -1,7 +1,9 @@
 //! Decides which volumes are saved and when, which snapshots stay, and how they are restored.
 
 mod maintenance;
+pub mod policy;
 mod retention;
+pub mod saver;
 
 pub use crate::model::backups::*;
 pub use maintenance::{SettingChange, SettingOutcome, store_maintenance, store_setting};

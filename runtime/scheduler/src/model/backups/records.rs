@@ -108,6 +108,9 @@ pub struct BackupSuccess {
     /// For how long writers were held; `None` in live mode and for the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u64>,
+    /// Which images a snapshot of the cluster lacks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// An attempt that has left no usable snapshot.

@@ -1,0 +1,123 @@
+//! Decides `berth volume policy`.
+
+use std::ops::RangeInclusive;
+
+use berth_wire::transaction::Transaction;
+use serde::{Deserialize, Serialize};
+
+use crate::model::backups::{BackupMode, Exemption, Policy, key};
+use crate::model::services::{ServiceError, error};
+use crate::model::volumes::{is_anonymous_volume, original_name};
+use crate::model::{State, TransactionBuilder};
+
+/// restic needs seconds for the smallest snapshot. Other intervals are rejected.
+const EVERY_SECS: RangeInclusive<u32> = 10..=31 * 86_400;
+/// A longer pause is an outage. Other limits are rejected.
+const MAX_PAUSE_MS: RangeInclusive<u32> = 1..=600_000;
+
+/// The fields of a [`Policy`] to change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PolicyChange {
+    /// See [`Policy::mode`].
+    pub mode: Option<BackupMode>,
+    /// See [`Policy::every_secs`].
+    pub every_secs: Option<u32>,
+    /// See [`Policy::max_pause_ms`].
+    pub max_pause_ms: Option<u32>,
+    /// Accepts a volume that does not exist yet.
+    pub force: bool,
+}
+
+/// A volume's policy, and what its user should know.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PolicyReport {
+    /// The volume's name.
+    pub volume: String,
+    /// Its policy.
+    #[serde(flatten)]
+    pub policy: Policy,
+    /// Why its data may not be safe.
+    pub warnings: Vec<String>,
+}
+
+/// Checks that a volume of this name could be saved.
+///
+/// # Errors
+/// 400 for an invalid name, an anonymous volume or an old copy.
+pub fn check_volume_name(name: &str) -> Result<(), ServiceError> {
+    if berth_plan::validate_volume_name(name).is_err() {
+        return Err(error(400, format!("{name:?} is not the name of a volume")));
+    }
+    if is_anonymous_volume(name) || original_name(name).is_some() {
+        return Err(error(
+            400,
+            format!("volume {name}: anonymous volumes and old copies are not backed up"),
+        ));
+    }
+    Ok(())
+}
+
+/// Whether the store knows a volume or a policy of this name.
+#[must_use]
+pub fn is_known_volume(state: &State, name: &str) -> bool {
+    state.backups.policies.contains_key(name)
+        || state.backups.records_of(name).next().is_some()
+        || state
+            .hosts
+            .keys()
+            .any(|host| state.reports_volume(host, name) == Some(true))
+}
+
+/// Changes a policy. The default one is not stored.
+///
+/// # Errors
+/// 400 for a value out of range.
+pub fn change_policy(state: &State, name: &str, change: PolicyChange) -> Result<Transaction, ServiceError> {
+    let (old, stored) = (state.backups.policy(name), state.backups.policies.get(name));
+    let new = Policy {
+        mode: change.mode.unwrap_or(old.mode),
+        every_secs: change.every_secs.unwrap_or(old.every_secs),
+        max_pause_ms: change.max_pause_ms.unwrap_or(old.max_pause_ms),
+    };
+    if !EVERY_SECS.contains(&new.every_secs) {
+        return Err(error(400, "--every must be between 10s and 31d"));
+    }
+    if !MAX_PAUSE_MS.contains(&new.max_pause_ms) {
+        return Err(error(400, "--max-pause must be between 1ms and 10m"));
+    }
+    let (mut writes, key) = (TransactionBuilder::default(), key(&format!("policies/{name}")));
+    // The store rejects the deletion of a missing key, and a transaction without writes.
+    writes.replace(key.clone(), stored, Some(&new));
+    if new == Policy::default() {
+        writes.delete(key);
+    }
+    Ok(writes.build())
+}
+
+/// Describes the policy of a volume.
+#[must_use]
+pub fn report_policy(state: &State, name: &str) -> PolicyReport {
+    let (policy, mut warnings) = (state.backups.policy(name), Vec::new());
+    if policy.mode == BackupMode::Live {
+        warnings.push(format!(
+            "{name} is read while it changes: a database in it can be saved corrupt, without any error. Use --mode \
+             pause for databases"
+        ));
+    }
+    for (_, record) in state.backups.records_of(name) {
+        let reason = record
+            .exemption
+            .filter(|reason| *reason != Exemption::Off)
+            .map(Exemption::describe);
+        warnings.extend(reason.map(|reason| format!("{name} on {} is not backed up: {reason}", record.host_name)));
+    }
+    if state.backups.saving().is_none() {
+        warnings.push("backups are off until berth cluster set --backup-to".to_owned());
+    }
+    PolicyReport {
+        volume: name.to_owned(),
+        policy,
+        warnings,
+    }
+}

@@ -1,0 +1,253 @@
+//! One host's backups: which volumes it saves, in which sets and when.
+//!
+//! The host's memory leads and the records follow, so backups continue without quorum. That is safe, because a
+//! snapshot only adds to the history of its own copy.
+
+mod records;
+mod requests;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::VolumeKind;
+
+use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, BackupSuccess, CLUSTER, SavedVolume};
+use crate::model::{Feature, State};
+pub use requests::{ManualBackup, SaveState, SaveStatus, unreached_volumes};
+
+/// Further jobs wait while this many run that are younger than [`LONG_JOB_SECS`].
+const MAX_SHORT_JOBS: usize = 2;
+/// An older job makes way for another, so that a huge volume does not hold up the small ones.
+const LONG_JOB_SECS: u64 = 30;
+/// Each job has a restic process with the repository's index in memory. Further jobs wait.
+const MAX_JOBS: usize = 4;
+/// The first and the longest wait after a failure. It doubles, and never exceeds the volume's interval.
+const RETRY_SECS: (i64, i64) = (60, 900);
+/// The same after an attempt that has frozen containers in vain.
+const RETRY_AFTER_PAUSE_SECS: (i64, i64) = (300, 6 * 3_600);
+/// The cluster is saved this long after a change, so that one snapshot covers most deploys.
+const DEPLOY_DELAY_SECS: i64 = 60;
+
+/// A named volume on this host, other than an old copy.
+#[derive(Debug, Clone)]
+pub struct LocalCopy {
+    /// Its name and IDs.
+    pub volume: SavedVolume,
+    /// Where its data is.
+    pub kind: VolumeKind,
+    /// Whether a move has locked it.
+    pub is_marked: bool,
+    /// The IDs of the containers, running or not, that mount it.
+    pub users: BTreeSet<String>,
+}
+
+/// One snapshot to take.
+#[derive(Debug, Clone)]
+pub struct SaveJob {
+    /// A set of volumes, or [`CLUSTER`] alone.
+    pub volumes: Vec<SavedVolume>,
+    /// The lowest limit in the set; `None` in live mode.
+    pub max_pause_ms: Option<u32>,
+    /// Whether the last attempt has failed. The repository must then respond before anything is frozen again.
+    pub is_retry: bool,
+    repository: String,
+    started: i64,
+}
+
+impl SaveJob {
+    /// Whether it saves a volume of this name.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.volumes.iter().any(|volume| volume.name == name)
+    }
+
+    /// Whether an operator has switched it off, or chosen another repository.
+    #[must_use]
+    pub fn is_revoked(&self, state: &State) -> bool {
+        let is_off = |volume: &SavedVolume| state.backups.policy(&volume.name).mode == BackupMode::Off;
+        state
+            .backups
+            .saving()
+            .is_none_or(|one| one.repository != self.repository)
+            || self.volumes.iter().any(is_off)
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    local: LocalCopy,
+    record: BackupRecord,
+    /// The store index at the last attempt.
+    attempt_index: u64,
+    /// How long after `record.since` the first backup is due, in seconds.
+    first_delay: i64,
+    /// For the cluster, when a change since the last attempt was noticed.
+    changed_at: Option<i64>,
+}
+
+impl Entry {
+    /// When the next attempt is due. If the clock was set back behind the last one, that is now.
+    fn due_at(&self, state: &State, now: i64) -> i64 {
+        let (backups, record) = (&state.backups, &self.record);
+        let every = i64::from(backups.policy(&record.volume).every_secs);
+        let after = |time: i64, wait: i64| if time > now { now } else { time + wait.min(every) };
+        if let Some(failure) = &record.failure {
+            let policy = backups.policies.get(&record.volume).map(|policy| policy.index);
+            let may_be_repaired = policy.max(backups.setting.as_ref().map(|one| one.index)) > Some(self.attempt_index);
+            let (first, limit) = if failure.has_paused {
+                RETRY_AFTER_PAUSE_SECS
+            } else {
+                RETRY_SECS
+            };
+            let wait = first.saturating_mul(2_i64.saturating_pow(failure.attempts.saturating_sub(1)));
+            return after(failure.time, if may_be_repaired { 0 } else { wait.min(limit) });
+        }
+        let regular = match &record.last {
+            Some(last) => after(last.time, every),
+            None => after(record.since, self.first_delay.min(every / 2)),
+        };
+        self.changed_at
+            .map_or(regular, |time| regular.min(after(time, DEPLOY_DELAY_SECS)))
+    }
+
+    /// Notes a deploy or a restore, without which a recovery would be outdated. A short-lived container is neither.
+    fn note_cluster_change(&mut self, state: &State, now: i64) {
+        let deploy = state.guards.get(&Feature::Services).map(|guard| guard.index);
+        let restores = state.restores.all.values().map(|restore| restore.index);
+        let created = state
+            .containers
+            .values()
+            .filter_map(|one| Some(one.request.as_ref()?.index));
+        let has_changed = restores
+            .chain(deploy)
+            .chain(created)
+            .any(|index| index > self.attempt_index);
+        self.changed_at = has_changed.then_some(self.changed_at.unwrap_or(now));
+    }
+}
+
+/// What a host knows of its own backups. Times are Unix seconds.
+#[derive(Debug, Default)]
+pub struct Saver {
+    /// By volume name.
+    entries: BTreeMap<String, Entry>,
+    running: Vec<SaveJob>,
+    requests: requests::Requests,
+    /// Whether backups were on at the last observation.
+    was_saving: bool,
+}
+
+impl Saver {
+    /// The next job, which counts as running until [`Self::finish`]. Requested sets go first, then the longest due.
+    pub fn start_next(&mut self, state: &State, now: i64) -> Option<SaveJob> {
+        let repository = state.backups.saving()?.repository.clone();
+        let short = self
+            .running
+            .iter()
+            .filter(|job| now.abs_diff(job.started) < LONG_JOB_SECS);
+        if short.count() >= MAX_SHORT_JOBS || self.running.len() >= MAX_JOBS {
+            return None;
+        }
+        let turn = |name: &str, entry: &Entry| {
+            if self.requests.awaits(name) {
+                i64::MIN
+            } else {
+                entry.due_at(state, now)
+            }
+        };
+        let turns = self.saved().map(|(name, entry)| (turn(name, entry), name));
+        let due: BTreeSet<_> = turns.filter(|(time, _)| *time <= now).collect();
+        let is_free =
+            |name: &String| !self.entries[name].local.is_marked && !self.running.iter().any(|job| job.has(name));
+        let sets = due.into_iter().filter(|(_, name)| is_free(name));
+        let set = sets
+            .map(|(_, name)| self.set_of(state, name))
+            .find(|set| set.iter().all(is_free))?;
+        let policies = set.iter().map(|name| state.backups.policy(name));
+        let mut job = SaveJob {
+            volumes: Vec::new(),
+            max_pause_ms: policies
+                .filter(|one| one.mode == BackupMode::Pause)
+                .map(|one| one.max_pause_ms)
+                .min(),
+            is_retry: false,
+            repository,
+            started: now,
+        };
+        for name in &set {
+            let entry = self.entries.get_mut(name)?;
+            (entry.attempt_index, entry.changed_at) = (state.index, None);
+            job.is_retry |= entry.record.failure.is_some();
+            job.volumes.push(entry.local.volume.clone());
+            self.requests.begin(name);
+        }
+        self.running.push(job.clone());
+        Some(job)
+    }
+
+    /// Takes a job's result. It counts the attempts of a failure itself.
+    pub fn finish(&mut self, job: &SaveJob, result: &Result<BackupSuccess, BackupFailure>) {
+        for SavedVolume { name, copy, .. } in &job.volumes {
+            self.running.retain(|other| !other.has(name));
+            self.requests.end(name, result);
+            let entry = self
+                .entries
+                .get_mut(name)
+                .filter(|entry| entry.local.volume.copy == *copy);
+            let Some(Entry { record, .. }) = entry else { continue };
+            let attempts = record.failure.take().map_or(0, |earlier| earlier.attempts) + 1;
+            match result.clone() {
+                Ok(success) => record.last = Some(success),
+                Err(failure) => record.failure = Some(BackupFailure { attempts, ..failure }),
+            }
+        }
+    }
+
+    /// The volumes that need a mirror.
+    #[must_use]
+    pub fn mirrored(&self, state: &State) -> BTreeSet<String> {
+        let names = self
+            .saved()
+            .map(|(name, _)| name)
+            .filter(|name| *name != CLUSTER && self.was_saving);
+        names
+            .filter(|name| state.backups.policy(name).mode == BackupMode::Pause)
+            .cloned()
+            .collect()
+    }
+
+    fn saved(&self) -> impl Iterator<Item = (&String, &Entry)> {
+        self.entries
+            .iter()
+            .filter(|(_, entry)| entry.record.exemption.is_none())
+    }
+
+    /// The mirrored volumes that are connected to `first` by containers, or by slots, which may have no container now.
+    fn set_of(&self, state: &State, first: &str) -> Vec<String> {
+        let users = |name: &str| {
+            let entry = &self.entries[name];
+            let mut users = entry.local.users.clone();
+            for (service, user) in state
+                .recorded_copy(&entry.record.host, name)
+                .iter()
+                .flat_map(|one| &one.users)
+            {
+                users.extend(user.slots.iter().map(|slot| format!("{service}.{slot}")));
+            }
+            users
+        };
+        let (mut set, mut others) = (vec![first.to_owned()], self.mirrored(state));
+        if others.remove(first) {
+            let mut others: Vec<_> = others.into_iter().map(|name| (users(&name), name)).collect();
+            let mut connected = users(first);
+            while let Some(index) = others.iter().position(|(own, _)| !own.is_disjoint(&connected)) {
+                let (own, name) = others.swap_remove(index);
+                connected.extend(own);
+                set.push(name);
+            }
+        }
+        set.sort();
+        set
+    }
+}

@@ -1,0 +1,192 @@
+//! Keeps a host's backup records in line with its volumes.
+
+use std::collections::BTreeSet;
+
+use berth_wire::docker::VolumeKind;
+use berth_wire::transaction::Transaction;
+
+use super::{Entry, LocalCopy, Saver};
+use crate::model::backups::{BackupMode, BackupRecord, CLUSTER, Exemption, SavedVolume, cluster_job_host, record_key};
+use crate::model::{Agent, State};
+
+/// A new volume is first saved after this time, when it has its containers and its first files.
+const NEW_VOLUME_DELAY_SECS: i64 = 60;
+/// Each takes two of the 100 operations of a transaction. Further records go into the next one.
+const MAX_RECORDS_PER_WRITE: usize = 40;
+
+impl Saver {
+    /// Takes the host's volumes, which must have been listed after `state` was read. Returns the writes that bring
+    /// the records up to date.
+    pub fn observe(
+        &mut self,
+        state: &State,
+        agent: Agent<'_>,
+        mut copies: Vec<LocalCopy>,
+        now: i64,
+    ) -> Vec<Transaction> {
+        copies.retain(|local| !state.is_replaced(agent.host, &local.volume.name));
+        if cluster_job_host(state) == Some(agent.host) {
+            copies.push(LocalCopy {
+                volume: SavedVolume {
+                    name: CLUSTER.to_owned(),
+                    copy: CLUSTER.to_owned(),
+                    restored_from: None,
+                },
+                kind: VolumeKind::Managed,
+                is_marked: false,
+                users: BTreeSet::new(),
+            });
+        }
+        let mut earlier = std::mem::take(&mut self.entries);
+        for local in copies {
+            let known = earlier
+                .remove(&local.volume.name)
+                .filter(|one| one.local.volume.copy == local.volume.copy);
+            if let Some(mut entry) = known.or_else(|| self.new_entry(state, &local, now)) {
+                entry.update(state, agent.host, local, now);
+                self.entries.insert(entry.record.volume.clone(), entry);
+            }
+        }
+        self.was_saving = state.backups.saving().is_some();
+        self.reject_impossible_requests();
+        if agent.sees_own_lease(state) {
+            self.writes(state, agent)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Continues the stored record, which may be another host's. None is begun while backups are off.
+    fn new_entry(&self, state: &State, local: &LocalCopy, now: i64) -> Option<Entry> {
+        let stored = state.backups.records.get(&local.volume.copy);
+        let first = BackupRecord {
+            since: now,
+            ..BackupRecord::default()
+        };
+        (stored.is_some() || state.backups.saving().is_some()).then(|| Entry {
+            local: local.clone(),
+            record: stored.map_or(first, |stored| BackupRecord::clone(stored)),
+            attempt_index: stored.map_or(0, |stored| stored.index),
+            first_delay: if self.was_saving { NEW_VOLUME_DELAY_SECS } else { 0 },
+            changed_at: None,
+        })
+    }
+
+    fn writes(&self, state: &State, agent: Agent<'_>) -> Vec<Transaction> {
+        let (records, mut changes) = (&state.backups.records, Vec::new());
+        for Entry { local, record, .. } in self.entries.values() {
+            let stored = records.get(&local.volume.copy);
+            // Two hosts with clones of one disk must not take the record from each other for ever.
+            let is_taken = stored.is_some_and(|other| {
+                other.host != agent.host
+                    && state.is_host_ready(&other.host)
+                    && state.reports_volume(&other.host, &other.volume) == Some(true)
+            });
+            if !is_taken && stored.is_none_or(|stored| **stored != *record) {
+                changes.push((&local.volume.copy, stored, Some(record)));
+            }
+        }
+        let obsolete = records
+            .iter()
+            .filter(|(copy, record)| self.is_obsolete(state, agent.host, copy, record));
+        changes.extend(obsolete.map(|(copy, stored)| (copy, Some(stored), None)));
+        let transactions = changes.chunks(MAX_RECORDS_PER_WRITE).map(|chunk| {
+            let mut writes = agent.new_transaction();
+            for (copy, stored, record) in chunk {
+                writes.replace(record_key(copy), *stored, *record);
+            }
+            writes.build()
+        });
+        transactions.collect()
+    }
+
+    /// Whether `host` deletes a record. That of a lost volume with a snapshot stays for its restore.
+    fn is_obsolete(&self, state: &State, host: &str, copy: &str, record: &BackupRecord) -> bool {
+        let name = record.volume.as_str();
+        let own = self.entries.get(name);
+        if copy == CLUSTER || own.is_some_and(|entry| entry.local.volume.copy == copy) {
+            return false;
+        }
+        if record.host != host {
+            return record.last.is_none()
+                && !state.hosts.contains_key(&record.host)
+                && self.entries.contains_key(CLUSTER);
+        }
+        let is_heir = |other: &String| {
+            state.reports_volume(other, name) == Some(true)
+                && state.backups.records_of(name).all(|(_, record)| record.host != *other)
+        };
+        let has_vanished = record.last.is_some() && state.recorded_copy(host, name).is_some();
+        let has_moved = state.old_copy_on(host, name).is_some() && state.hosts.keys().any(is_heir);
+        let is_still_listed = state.reports_volume(host, name) == Some(true);
+        let is_in_transit = state.move_of_volume(name).is_some() || state.restore_of_volume(name).is_some();
+        !is_in_transit && (own.is_some() || !(has_vanished || has_moved || is_still_listed))
+    }
+}
+
+impl Entry {
+    fn update(&mut self, state: &State, host: &str, local: LocalCopy, now: i64) {
+        let exemption = match local.kind {
+            VolumeKind::HostPath => Some(Exemption::HostPath),
+            VolumeKind::Memory => Some(Exemption::Memory),
+            VolumeKind::Remote => Some(Exemption::Remote),
+            VolumeKind::Managed if self.is_stateless(state, host, &local) => Some(Exemption::Stateless),
+            VolumeKind::Managed => {
+                (state.backups.policy(&local.volume.name).mode == BackupMode::Off).then_some(Exemption::Off)
+            }
+        };
+        let record = &mut self.record;
+        let repository = state.backups.setting.as_ref().map(|setting| &setting.repository);
+        let is_elsewhere = record
+            .last
+            .take_if(|last| Some(&last.repository) != repository)
+            .is_some();
+        if is_elsewhere || record.exemption != exemption {
+            (record.since, self.first_delay) = (now, 0);
+        }
+        if record.last.is_none() {
+            // A restore records the snapshot that the copy came from.
+            let stored = state
+                .backups
+                .records
+                .get(&local.volume.copy)
+                .and_then(|stored| stored.last.clone());
+            record.last = stored.filter(|last| Some(&last.repository) == repository);
+        }
+        if exemption.is_some() {
+            record.failure = None;
+        }
+        record.exemption = exemption;
+        record.volume.clone_from(&local.volume.name);
+        host.clone_into(&mut record.host);
+        state.host_name(host).clone_into(&mut record.host_name);
+        // The clock can be set back, and a restored store has a lower index.
+        record.since = record.since.min(now);
+        self.attempt_index = self.attempt_index.min(state.index);
+        if local.volume.name == CLUSTER {
+            self.note_cluster_change(state, now);
+        }
+        self.local = local;
+    }
+
+    /// Whether only stateless services use the volume, or were the last to.
+    fn is_stateless(&self, state: &State, host: &str, local: &LocalCopy) -> bool {
+        let was_stateless = self.record.exemption == Some(Exemption::Stateless);
+        let is_stateless = |id: &String| {
+            let service = state
+                .services
+                .tasks
+                .get(id)
+                .and_then(|task| state.services.all.get(&task.service));
+            // A container may outlast its task's document.
+            service.map_or(was_stateless && self.local.users.contains(id), |one| {
+                one.current.settings.is_stateless
+            })
+        };
+        (was_stateless || !local.users.is_empty())
+            && local.users.iter().all(is_stateless)
+            && state
+                .recorded_copy(host, &local.volume.name)
+                .is_none_or(|copy| copy.users.is_empty())
+    }
+}

@@ -1,0 +1,364 @@
+//! Tests of the schedule, the records and manual backups, on host `a`.
+
+use berth_wire::transaction::{Transaction, Write};
+use serde::Serialize;
+use serde_json::json;
+
+use super::*;
+use crate::model::backups::{Exemption, Policy, Setting};
+use crate::model::services::{Service, Task};
+use crate::model::{Agent, Request, StoredStatus, to_json};
+use crate::volumes::backups::policy::{PolicyChange, change_policy};
+
+#[derive(Default)]
+struct Host {
+    state: State,
+    saver: Saver,
+    copies: Vec<LocalCopy>,
+    now: i64,
+}
+
+fn names(text: &str) -> BTreeSet<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+impl Host {
+    /// Takes each volume's name and containers.
+    fn with(volumes: &[(&str, &str)]) -> Self {
+        let mut host = Self::default();
+        for id in ["a", "b"] {
+            host.set(&format!("hosts/{id}"), &json!({ "id": id, "name": id }));
+            host.set(&format!("leases/{id}"), &1);
+        }
+        host.use_repository("r", true);
+        for (name, users) in volumes {
+            host.add(name, users);
+        }
+        host.observe();
+        host
+    }
+
+    fn add(&mut self, name: &str, users: &str) {
+        self.copies.push(LocalCopy {
+            volume: SavedVolume {
+                name: name.to_owned(),
+                copy: name.to_owned(),
+                restored_from: None,
+            },
+            kind: VolumeKind::Managed,
+            is_marked: false,
+            users: names(users),
+        });
+    }
+
+    fn set(&mut self, name: &str, value: &impl Serialize) {
+        self.state.apply(
+            &format!("/_berth/cluster/{name}"),
+            Some(&to_json(value)),
+            self.state.index + 1,
+        );
+    }
+
+    fn use_repository(&mut self, id: &str, is_saving: bool) {
+        self.set(
+            "backups/setting",
+            &Setting {
+                repository: id.to_owned(),
+                is_saving,
+                ..Setting::default()
+            },
+        );
+    }
+
+    fn list(&mut self, host: &str, volumes: &str) {
+        let mut status = StoredStatus::default();
+        status.host.inventory.volumes = names(volumes);
+        self.set(&format!("status/{host}"), &status);
+    }
+
+    fn commit(&mut self, transaction: &Transaction) -> usize {
+        assert!(transaction.conditions.len() + transaction.writes.len() <= 100);
+        for write in &transaction.writes {
+            match write {
+                Write::Set(write) => self.state.apply(&write.key, Some(&write.value), self.state.index + 1),
+                Write::Delete(write) => self.state.apply(&write.key, None, self.state.index + 1),
+            }
+        }
+        transaction.writes.len()
+    }
+
+    /// Returns the number of writes.
+    fn observe(&mut self) -> usize {
+        let agent = Agent { host: "a", lease: "1" };
+        let transactions = self.saver.observe(&self.state, agent, self.copies.clone(), self.now);
+        transactions.iter().map(|transaction| self.commit(transaction)).sum()
+    }
+
+    fn start(&mut self) -> Option<SaveJob> {
+        self.saver.start_next(&self.state, self.now)
+    }
+
+    fn succeed(&mut self, job: &SaveJob) {
+        let success = BackupSuccess {
+            repository: job.repository.clone(),
+            time: job.started,
+            ..BackupSuccess::default()
+        };
+        self.saver.finish(job, &Ok(success));
+    }
+
+    /// Runs what is due, and lists the sets.
+    fn run_at(&mut self, now: i64) -> String {
+        self.now = now;
+        self.observe();
+        let mut sets = Vec::new();
+        while let Some(job) = self.start() {
+            self.succeed(&job);
+            sets.push(
+                job.volumes
+                    .into_iter()
+                    .map(|volume| volume.name)
+                    .collect::<Vec<_>>()
+                    .join("+"),
+            );
+        }
+        self.observe();
+        sets.join(" ")
+    }
+
+    fn recorded(&self) -> BTreeSet<String> {
+        self.state.backups.records.keys().cloned().collect()
+    }
+}
+
+#[test]
+fn containers_and_slots_connect_mirrored_volumes() {
+    let mut host = Host::with(&[
+        ("a", "1"),
+        ("b", "2"),
+        ("c", "1 2"),
+        ("live", "1 3"),
+        ("x", "3"),
+        ("y", ""),
+    ]);
+    host.set("backups/policies/live", &json!({ "mode": "live" }));
+    let slot = json!({ "users": { "db": { "slots": [1] } } });
+    host.set("slot-volumes/a", &json!({ "volumes": { "x": slot, "y": slot } }));
+    assert_eq!(host.run_at(0), "a+b+c live x+y");
+    assert_eq!(host.saver.mirrored(&host.state), names("a b c x y"));
+    host.set("backups/policies/b", &json!({ "every_secs": 60, "max_pause_ms": 5 }));
+    host.copies[0].is_marked = true;
+    assert_eq!(host.run_at(60), "");
+    host.copies[0].is_marked = false;
+    host.observe();
+    let job = host.start().unwrap();
+    assert_eq!((job.volumes.len(), job.max_pause_ms), (3, Some(5)));
+}
+
+#[test]
+fn exempt_volumes_are_recorded_but_not_saved() {
+    let mut host = Host::with(&[("nfs", ""), ("off", ""), ("cache", "t"), ("shared", "t local")]);
+    host.copies[0].kind = VolumeKind::Remote;
+    host.set("backups/policies/off", &json!({ "mode": "off" }));
+    let mut service = Service::default();
+    service.current.settings.is_stateless = true;
+    host.set("services/s", &service);
+    host.set(
+        "tasks/t/task",
+        &Task {
+            service: "s".to_owned(),
+            ..Task::default()
+        },
+    );
+    assert_eq!(host.run_at(0), "shared");
+    host.copies[2].users.clear();
+    assert_eq!(host.run_at(9_000), "shared");
+    assert_eq!(
+        host.state.backups.records["cache"].exemption,
+        Some(Exemption::Stateless)
+    );
+    host.copies[2].users = names("other");
+    host.observe();
+    assert!(!host.state.backups.records["cache"].is_overdue(Policy::default(), 9_000));
+    assert_eq!(host.run_at(9_000), "cache");
+}
+
+/// <https://github.com/Dokploy/dokploy/issues/1359>
+#[test]
+fn volume_that_is_never_saved_becomes_overdue_across_restarts() {
+    let mut host = Host::with(&[("data", "")]);
+    (host.saver, host.now) = (Saver::default(), 7_000);
+    host.observe();
+    let is_overdue = |now| host.state.backups.records["data"].is_overdue(Policy::default(), now);
+    assert_eq!([7_200, 7_201].map(is_overdue), [false, true]);
+}
+
+#[test]
+fn schedule_survives_restarts_and_clock_jumps() {
+    let mut host = Host::with(&[]);
+    host.add("data", "");
+    assert_eq!([0, 59, 60].map(|now| host.run_at(now)), ["", "", "data"]);
+    host.saver = Saver::default();
+    let runs = [3_659, 3_660, 900_000, 900_001, 4_000, 4_001].map(|now| host.run_at(now));
+    assert_eq!(runs, ["", "data", "data", "", "data", ""]);
+}
+
+#[test]
+fn retries_back_off_until_a_setting_changes() {
+    for (has_paused, expected) in [(true, vec![0, 5, 15, 35]), (false, vec![0, 1, 3, 7, 15, 30, 45])] {
+        let (mut host, mut minutes) = (Host::with(&[("data", "")]), Vec::new());
+        for minute in 0..60 {
+            host.now = minute * 60;
+            let Some(job) = host.start() else { continue };
+            assert_eq!(job.is_retry, minute > 0);
+            host.saver.finish(
+                &job,
+                &Err(BackupFailure {
+                    time: host.now,
+                    has_paused,
+                    ..BackupFailure::default()
+                }),
+            );
+            minutes.push(minute);
+        }
+        assert_eq!(minutes, expected);
+        host.set("backups/policies/data", &json!({ "max_pause_ms": 60_000 }));
+        assert_eq!(host.run_at(host.now), "data");
+        assert_eq!(host.state.backups.records["data"].failure, None);
+    }
+}
+
+#[test]
+fn long_jobs_make_way_and_requests_go_first() {
+    let mut host = Host::with(&[("a", ""), ("b", ""), ("c", ""), ("d", "")]);
+    assert!(host.start().unwrap().has("a") && host.start().unwrap().has("b"));
+    host.saver.request("1", &names("d"));
+    assert_eq!([29, 30].map(|now| host.run_at(now)), ["", "d c"]);
+}
+
+#[test]
+fn request_needs_a_job_that_begins_after_it() {
+    let mut host = Host::with(&[("data", "")]);
+    let earlier = host.start().unwrap();
+    host.saver.request("1", &names(""));
+    assert!(host.start().is_none());
+    host.succeed(&earlier);
+    assert_eq!(host.run_at(5), "data");
+    assert!(matches!(&host.saver.requested("1").unwrap()["data"], SaveState::Saved(saved) if saved.time == 5));
+    host.saver.request("2", &names("data"));
+    host.copies.clear();
+    host.observe();
+    assert!(matches!(
+        host.saver.requested("2").unwrap()["data"],
+        SaveState::Failed { .. }
+    ));
+}
+
+#[test]
+fn backups_continue_without_a_lease_and_are_recorded_later() {
+    let mut host = Host::with(&[("data", "")]);
+    host.set("leases/a", &2);
+    assert_eq!([0, 10, 3_600].map(|now| host.run_at(now)), ["data", "", "data"]);
+    assert_eq!(host.state.backups.records["data"].last, None);
+    host.set("leases/a", &1);
+    host.observe();
+    assert_eq!(host.state.backups.records["data"].last.as_ref().unwrap().time, 3_600);
+}
+
+#[test]
+fn another_repository_starts_afresh_and_off_stops_everything() {
+    let mut host = Host::with(&[("data", "")]);
+    let job = host.start().unwrap();
+    host.use_repository("other", true);
+    assert!(job.is_revoked(&host.state));
+    host.succeed(&job);
+    assert_eq!(host.run_at(1), "data");
+    host.use_repository("other", false);
+    host.add("new", "");
+    assert_eq!(host.run_at(9_000), "");
+    assert_eq!(
+        (host.recorded(), host.saver.mirrored(&host.state)),
+        (names("data"), names(""))
+    );
+}
+
+#[test]
+fn records_go_only_with_removed_volumes() {
+    let mut host = Host::with(&[("moved", ""), ("removed", ""), ("vanished", "")]);
+    host.run_at(0);
+    host.copies.clear();
+    host.set("slot-volumes/a", &json!({ "volumes": { "vanished": {} } }));
+    host.list("a", "moved.moved-0123456789ab");
+    host.list("b", "moved removed");
+    host.observe();
+    assert_eq!(host.recorded(), names("moved vanished"));
+}
+
+#[test]
+fn record_follows_its_copy_once_the_other_host_lacks_it() {
+    let mut host = Host::with(&[]);
+    host.set(
+        "backups/records/data",
+        &json!({ "volume": "data", "host": "b", "last": { "repository": "r" } }),
+    );
+    host.list("b", "data");
+    host.add("data", "");
+    assert_eq!(host.observe(), 0);
+    host.list("b", "");
+    assert_eq!(host.run_at(100), "");
+    assert_eq!(host.state.backups.records["data"].host, "a");
+}
+
+#[test]
+fn member_saves_the_cluster_after_a_deploy_and_keeps_what_can_be_restored() {
+    let mut host = Host::with(&[]);
+    host.set(
+        "backups/records/saved",
+        &json!({ "volume": "saved", "host": "gone", "last": {} }),
+    );
+    host.set("backups/records/never", &json!({ "volume": "never", "host": "gone" }));
+    host.set("hosts/a", &json!({ "id": "a", "name": "a", "is_member": true }));
+    assert_eq!([0, 60, 200].map(|now| host.run_at(now)), ["", CLUSTER, ""]);
+    host.set("service-guard", &true);
+    assert_eq!([300, 360, 500].map(|now| host.run_at(now)), ["", CLUSTER, ""]);
+    host.set("containers/brief/request", &Request::default());
+    host.run_at(600);
+    host.state.containers.clear();
+    assert_eq!(host.run_at(660), "");
+    host.set("containers/lasting/request", &Request::default());
+    assert_eq!([700, 760].map(|now| host.run_at(now)), ["", CLUSTER]);
+    assert_eq!(host.recorded(), names("(cluster) saved"));
+    assert_eq!(
+        unreached_volumes(&host.state, "gone", &names(""), "")[0].volume,
+        "saved"
+    );
+}
+
+#[test]
+fn result_among_a_thousand_volumes_is_one_write_and_no_scheduling_round() {
+    let mut host = Host::with(&[]);
+    for number in 0..1_000 {
+        host.add(&format!("v{number}"), "");
+    }
+    assert_eq!([host.observe(), host.observe()], [1_000, 0]);
+    for (now, rounds) in [(1, 1), (2, 0)] {
+        let (index, version) = (host.state.index, host.state.version);
+        host.saver.request("1", &names("v7"));
+        assert_eq!(host.run_at(now), "v7");
+        assert_eq!((host.state.index - index, host.state.version - version), (1, rounds));
+    }
+}
+
+#[test]
+fn policy_is_checked_and_the_default_is_not_stored() {
+    let mut host = Host::with(&[]);
+    let every = |seconds| PolicyChange {
+        every_secs: Some(seconds),
+        ..PolicyChange::default()
+    };
+    assert_eq!(change_policy(&host.state, "data", every(9)).unwrap_err().status, 400);
+    for (seconds, stored) in [(10, 1), (3_600, 0)] {
+        host.commit(&change_policy(&host.state, "data", every(seconds)).unwrap());
+        assert_eq!(host.state.backups.policies.len(), stored);
+    }
+}
