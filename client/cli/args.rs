@@ -31,6 +31,7 @@ mod stats;
 mod template;
 mod tls;
 mod v3;
+mod volume_policy;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -89,6 +90,7 @@ pub(crate) use sessions::{AttachArgs, EventsArgs, ExecArgs, LogsArgs, StartArgs,
 pub(crate) use stats::{PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
 pub(crate) use template::{Owner, TemplateAndTarget, TemplateArgs};
 pub(crate) use tls::{EngineApiTlsFlags, GatewayTlsFlags, StoreTlsFlags, TlsFlags, TlsProtocolFlags};
+pub(crate) use volume_policy::VolumePolicyArgs;
 
 /// The default socket of this host's engine.
 pub(crate) const LOCAL_SOCKET: &str = "unix:///run/berth/berth.sock";

@@ -14,5 +14,6 @@ pub(crate) mod prune;
 pub(crate) mod registry;
 mod restore;
 pub(crate) mod run_request;
+mod saving;
 pub(crate) mod stats;
 pub(crate) mod system;

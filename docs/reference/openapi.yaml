@@ -905,6 +905,113 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/backups/jobs:
+    post:
+      operationId: startBackup
+      tags: [engine]
+      x-role: admin
+      summary: Take snapshots now (`berth volume backup`)
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [volumes]
+              properties:
+                volumes: {type: array, items: {type: string}, description: 'Names or `(cluster)`; empty for all volumes.'}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [id, volumes]
+                properties:
+                  id: {type: string}
+                  volumes: {type: array, items: {$ref: '#/components/schemas/SaveStatus'}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/backups/jobs/{id}:
+    post:
+      operationId: startLocalBackup
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: take snapshots on this host'
+      parameters:
+        - {name: id, in: path, required: true, schema: {type: string}}
+      responses:
+        default: {description: Unspecified.}
+
+  /berth/backups/jobs/{id}/{host}:
+    get:
+      operationId: getBackupProgress
+      tags: [engine]
+      x-role: admin
+      summary: Get one host's part of a manual backup, until its daemon restarts
+      parameters:
+        - {name: id, in: path, required: true, schema: {type: string}}
+        - {name: host, in: path, required: true, schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema: {type: array, items: {$ref: '#/components/schemas/SaveStatus'}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/backups/policies/{name}:
+    get:
+      operationId: getBackupPolicy
+      tags: [engine]
+      x-role: read-only
+      summary: Get how a volume is backed up
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/BackupPolicy'}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+    post:
+      operationId: setBackupPolicy
+      tags: [engine]
+      x-role: admin
+      summary: Change how a volume is backed up (`berth volume policy`)
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                mode: {enum: [pause, live, 'off', null]}
+                every_secs: {type: [integer, 'null']}
+                max_pause_ms: {type: [integer, 'null']}
+                force: {type: boolean, description: Accept a volume that does not exist yet.}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/BackupPolicy'}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/abandonments:
     post:
       operationId: abandonVolume
@@ -1671,6 +1778,33 @@ components:
         postponed: {type: object, additionalProperties: {type: string}, description: Why a service waits for a host.}
         remove_last: {type: array, items: {type: string}}
         images: {type: object, additionalProperties: {type: string}, description: IDs by name.}
+    BackupPolicy:
+      type: object
+      required: [volume, mode, every_secs, max_pause_ms, warnings]
+      properties:
+        volume: {type: string}
+        mode: {enum: [pause, live, 'off']}
+        every_secs: {type: integer}
+        max_pause_ms: {type: integer}
+        warnings: {type: array, items: {type: string}}
+
+    SaveStatus:
+      type: object
+      required: [volume, host, host_name, state]
+      properties:
+        volume: {type: string}
+        host: {type: string, description: An ID; empty if no host has the volume.}
+        host_name: {type: string}
+        state: {enum: [waiting, copying, uploading, saved, failed]}
+        bytes: {type: integer}
+        total_bytes: {type: integer}
+        snapshot: {type: string}
+        repository: {type: string}
+        time: {type: integer, description: Unix seconds.}
+        pause_ms: {type: integer}
+        warning: {type: string}
+        error: {type: string}
+
     BackupKeep:
       type: object
       required: [hours, days, weeks]

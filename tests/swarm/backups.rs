@@ -2,6 +2,7 @@
 
 mod repository;
 mod restores;
+mod saving;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use berth_harness::run;
+use berth_harness::{Repository, run};
 
+use crate::backups::Site;
 use crate::{TIMEOUT, start_cluster};
 
 /// The checks are in Python, which has a stock validator for JSON Schema.
@@ -21,8 +22,9 @@ fn the_described_paths_are_those_of_the_route_tables() {
 
 #[test]
 fn methods_roles_and_responses_are_as_described() {
-    let hosts = start_cluster(2);
+    let Site { hosts, repository } = &Site::new(start_cluster(2), Repository::empty());
     let mut command = script("responses");
     command.arg(hosts.binary().program()).arg(hosts.path(0, ""));
+    command.arg(repository.arguments());
     hosts.lan.on_host(0, || run(&mut command, 10 * TIMEOUT)).ok();
 }

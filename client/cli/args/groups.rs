@@ -148,6 +148,14 @@ pub(crate) enum VolumeCommand {
         #[arg(required = true, value_name = "VOLUME")]
         names: Vec<String>,
     },
+    /// Take snapshots now, and wait for them
+    ///
+    /// Each snapshot has all writes from before this command. Volumes that share a container are saved together.
+    Backup {
+        /// Volume names, on all hosts; without any, all volumes and then the cluster's state
+        #[arg(value_name = "VOLUME")]
+        names: Vec<String>,
+    },
     /// Create a volume and print its name
     Create(VolumeCreateArgs),
     /// Show details of volumes, as a JSON list
@@ -155,6 +163,10 @@ pub(crate) enum VolumeCommand {
     /// List volumes
     #[command(visible_alias = "list")]
     Ls(ListArgs),
+    /// Show or change how volumes are backed up
+    ///
+    /// Volumes that share a container are paused together, with the shortest interval and pause limit among them.
+    Policy(super::volume_policy::VolumePolicyArgs),
     /// Make the old copy that a move has left behind the current volume again
     ///
     /// Renames NAME.moved-ID to NAME on the host that has it. Nothing is overwritten or deleted, and the command fails

@@ -115,6 +115,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
             };
             for_each_name(global, &names, "abandoned", abandon).await
         }
+        VolumeCommand::Backup { names } => super::saving::back_up(global, names).await,
         VolumeCommand::Create(args) => create_volume(global, args).await,
         VolumeCommand::Inspect(args) => {
             let client = engine_client(global)?;
@@ -122,6 +123,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
             inspect(&args, fetch).await
         }
         VolumeCommand::Ls(args) => list_volumes(global, args).await,
+        VolumeCommand::Policy(args) => super::saving::policy(global, args).await,
         VolumeCommand::Promote { name, replace, force } => super::promote::promote(global, &name, replace, force).await,
         VolumeCommand::Prune(args) => prune(global, &args, PruneKind::Volumes).await,
         VolumeCommand::Restore(args) => super::restore::restore(global, args).await,

@@ -241,11 +241,12 @@ impl Cluster {
         self.abandon_moves_if_standalone().await;
     }
 
-    /// Outside a cluster, nothing else would ever remove the marks of volume moves.
+    /// Outside a cluster, nothing else would ever remove the marks of volume moves, or the mirrors of backups.
     async fn abandon_moves_if_standalone(&self) {
         if self.joined().is_none()
             && let Some(engine) = self.engine_slot.get()
         {
+            agent::backups::saver::remove_mirrors(Arc::clone(&engine));
             agent::volumes::abandon_moves(engine).await;
         }
     }
@@ -428,6 +429,7 @@ impl Cluster {
         agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::old_images::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::backups::repository::maintain(Arc::clone(&joined.agent)));
+        agents.spawn(agent::backups::saver::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::last_known::run(Arc::clone(&joined.agent)));
         agents.spawn(agent::service_events::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(

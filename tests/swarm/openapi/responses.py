@@ -1,4 +1,4 @@
-"""Calls the described operations on the first of two hosts. Arguments: the binary, and the directory of the sockets."""
+"""Calls the described operations on one of two hosts. Arguments: the binary, the sockets' directory, a repository."""
 
 import json
 import re
@@ -14,7 +14,7 @@ from jsonschema import Draft202012Validator
 
 from paths import DESCRIPTION, METHODS, OPERATIONS
 
-BERTH, DIRECTORY = sys.argv[1:]
+BERTH, DIRECTORY, REPOSITORY = sys.argv[1:]
 TIMEOUT = 90
 SERVICE = {
     "Name": "db",
@@ -191,6 +191,16 @@ def check_services_and_volumes():
     call("promoteCopy", {"force": True, "replace": True}, name=moved["old_copy"])
 
 
+def check_backups():
+    call("setBackupPolicy", {"every_secs": 1}, 400, name="data")
+    call("setBackupPolicy", {"mode": "live"}, name="data")
+    assert call("getBackupPolicy", role="read-only", name="data")["warnings"]
+    call("startBackup", {"volumes": []}, 409)
+    berth("cluster", "set", "--backup-to", *REPOSITORY.split())
+    job = call("startBackup", {"volumes": ["data", "none"]})
+    call("getBackupProgress", id=job["id"], host=job["volumes"][0]["host"], until=lambda rows: "snapshot" in rows[0])
+
+
 def check_releases():
     labels = {"com.docker.compose.project": "blog", "com.docker.compose.service": "web"}
     template = {"ContainerSpec": {"Image": "app"}}
@@ -250,5 +260,6 @@ check_containers()
 check_services_and_volumes()
 check_releases()
 check_problems()
+check_backups()
 check_settings()
 assert not unchecked, f"no response of these operations was checked: {unchecked}"

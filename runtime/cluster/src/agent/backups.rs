@@ -1,3 +1,5 @@
 //! This host's part in backups and restores.
 
+mod attempt;
 pub(crate) mod repository;
+pub(crate) mod saver;

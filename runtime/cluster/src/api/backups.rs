@@ -2,6 +2,7 @@
 
 mod probe;
 mod restores;
+mod saving;
 mod setting;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use crate::cluster::Cluster;
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
         .merge(restores::routes())
+        .merge(saving::routes())
         .route("/berth/backups/setting", post(setting::change))
         .route("/berth/backups/probe", post(probe::respond))
 }

@@ -138,6 +138,7 @@ fn is_read(method: &str, path: &str) -> bool {
                 "hosts" | "crashed" | "placements" | "moves" | "authority" | "network" | "stacks"
             ]
             | ["berth", "placements" | "stacks" | "releases" | "drains", _]
+            | ["berth", "backups", "policies", _]
             | ["berth", "access", "containers"]
             | ["berth", "backups", "restores"]
             | ["berth", "network", "local" | "path"]

@@ -1,0 +1,184 @@
+//! `berth volume backup` and `berth volume policy`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use berth_cluster::backups::policy::{PolicyChange, PolicyReport, check_volume_name};
+use berth_cluster::backups::saver::{ManualBackup, SaveState, SaveStatus};
+use berth_cluster::backups::{BackupMode, CLUSTER};
+use berth_sdk::{EngineClient, SdkError};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::args::{GlobalFlags, Output, VolumePolicyArgs};
+use crate::docker::output::format_size;
+use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome};
+use crate::progress::Progress;
+use crate::remote::engine_client;
+use crate::terminal::{StopSignals, print_diagnostic, print_line};
+
+/// The first and the longest time between two polls. It grows with the backup's duration.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// A host's volumes count as failed once it has kept its lease, but not responded for this long.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome {
+    let (client, mut signals) = (engine_client(global)?, StopSignals::new()?);
+    let mut progress = Progress::new(false);
+    let saving = async {
+        let mut results = save(&client, &names, &mut progress).await?;
+        if names.is_empty() {
+            results.extend(save(&client, &[CLUSTER.to_owned()], &mut progress).await?);
+        }
+        Ok::<_, Failure>(results)
+    };
+    let results = tokio::select! {
+        results = saving => results?,
+        _ = signals.next() => {
+            let rest = if names.is_empty() { ", and the cluster's state follows its schedule" } else { "" };
+            print_diagnostic(&format!("the hosts continue with the volumes{rest}: see berth volume snapshots"));
+            return Ok(INTERRUPTED);
+        }
+    };
+    progress.finish();
+    let mut code = 0;
+    for status in &results {
+        match &status.state {
+            SaveState::Failed { error } => {
+                print_diagnostic(&format!("{}: {error}", label(status)));
+                code = FAILED;
+            }
+            SaveState::Saved(saved) if global.output != Output::Json => {
+                let pause = saved.pause_ms.filter(|pause| *pause > 0);
+                let pause = pause.map(|pause| format!(", paused for {:?}", Duration::from_millis(pause)));
+                print_line(&format!(
+                    "{}: snapshot {:.8}{}",
+                    label(status),
+                    saved.snapshot,
+                    pause.unwrap_or_default()
+                ))?;
+                if let Some(warning) = &saved.warning {
+                    print_diagnostic(&format!("warning: {warning}"));
+                }
+            }
+            SaveState::Saved(_) | SaveState::Waiting | SaveState::Copying { .. } | SaveState::Uploading { .. } => {}
+        }
+    }
+    if global.output == Output::Json {
+        print_line(&serde_json::to_string(&results)?)?;
+    }
+    Ok(code)
+}
+
+/// Starts a backup, and waits for the result of each volume.
+async fn save(client: &EngineClient, names: &[String], progress: &mut Progress) -> Result<Vec<SaveStatus>, Failure> {
+    let response = client
+        .post_value("/berth/backups/jobs", &json!({ "volumes": names }))
+        .await;
+    let (ManualBackup { id, mut volumes }, started) = (read_response(response)?, Instant::now());
+    let mut last_heard: BTreeMap<_, _> = volumes.iter().map(|status| (status.host.clone(), started)).collect();
+    let is_open = |status: &SaveStatus, host: &str| status.host == host && !status.state.is_final();
+    loop {
+        last_heard.retain(|host, _| volumes.iter().any(|status| is_open(status, host)));
+        if last_heard.is_empty() {
+            return Ok(volumes);
+        }
+        sleep((started.elapsed() / 50).clamp(POLL_INTERVALS.0, POLL_INTERVALS.1)).await;
+        for (host, heard) in &mut last_heard {
+            let (updates, error) = match client.get_value(&format!("/berth/backups/jobs/{id}/{host}")).await {
+                Ok(response) => (serde_json::from_value::<Vec<SaveStatus>>(response)?, String::new()),
+                Err(error) if error.engine_status() == Some(503) && heard.elapsed() < SILENCE_TIMEOUT => continue,
+                Err(error) => (Vec::new(), format!("no snapshot is confirmed: {}", error.chain())),
+            };
+            *heard = Instant::now();
+            for status in volumes.iter_mut().filter(|status| is_open(status, host)) {
+                let new = updates.iter().find(|new| new.volume == status.volume);
+                status.state = new.map_or_else(|| SaveState::failed(&error), |new| new.state.clone());
+                show(progress, status);
+            }
+        }
+    }
+}
+
+fn label(status: &SaveStatus) -> String {
+    match status.host_name.as_str() {
+        "" => status.volume.clone(),
+        host => format!("{} on {host}", status.volume),
+    }
+}
+
+/// Without a terminal, only the steps are printed.
+fn show(progress: &mut Progress, status: &SaveStatus) {
+    let size = |bytes: u64| format_size(i64::try_from(bytes).unwrap_or(i64::MAX));
+    let (step, amount) = match status.state {
+        SaveState::Waiting => ("waiting for other work on the repository", String::new()),
+        SaveState::Copying { bytes: 0 } => ("copying", String::new()),
+        SaveState::Copying { bytes } => ("copying", size(bytes)),
+        SaveState::Uploading { bytes, total_bytes } => {
+            ("uploading", format!("{} of {}", size(bytes), size(total_bytes)))
+        }
+        SaveState::Saved(_) => ("done", String::new()),
+        SaveState::Failed { .. } => ("failed", String::new()),
+    };
+    if progress.has_progress_bars() {
+        progress.set_status(&label(status), &format!("{step} {amount}"));
+    } else if !status.state.is_final() {
+        progress.set_status(&label(status), step);
+    }
+}
+
+pub(super) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outcome {
+    let (client, mut reports) = (engine_client(global)?, Vec::new());
+    let change = PolicyChange {
+        mode: args.mode.map(BackupMode::from),
+        every_secs: args.every,
+        max_pause_ms: args.max_pause,
+        force: args.force,
+    };
+    for name in &args.names {
+        check_volume_name(name).map_err(|error| Failure::usage(error.message))?;
+        let path = format!("/berth/backups/policies/{name}");
+        let report: PolicyReport = read_response(if change == PolicyChange::default() {
+            client.get_value(&path).await
+        } else {
+            client.post_value(&path, &json!(change)).await
+        })?;
+        if global.output != Output::Json {
+            let every = format_millis(u64::from(report.policy.every_secs) * 1_000);
+            let limit = format_millis(report.policy.max_pause_ms.into());
+            print_line(&match report.policy.mode {
+                BackupMode::Pause => format!("{name}: every {every}, with a pause of at most {limit}"),
+                BackupMode::Live => format!("{name}: every {every}, live"),
+                BackupMode::Off => format!("{name}: off"),
+            })?;
+        }
+        for warning in &report.warnings {
+            print_diagnostic(&format!("warning: {warning}"));
+        }
+        reports.push(report);
+    }
+    if global.output == Output::Json {
+        print_line(&serde_json::to_string(&reports)?)?;
+    }
+    Ok(0)
+}
+
+/// Uses the largest unit that is exact.
+fn format_millis(millis: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let (size, unit) = units
+        .into_iter()
+        .find(|(size, _)| millis.is_multiple_of(*size))
+        .unwrap_or((1, "ms"));
+    format!("{}{unit}", millis / size)
+}
+
+fn read_response<T: DeserializeOwned>(response: Result<Value, SdkError>) -> Result<T, Failure> {
+    if response.as_ref().is_err_and(|error| error.engine_status() == Some(404)) {
+        return Err(Failure::usage(
+            "this daemon cannot back up volumes: upgrade berth on every host".to_owned(),
+        ));
+    }
+    Ok(serde_json::from_value(response?)?)
+}

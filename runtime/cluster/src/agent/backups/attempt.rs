@@ -1,0 +1,239 @@
+//! One attempt to save a set of volumes, or the cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use berth_scheduler::volumes::backups::saver::{SaveJob, SaveState};
+use berth_scheduler::volumes::backups::{BackupFailure, BackupSuccess, CLUSTER, Contents, SavedVolume, Snapshot};
+use berth_volumes::restic::{Progress, Source};
+use berth_volumes::{Control, MirrorError, Mirrors, VolumeSettings, is_short_of_space, pause};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::agent::AgentState;
+use crate::error::ClusterError;
+use crate::identity::machine::now;
+use crate::local_engine::LocalEngine;
+use crate::repository::Repository;
+
+/// How often a running attempt checks whether it must end.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Every host keeps every record, so a longer error is cut there. The log has all of it.
+const MAX_ERROR_CHARS: usize = 600;
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) job: SaveJob,
+    control: Control,
+    upload: Arc<Progress>,
+    has_paused: AtomicBool,
+}
+
+/// Ends the mirror's thread, and with it the pause, when the attempt is dropped.
+struct CancelOnDrop<'a>(&'a Control);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.cancel("the backup was cancelled");
+    }
+}
+
+impl Attempt {
+    pub(super) fn new(job: SaveJob) -> Self {
+        Self {
+            job,
+            control: Control::default(),
+            upload: Arc::default(),
+            has_paused: AtomicBool::default(),
+        }
+    }
+
+    pub(super) fn progress(&self) -> SaveState {
+        match self.upload.bytes() {
+            _ if self.upload.is_waiting_for_lock() => SaveState::Waiting,
+            (_, 0) => SaveState::Copying {
+                bytes: self.control.read_bytes(),
+            },
+            (bytes, total_bytes) => SaveState::Uploading { bytes, total_bytes },
+        }
+    }
+
+    /// Logs the result, and gives it the form of a record.
+    pub(super) fn conclude(&self, result: Result<BackupSuccess, ClusterError>) -> Result<BackupSuccess, BackupFailure> {
+        let volumes = self.names();
+        match &result {
+            Ok(saved) => tracing::info!(
+                volumes,
+                snapshot = saved.snapshot,
+                pause_ms = saved.pause_ms,
+                "backed up"
+            ),
+            Err(error) => tracing::warn!(volumes, %error, "a backup has failed"),
+        }
+        result.map_err(|error| BackupFailure {
+            time: now(),
+            message: error.to_string().chars().take(MAX_ERROR_CHARS).collect(),
+            has_paused: self.has_paused.load(Ordering::Relaxed),
+            ..BackupFailure::default()
+        })
+    }
+
+    fn names(&self) -> String {
+        let names: Vec<&str> = self.job.volumes.iter().map(|volume| volume.name.as_str()).collect();
+        names.join(" ")
+    }
+
+    pub(super) async fn run(self: Arc<Self>, agent: Arc<AgentState>) -> Result<BackupSuccess, ClusterError> {
+        let _cancel = CancelOnDrop(&self.control);
+        let is_revoked = || self.job.is_revoked(&agent.store.snapshot());
+        unless(
+            is_revoked,
+            "a change of the backup settings has cancelled it",
+            Box::pin(self.save(&agent)),
+        )
+        .await
+    }
+
+    async fn save(self: &Arc<Self>, agent: &AgentState) -> Result<BackupSuccess, ClusterError> {
+        let repository = agent.repository().await?;
+        let (snapshot, warning) = if self.job.has(CLUSTER) {
+            return Err(ClusterError::NotImplemented("the cluster cannot be saved".to_owned()));
+        } else {
+            (self.save_volumes(agent, &repository).await?, None)
+        };
+        Ok(BackupSuccess {
+            snapshot: snapshot.id,
+            repository: repository.setting.repository,
+            time: snapshot.time,
+            pause_ms: snapshot.pause_ms,
+            warning,
+        })
+    }
+
+    async fn save_volumes(
+        self: &Arc<Self>,
+        agent: &AgentState,
+        repository: &Repository,
+    ) -> Result<Snapshot, ClusterError> {
+        pause::wait_at("backup-begun").await;
+        let engine = agent.local_engine().await;
+        let draft = Snapshot {
+            time: now(),
+            host: agent.identity.id.clone(),
+            host_name: agent.identity.name(),
+            contents: Contents::Volumes(self.job.volumes.clone()),
+            ..Snapshot::default()
+        };
+        let snapshot = match self.job.max_pause_ms.map(|limit| Duration::from_millis(limit.into())) {
+            Some(limit) => self.save_mirrors(&engine, repository, draft, limit).await?,
+            None => self.save_live(&*engine, repository, draft).await?,
+        };
+        pause::wait_at("backup-saved").await;
+        Ok(snapshot)
+    }
+
+    /// Fails if one of the copies is gone.
+    fn settings(&self, engine: &dyn LocalEngine) -> Result<Vec<VolumeSettings>, ClusterError> {
+        let find = |SavedVolume { name, copy, .. }: &SavedVolume| {
+            let found = engine.volume(name).filter(|volume| volume.copy_id == *copy);
+            found.ok_or_else(|| ClusterError::Conflict(format!("volume {name} was removed or replaced")))
+        };
+        self.job.volumes.iter().map(find).collect()
+    }
+
+    async fn save_live(
+        &self,
+        engine: &dyn LocalEngine,
+        repository: &Repository,
+        draft: Snapshot,
+    ) -> Result<Snapshot, ClusterError> {
+        let mut sources = Vec::new();
+        for volume in self.settings(engine)? {
+            let name = &volume.name;
+            sources.push((format!("{name}/_data"), Source::Path(engine.data_dir(name))));
+            sources.push((format!("{name}/volume.json"), Source::Text(json!(volume).to_string())));
+        }
+        let saving = repository.save(draft, sources, &self.upload);
+        unless(|| self.settings(engine).is_err(), "it was removed or replaced", saving).await
+    }
+
+    async fn save_mirrors(
+        self: &Arc<Self>,
+        engine: &Arc<dyn LocalEngine>,
+        repository: &Repository,
+        mut draft: Snapshot,
+        limit: Duration,
+    ) -> Result<Snapshot, ClusterError> {
+        if self.job.is_retry {
+            repository.probe().await?;
+        }
+        let (attempt, local, host) = (Arc::clone(self), Arc::clone(engine), draft.host_name.clone());
+        let taken = spawn_blocking(move || attempt.take_mirrors(&*local, &host, limit)).await;
+        let mirrors = taken.map_err(|error| ClusterError::internal("updating a mirror", &error))??;
+        let since_epoch = mirrors.time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        draft.time = i64::try_from(since_epoch.as_secs()).unwrap_or(draft.time);
+        draft.pause_ms = u64::try_from(mirrors.pause.as_micros().div_ceil(1_000)).ok();
+        let source = |volume: &SavedVolume| {
+            (
+                volume.name.clone(),
+                Source::Path(engine.mirrors_dir().join(&volume.name)),
+            )
+        };
+        let sources = self.job.volumes.iter().map(source).collect();
+        let saving = repository.save(draft, sources, &self.upload);
+        let is_full = || is_short_of_space(&engine.volumes_dir());
+        let result = unless(
+            is_full,
+            "its mirror was given up, since less than 10 % of the disk is free",
+            saving,
+        )
+        .await;
+        drop(spawn_blocking(move || drop(mirrors)).await);
+        result
+    }
+
+    fn take_mirrors(&self, engine: &dyn LocalEngine, host: &str, limit: Duration) -> Result<Mirrors, ClusterError> {
+        let settings = self.settings(engine)?;
+        let volumes: Vec<_> = settings
+            .iter()
+            .map(|volume| (volume.clone(), engine.data_dir(&volume.name)))
+            .collect();
+        let freeze = || {
+            self.has_paused.store(true, Ordering::Relaxed);
+            engine.freeze(&settings, limit)
+        };
+        Mirrors::take(&engine.mirrors_dir(), &volumes, limit, &self.control, freeze).map_err(|error| {
+            let message = error.describe(host);
+            let is_too_long = matches!(
+                error,
+                MirrorError::PauseTooLong { .. } | MirrorError::PauseExceeded { .. }
+            );
+            ClusterError::Conflict(if is_too_long && settings.len() > 1 {
+                format!(
+                    "{message} (the lowest limit of these volumes applies: {})",
+                    self.names()
+                )
+            } else {
+                message
+            })
+        })
+    }
+}
+
+/// Drops `work` and fails with `message` once `must_end` holds.
+async fn unless<T>(
+    must_end: impl Fn() -> bool,
+    message: &str,
+    work: impl Future<Output = Result<T, ClusterError>>,
+) -> Result<T, ClusterError> {
+    let mut work = std::pin::pin!(work);
+    while !must_end() {
+        tokio::select! {
+            result = &mut work => return result,
+            () = sleep(CHECK_INTERVAL) => {}
+        }
+    }
+    Err(ClusterError::Conflict(message.to_owned()))
+}

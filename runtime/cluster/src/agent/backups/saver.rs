@@ -1,0 +1,175 @@
+//! Runs the backups that [`Saver`] chooses, and writes their records.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::volumes::backups::SavedVolume;
+use berth_scheduler::volumes::backups::saver::{LocalCopy, SaveState, SaveStatus, Saver};
+use berth_scheduler::volumes::is_anonymous_volume;
+use berth_volumes::is_short_of_space;
+use berth_wire::docker::VolumeKind;
+use tokio::sync::{Mutex, Notify};
+use tokio::task::{self, JoinSet, spawn_blocking};
+use tokio::time::sleep;
+
+use super::attempt::Attempt;
+use crate::agent::AgentState;
+use crate::error::ClusterError;
+use crate::identity::machine::now;
+use crate::local_engine::LocalEngine;
+use crate::repository::backups_off_error;
+use crate::state::commit::CommitOutcome;
+use crate::state::view::View;
+
+/// How often the volumes, the clock and the free space are checked, once the cluster has a repository.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What the loop shares with the API.
+#[derive(Debug, Default)]
+pub(crate) struct SaverState {
+    jobs: Mutex<Jobs>,
+    requested: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Jobs {
+    saver: Saver,
+    attempts: HashMap<task::Id, Arc<Attempt>>,
+}
+
+impl Jobs {
+    /// Observes the volumes, and tries to write their records. Returns the view that it has used.
+    async fn refresh(&mut self, agent: &AgentState) -> Result<Arc<View>, ClusterError> {
+        agent.store.require_synced()?;
+        let view = agent.store.snapshot();
+        let copies = list_copies(agent).await?;
+        for transaction in self.saver.observe(&view, agent.identity.as_agent(), copies, now()) {
+            if agent.store.write(&transaction).await != CommitOutcome::Applied {
+                break;
+            }
+        }
+        Ok(view)
+    }
+}
+
+/// Runs until the host leaves or the daemon exits, which cancels the running backups.
+pub(crate) async fn run(agent: Arc<AgentState>) {
+    // A failed `leave` starts the loop again, without its earlier jobs.
+    *agent.saver.jobs.lock().await = Jobs::default();
+    let (engine, mut views) = (agent.local_engine().await, agent.store.view.clone());
+    let (mut running, mut cleaning, mut ended) = (JoinSet::new(), JoinSet::new(), None);
+    loop {
+        // The lock spans the result and its record, so that no client sees the first without the second.
+        let mut jobs = agent.saver.jobs.lock().await;
+        if let Some((id, result)) = ended.take()
+            && let Some(attempt) = jobs.attempts.remove(&id)
+        {
+            jobs.saver.finish(&attempt.job, &attempt.conclude(result));
+        }
+        let view = jobs.refresh(&agent).await.ok();
+        if let Some(view) = &view {
+            while let Some(job) = jobs.saver.start_next(view, now()) {
+                let attempt = Arc::new(Attempt::new(job));
+                let id = running.spawn(Arc::clone(&attempt).run(Arc::clone(&agent))).id();
+                jobs.attempts.insert(id, attempt);
+            }
+            if cleaning.is_empty() || cleaning.try_join_next().is_some() {
+                let (engine, needed) = (Arc::clone(&engine), jobs.saver.mirrored(view));
+                cleaning.spawn_blocking(move || trim_mirrors(&*engine, needed));
+            }
+        }
+        drop(jobs);
+        if view.is_some_and(|view| view.backups.setting.is_none()) && running.is_empty() {
+            if views.wait_for(|view| view.backups.setting.is_some()).await.is_err() {
+                return;
+            }
+            continue;
+        }
+        tokio::select! {
+            () = sleep(POLL_INTERVAL) => {}
+            () = agent.saver.requested.notified() => {}
+            Some(joined) = running.join_next_with_id() => {
+                ended = Some(joined.unwrap_or_else(|error| (error.id(), Err(ClusterError::internal("saving", &error)))));
+            }
+        }
+    }
+}
+
+/// A reflinked mirror grows while its volume is written, so all of them go before the disk fills.
+fn trim_mirrors(engine: &dyn LocalEngine, mut needed: BTreeSet<String>) {
+    if is_short_of_space(&engine.volumes_dir()) {
+        needed.clear();
+    }
+    engine.retain_mirrors(&needed);
+}
+
+/// Frees the mirrors of a host that has left its cluster, in the background.
+pub(crate) fn remove_mirrors(engine: Arc<dyn LocalEngine>) {
+    spawn_blocking(move || engine.retain_mirrors(&BTreeSet::new()));
+}
+
+async fn list_copies(agent: &AgentState) -> Result<Vec<LocalCopy>, ClusterError> {
+    let engine = agent.local_engine().await;
+    let (mut volumes, marks, mut options) = (engine.volumes(), engine.marks(), BTreeMap::new());
+    volumes.retain(|volume| !volume.is_anonymous && !is_anonymous_volume(&volume.name));
+    if volumes.iter().any(|volume| volume.has_options) {
+        let listed = agent.engines.local().volumes().await?.into_iter();
+        options.extend(listed.filter_map(|volume| Some((volume.name, volume.options?))));
+        volumes.retain(|volume| !volume.has_options || options.contains_key(&volume.name));
+    }
+    let users = engine.volume_users().await;
+    let mut users = users.map_err(|error| ClusterError::internal("listing the users of volumes", &error))?;
+    let copies = volumes.into_iter().map(|volume| LocalCopy {
+        kind: options.get(&volume.name).map_or(VolumeKind::Managed, VolumeKind::of),
+        is_marked: marks.contains_key(&volume.name),
+        users: users.remove(&volume.name).unwrap_or_default(),
+        volume: SavedVolume {
+            name: volume.name,
+            copy: volume.copy_id,
+            restored_from: volume.restored_from,
+        },
+    });
+    Ok(copies.collect())
+}
+
+/// Fails unless backups are on.
+pub(crate) fn require_saving(view: &View) -> Result<(), ClusterError> {
+    view.backups.saving().map(drop).ok_or_else(backups_off_error)
+}
+
+impl AgentState {
+    /// See [`Saver::request`].
+    pub(crate) async fn request_backup(&self, id: &str, names: &BTreeSet<String>) -> Result<(), ClusterError> {
+        // Another host may just have acknowledged a policy. Without a majority, the known one applies.
+        self.store.wait_for_initial_sync().await;
+        self.store.catch_up().await;
+        let mut jobs = self.saver.jobs.lock().await;
+        let view = jobs.refresh(self).await?;
+        require_saving(&view)?;
+        jobs.saver.request(id, names);
+        self.saver.requested.notify_one();
+        Ok(())
+    }
+
+    /// This host's part of a manual backup.
+    pub(crate) async fn backup_progress(&self, id: &str) -> Result<Vec<SaveStatus>, ClusterError> {
+        let jobs = self.saver.jobs.lock().await;
+        let volumes = jobs.saver.requested(id).ok_or_else(|| {
+            let host = self.identity.name();
+            ClusterError::NotFound(format!(
+                "{host} does not know this backup, as after a restart: repeat the command"
+            ))
+        })?;
+        let statuses = volumes.iter().map(|(name, state)| SaveStatus {
+            volume: name.clone(),
+            host: self.identity.id.clone(),
+            host_name: self.identity.name(),
+            state: match (state, jobs.attempts.values().find(|attempt| attempt.job.has(name))) {
+                (SaveState::Copying { .. }, Some(attempt)) => attempt.progress(),
+                _ => state.clone(),
+            },
+        });
+        Ok(statuses.collect())
+    }
+}

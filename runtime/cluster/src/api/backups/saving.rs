@@ -1,0 +1,161 @@
+//! API handlers for `berth volume backup` and `berth volume policy`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::Path;
+use axum::routing::{get, post};
+use berth_scheduler::State;
+use berth_scheduler::volumes::backups::CLUSTER;
+use berth_scheduler::volumes::backups::policy::{
+    PolicyChange, change_policy, check_volume_name, is_known_volume, report_policy,
+};
+use berth_scheduler::volumes::backups::saver::{ManualBackup, SaveState, SaveStatus, unreached_volumes};
+use http::Method;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use crate::agent::backups::saver::require_saving;
+use crate::api::{ApiResult, InCluster, json_response, parse};
+use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::identity::random_id;
+use crate::transport::engines::LOCAL_TIMEOUT;
+use crate::transport::http::{BufferedResponse, url_encode};
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/berth/backups/jobs", post(start))
+        .route("/berth/backups/jobs/{id}", post(start_here))
+        .route("/berth/backups/jobs/{id}/{host}", get(progress))
+        .route("/berth/backups/policies/{name}", get(inspect_policy).post(set_policy))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Order {
+    volumes: BTreeSet<String>,
+}
+
+/// Asks every host, since the store may not yet list a new volume.
+async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let Order { volumes: names } = parse(&body)?;
+    for name in names.iter().filter(|name| *name != CLUSTER) {
+        check_volume_name(name)?;
+    }
+    joined.store.wait_for_initial_sync().await;
+    joined.store.require_synced()?;
+    joined.store.catch_up().await;
+    let (view, id, mut calls) = (joined.store.snapshot(), random_id()?, JoinSet::new());
+    require_saving(&view)?;
+    let mut hosts: BTreeSet<String> = view
+        .backups
+        .records
+        .values()
+        .map(|record| record.host.clone())
+        .collect();
+    hosts.extend(view.hosts.keys().cloned());
+    for host in hosts {
+        let (joined, names, target) = (Arc::clone(&joined), names.clone(), format!("/berth/backups/jobs/{id}"));
+        calls.spawn(async move {
+            let body = json!({ "volumes": names });
+            let response = joined
+                .engines
+                .send(&host, (Method::POST, &target), &body, LOCAL_TIMEOUT)
+                .await;
+            let unreached =
+                |error: ClusterError| unreached_volumes(&joined.store.snapshot(), &host, &names, &error.to_string());
+            response.and_then(read_statuses).unwrap_or_else(unreached)
+        });
+    }
+    let mut volumes = calls.join_all().await.concat();
+    for name in names {
+        if volumes.iter().all(|status| status.volume != name) {
+            let state = SaveState::failed(if name == CLUSTER {
+                "no member is ready"
+            } else {
+                "no such volume"
+            });
+            volumes.push(SaveStatus {
+                volume: name,
+                host: String::new(),
+                host_name: String::new(),
+                state,
+            });
+        }
+    }
+    volumes.sort_by(|one, other| (&one.volume, &one.host_name).cmp(&(&other.volume, &other.host_name)));
+    json_response(&ManualBackup { id, volumes })
+}
+
+fn read_statuses(response: BufferedResponse) -> Result<Vec<SaveStatus>, ClusterError> {
+    let statuses = response.error_for_status()?.json();
+    statuses.map_err(|error| ClusterError::internal("reading the progress of a backup", &error))
+}
+
+async fn start_here(InCluster(joined): InCluster, Path(id): Path<String>, body: Bytes) -> ApiResult {
+    let Order { volumes } = parse(&body)?;
+    joined.agent.request_backup(&id, &volumes).await?;
+    json_response(&joined.agent.backup_progress(&id).await?)
+}
+
+async fn progress(InCluster(joined): InCluster, Path((id, host)): Path<(String, String)>) -> ApiResult {
+    let host = joined.host_row(&host)?.host;
+    if host.id == joined.identity.id {
+        return json_response(&joined.agent.backup_progress(&id).await?);
+    }
+    let target = format!("/berth/backups/jobs/{}/{}", url_encode(&id), host.id);
+    let response = joined.engines.get(&host.id, &target, LOCAL_TIMEOUT).await;
+    if response.is_err() && !joined.store.snapshot().is_host_ready(&host.id) {
+        return Err(ClusterError::Conflict(format!(
+            "{} went down during the backup",
+            host.name
+        )));
+    }
+    let statuses = read_statuses(response?)?;
+    if statuses.iter().all(|status| status.state.is_final()) {
+        // The client's next command should find the records here.
+        joined.store.catch_up().await;
+    }
+    json_response(&statuses)
+}
+
+async fn inspect_policy(InCluster(joined): InCluster, Path(name): Path<String>) -> ApiResult {
+    check_volume_name(&name)?;
+    require_volume(&joined, &name).await?;
+    json_response(&report_policy(&joined.store.snapshot(), &name))
+}
+
+async fn set_policy(InCluster(joined): InCluster, Path(name): Path<String>, body: Bytes) -> ApiResult {
+    let change: PolicyChange = parse(&body)?;
+    check_volume_name(&name)?;
+    if !change.force {
+        require_volume(&joined, &name).await?;
+    }
+    let decide = |state: &State| change_policy(state, &name, change);
+    joined.store.commit_guarded(&decide).await?;
+    json_response(&report_policy(&joined.store.snapshot(), &name))
+}
+
+/// A policy for a mistyped name would leave the real volume as it is. The status is not 404, which stands for an
+/// older daemon.
+async fn require_volume(joined: &JoinedHost, name: &str) -> Result<(), ClusterError> {
+    joined.store.catch_up().await;
+    let (view, mut calls) = (joined.store.services_view().await?, JoinSet::new());
+    if is_known_volume(&view, name) {
+        return Ok(());
+    }
+    for host in view.hosts.keys() {
+        let (engines, host, name) = (Arc::clone(&joined.engines), host.clone(), name.to_owned());
+        calls.spawn(async move { matches!(engines.for_host(&host).volume(&name).await, Ok(Some(_))) });
+    }
+    if calls.join_all().await.contains(&true) {
+        return Ok(());
+    }
+    Err(ClusterError::Conflict(format!(
+        "no host has a volume {name}: berth volume snapshots lists the names, and --force sets a policy in advance"
+    )))
+}
