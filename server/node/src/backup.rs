@@ -10,11 +10,13 @@
 
 pub(crate) mod etcd;
 mod outdated;
+mod recovery;
 mod restore;
 pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
+pub use recovery::OpenedBackup;
 pub use restore::{RestoreError, RestoreOptions, RestoredMember, restore};
 
 use berth_store::{CHUNK_BYTES, SnapshotChunks, Store};

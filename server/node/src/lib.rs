@@ -50,7 +50,9 @@ mod v3_shared;
 mod version;
 mod watch_hub;
 
-pub use backup::{BackupError, BackupHeader, BackupVerifier, RestoreError, RestoreOptions, RestoredMember, restore};
+pub use backup::{
+    BackupError, BackupHeader, BackupVerifier, OpenedBackup, RestoreError, RestoreOptions, RestoredMember, restore,
+};
 pub use config::{
     AcceptedHostKeys, AutoCompaction, ClientLimits, HostInfoFuture, HostInfoHandler, HostsSettings, InitialCluster,
     InitialMember, LogLevel, LogLevelCallback, NodeConfig, SrvDiscovery, V3Limits,

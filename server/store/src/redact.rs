@@ -1,4 +1,4 @@
-//! Redacts secrets from a copy of the state, for backups. These changes bypass the log and must never be
+//! Edits a copy of the state, for backups and restores. These changes bypass the log and must never be
 //! applied to a member's live state.
 
 use crate::apply::Store;
@@ -6,6 +6,7 @@ use crate::event::Event;
 use crate::history::History;
 use crate::key::{Key, Value};
 use crate::tree::Node;
+use std::sync::Arc;
 
 fn is_event_in_directory(event: &Event, directory: &Key) -> bool {
     event.node.key == *directory || directory.is_ancestor_of(&event.node.key)
@@ -49,6 +50,27 @@ impl Store {
             }
         }
         Some(())
+    }
+
+    /// Lets `elapsed_secs` pass, and removes the v2 keys and v3 leases that then have at most `margin_secs` to live.
+    pub fn skip_time(&mut self, elapsed_secs: u64, margin_secs: u64) {
+        let now = self.cluster_ms.saturating_add(elapsed_secs.saturating_mul(1_000));
+        self.cluster_ms = now;
+        while let Some(key) = self
+            .deadlines
+            .first_expired_key(now.saturating_add(margin_secs * 1_000 + 1))
+        {
+            if self.delete(&key, true, true).is_err() {
+                break;
+            }
+        }
+        while self.expire_due_keys().more_due {}
+        let keyspace = Arc::make_mut(&mut self.v3.keyspace);
+        for (id, lease) in keyspace.clone().leases() {
+            if lease.ttl.unsigned_abs() <= elapsed_secs.saturating_add(margin_secs) {
+                keyspace.expire(id, lease.serial);
+            }
+        }
     }
 
     /// Removes a directory without an event.

@@ -17,14 +17,22 @@ const SERVICE_LEASES_DIR: &str = "/_berth/leases";
 /// Losing its lease makes each container engine register its current containers again. Otherwise it would
 /// keep alive the registrations of containers that were removed after the backup.
 pub(super) fn invalidate_stale_records(store: &mut Store, options: &RestoreOptions) {
+    let mut writes = (options.cluster_writes)(&cluster_records(store));
+    writes.push(Write::delete(SERVICE_LEASES_DIR.to_owned()));
+    apply_writes(store, &writes);
+}
+
+pub(super) fn cluster_records(store: &Store) -> BTreeMap<String, String> {
     let mut keys = BTreeMap::new();
     if let Ok(directory) = Key::parse(DIRECTORY)
         && let Ok(directory) = store.view().get(&directory, true)
     {
         collect_key_values(&directory, &mut keys);
     }
-    let mut writes = (options.cluster_writes)(&keys);
-    writes.push(Write::delete(SERVICE_LEASES_DIR.to_owned()));
+    keys
+}
+
+pub(super) fn apply_writes(store: &mut Store, writes: &[Write]) {
     for kind in writes.iter().filter_map(to_store_command) {
         let cluster_ms = store.cluster_ms();
         // Ignore errors: deleting a key that is not in the backup fails harmlessly.

@@ -168,7 +168,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
         source,
     };
     let _lock = lock_temp_dir(&temp_dir).map_err(data_dir_error)?;
-    let result = write_data_dir(&temp_dir, options, &new_member, header, store);
+    let result = write_data_dir(&temp_dir, &options.name, &new_member, header, store);
     if result.is_err() {
         // Best effort: a leftover temporary directory is never used as member data, and the next attempt clears it.
         drop(remove_temp_dir(&temp_dir));
@@ -267,7 +267,10 @@ fn check_data_dir_empty(path: &Path) -> Result<(), RestoreError> {
 }
 
 /// Reads a backup or etcd snapshot, and returns its header, hash and store.
-fn read_backup_file(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
+pub(super) fn read_backup_file(
+    path: &Path,
+    skip_hash_check: bool,
+) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
     let unreadable = |source| RestoreError::File {
         path: path.to_path_buf(),
         source,
@@ -359,9 +362,9 @@ fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Resu
 }
 
 /// Writes everything that the member needs for its first start.
-fn write_data_dir(
+pub(super) fn write_data_dir(
     dir: &Path,
-    options: &RestoreOptions,
+    name: &str,
     new_member: &NewMember,
     header: BackupHeader,
     store: Store,
@@ -370,7 +373,7 @@ fn write_data_dir(
     let identity = opened.origin.identity;
 
     let sole_member = Member {
-        name: options.name.clone(),
+        name: name.to_owned(),
         ..Member::with_id(identity.member)
     };
     let founders = match new_member.initial_members.as_slice() {
