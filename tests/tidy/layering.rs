@@ -15,7 +15,7 @@ const SCHEDULER_LAYERS: [&[&str]; 8] = [
     &["placement"],
     &["containers", "services"],
     &["volumes", "grants", "restore"],
-    &["scheduler"],
+    &["scheduler", "recovery"],
     &["report"],
     &["tests"],
 ];

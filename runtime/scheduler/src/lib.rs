@@ -18,7 +18,7 @@
 //!
 //! ```text
 //!   report                     explanations, previews, Docker's documents
-//!   scheduler                  the round
+//!   scheduler  recovery        the round; a new cluster from a snapshot
 //!   volumes  grants  restore
 //!   containers  services
 //!   placement                  ledger, filters
@@ -32,6 +32,7 @@ pub mod grants;
 mod model;
 pub mod network;
 mod placement;
+pub mod recovery;
 pub mod report;
 mod restore;
 mod scheduler;

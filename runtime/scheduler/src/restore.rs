@@ -73,7 +73,9 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     writes.build().writes
 }
 
-fn read_state(backup: &BTreeMap<String, String>) -> State {
+/// The state that the keys and values of a backup describe.
+#[must_use]
+pub fn read_state(backup: &BTreeMap<String, String>) -> State {
     let mut state = State::default();
     for (key, value) in backup {
         state.apply(key, Some(value), 0);

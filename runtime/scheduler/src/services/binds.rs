@@ -80,7 +80,7 @@ pub(crate) fn stopped_writer_on(state: &State, host: &str) -> Option<String> {
 }
 
 /// The host paths and copies that a spec mounts.
-pub(super) fn binds_of(deployment: &Deployment) -> Vec<RecordedBind> {
+pub(crate) fn binds_of(deployment: &Deployment) -> Vec<RecordedBind> {
     let container = &deployment.spec.task_template.container_spec;
     let options = Options::parse(container).unwrap_or_default();
     let mounts = container.mounts.iter().filter_map(|mount| {
@@ -208,7 +208,7 @@ pub fn store_record(state: &State, project: &str, record: &BindRecord) -> Result
 }
 
 /// The writes with which the removal or stop of a service begins. No limit prevents either.
-pub(super) fn before_removal(state: &State, service: &Service) -> TransactionBuilder {
+pub(crate) fn before_removal(state: &State, service: &Service) -> TransactionBuilder {
     let project = label(&service.current, COMPOSE_PROJECT_LABEL);
     let record = current_record(state, project);
     let is_stored = state

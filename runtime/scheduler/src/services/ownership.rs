@@ -13,7 +13,7 @@ use crate::model::State;
 
 /// The revisions that a task runs or may run, as pairs of service ID and revision ID. Other revisions are stored only
 /// to describe ended tasks.
-fn needed_revisions(services: &ServiceState) -> BTreeSet<(&str, &str)> {
+pub(crate) fn needed_revisions(services: &ServiceState) -> BTreeSet<(&str, &str)> {
     let mut needed = BTreeSet::new();
     for service in services.live() {
         let kept = service.kept_deployments();

@@ -35,12 +35,12 @@ pub fn set_stopped(state: &State, reference: &str, is_stopped: bool, now: i64) -
 }
 
 /// When the service's document was last changed.
-pub(super) fn last_change(service: &Service) -> i64 {
+pub(crate) fn last_change(service: &Service) -> i64 {
     service.updated.max(service.switched.unwrap_or(0))
 }
 
 /// Whether it is a job without a schedule that has nothing left to run.
-fn has_run_ended(state: &State, service: &Stored<Service>) -> bool {
+pub(crate) fn has_run_ended(state: &State, service: &Stored<Service>) -> bool {
     if service.current.settings.job.is_none() || cron_of(service).is_some() {
         return false;
     }

@@ -414,13 +414,19 @@ impl Cluster {
         hosts.map(|(host, _)| host.as_str()).collect()
     }
 
+    pub(super) fn documents(&self) -> BTreeMap<String, String> {
+        self.keys
+            .iter()
+            .map(|(key, (value, _))| (key.clone(), value.clone()))
+            .collect()
+    }
+
     /// Restores a backup as `berth restore` does.
     pub(super) fn restore(&mut self, backup: impl FnOnce(&mut Self)) {
         backup(self);
-        let keys = self.keys.iter().map(|(key, (value, _))| (key.clone(), value.clone()));
         self.write(&Transaction {
             conditions: Vec::new(),
-            writes: writes_after_restore(&keys.collect()),
+            writes: writes_after_restore(&self.documents()),
         });
     }
 

@@ -10,6 +10,7 @@ mod offline;
 mod ownership;
 mod placement;
 mod rebalance;
+mod recovery;
 mod redeploys;
 mod restores;
 mod sharing;
@@ -167,7 +168,7 @@ impl Web {
             let running = count_slots(state, service, &state.services.tasks_where(|_| true)).running;
             self.min_running = self.min_running.min(running);
         }
-        for host in HOSTS {
+        for host in Vec::from_iter(self.engines.keys().copied()) {
             let agent = Agent {
                 host,
                 lease: HOST_LEASE_VALUE,

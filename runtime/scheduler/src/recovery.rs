@@ -1,0 +1,172 @@
+//! Turns the documents of a cluster's snapshot into those of a new cluster with one host.
+//!
+//! The old hosts end as after `berth hosts rm --force`, so the usual rules replace their tasks and let slots wait for
+//! their volumes. Those hosts may still run, as in a drill, so no document that leads to them stays.
+
+mod choice;
+mod images;
+mod losses;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::{DIRECTORY, HostDocument};
+use berth_wire::transaction::Write;
+use serde::{Deserialize, Serialize};
+
+use crate::model::backups::{self, Setting, Snapshot};
+use crate::model::{Feature, State, TransactionBuilder, keys, to_json};
+use crate::restore::writes_after_restore;
+use crate::services::{self, Service};
+
+pub use crate::restore::read_state;
+pub use choice::choose_snapshot;
+pub use images::{image_names, needed_images};
+
+/// The keys and directories that describe the old hosts, or would admit them.
+const HOST_DOCUMENTS: [&str; 15] = [
+    "authority",
+    "backups/maintenance",
+    "evictions",
+    "faults",
+    "hosts",
+    "machines",
+    "names",
+    "parts/status",
+    "refusals",
+    "registrations",
+    "restored",
+    "scheduler",
+    "settings",
+    "status",
+    "tunnels",
+];
+
+/// What a recovery has brought back.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecoveryReport {
+    /// The repository's location.
+    pub repository: String,
+    /// The ID of the cluster's snapshot.
+    pub snapshot: String,
+    /// When that was taken, in Unix seconds.
+    pub time: i64,
+    /// The names of the old hosts.
+    pub old_hosts: BTreeSet<String>,
+    /// The names of the services.
+    pub services: BTreeSet<String>,
+    /// The volumes that have a snapshot, and wait for its restore.
+    pub volumes: BTreeSet<String>,
+    /// What is missing, or needs the operator.
+    pub warnings: Vec<String>,
+}
+
+/// The circumstances of a recovery.
+#[derive(Debug, Clone, Copy)]
+pub struct Recovery<'a> {
+    /// The cluster's snapshot.
+    pub snapshot: &'a Snapshot,
+    /// All snapshots of the repository, newest first.
+    pub snapshots: &'a [Snapshot],
+    /// The new cluster's host.
+    pub host: &'a HostDocument,
+    /// The new cluster's backup setting.
+    pub setting: &'a Setting,
+}
+
+/// The writes so far, and their result.
+struct Draft {
+    state: State,
+    writes: Vec<Write>,
+}
+
+impl Draft {
+    fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
+        for write in writes {
+            match &write {
+                Write::Set(set) => self.state.apply(&set.key, Some(&set.value), self.state.index + 1),
+                Write::Delete(delete) => self.state.apply(&delete.key, None, self.state.index + 1),
+            }
+            self.writes.push(write);
+        }
+    }
+
+    fn set(&mut self, key: String, document: &impl Serialize) {
+        self.extend([Write::set(key, to_json(document))]);
+    }
+
+    fn delete(&mut self, key: String) {
+        self.extend([Write::delete(key)]);
+    }
+}
+
+/// The key or directory of the document that `key` belongs to, if that is among the [`HOST_DOCUMENTS`].
+fn host_document(key: &str) -> Option<&str> {
+    let name = key.strip_prefix(DIRECTORY)?.strip_prefix('/')?;
+    HOST_DOCUMENTS.iter().find_map(|kind| match name.strip_prefix(*kind)? {
+        "" => Some(key),
+        rest => {
+            let id = rest.strip_prefix('/')?;
+            key.strip_suffix(id.trim_start_matches(|ch: char| ch != '/'))
+        }
+    })
+}
+
+impl Recovery<'_> {
+    /// The writes to apply to the snapshot's `documents` before any host reads them. Deletions are recursive.
+    #[must_use]
+    pub fn plan(&self, documents: &BTreeMap<String, String>) -> (Vec<Write>, RecoveryReport) {
+        let old = read_state(documents);
+        let mut draft = Draft {
+            state: old.clone(),
+            writes: Vec::new(),
+        };
+        volumes::record_as_lost(&mut draft, self);
+        draft.extend(writes_after_restore(documents));
+        for key in BTreeSet::from_iter(documents.keys().filter_map(|key| host_document(key))) {
+            draft.delete(key.to_owned());
+        }
+        for id in old.hosts.keys() {
+            draft.delete(keys::document_key("restored", id));
+            draft.set(keys::document_key("removed", id), &true);
+        }
+        draft.set(keys::document_key("hosts", &self.host.id), self.host);
+        draft.set(backups::key("setting"), self.setting);
+        let mut guards = TransactionBuilder::default();
+        Feature::Backups.mark_used(&mut guards);
+        let mut warnings = Vec::new();
+        for service in old.services.live() {
+            if let Some(warning) = losses::reason_to_stop(&old, service) {
+                draft.extend(services::binds::before_removal(&old, service).build().writes);
+                let stopped = Service {
+                    is_stopped: true,
+                    switched: Some(services::stopping::last_change(service) + 1),
+                    ..Service::clone(service)
+                };
+                draft.set(services::keys::service(&service.id), &stopped);
+                Feature::Projects.mark_used(&mut guards);
+                warnings.push(warning);
+            }
+        }
+        draft.extend(guards.build().writes);
+        warnings.extend(losses::describe(&old, &draft.state, self.host));
+        if documents
+            .keys()
+            .any(|key| key.starts_with(&keys::document_key("machines", "")))
+        {
+            warnings.push("berth machine does not manage the old machines: remove them at their provider".to_owned());
+        }
+        let saved = draft.state.backups.records.values().filter(|one| one.last.is_some());
+        let report = RecoveryReport {
+            repository: self.setting.location.clone(),
+            snapshot: self.snapshot.id.clone(),
+            time: self.snapshot.time,
+            old_hosts: old.hosts.values().map(|host| host.name.clone()).collect(),
+            services: old.services.live().map(|service| service.name.clone()).collect(),
+            volumes: saved.map(|record| record.volume.clone()).collect(),
+            warnings,
+        };
+        (draft.writes, report)
+    }
+}

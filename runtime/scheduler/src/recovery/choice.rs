@@ -1,0 +1,50 @@
+//! Chooses the snapshot to recover from.
+
+use std::collections::BTreeSet;
+
+use berth_wire::clock::render_zulu;
+
+use crate::model::backups::{Contents, Snapshot};
+use crate::services::{ServiceError, error};
+
+/// The cluster snapshot whose ID begins with `wanted`, or else the newest. `snapshots` are newest first.
+///
+/// # Errors
+/// If there is none, or several clusters have one. Not even a recovered cluster is preferred: it may be a drill's.
+pub fn choose_snapshot<'a>(snapshots: &'a [Snapshot], wanted: Option<&str>) -> Result<&'a Snapshot, ServiceError> {
+    let all = || {
+        snapshots
+            .iter()
+            .filter(|one| matches!(one.contents, Contents::Cluster { .. }))
+    };
+    let mut clusters = BTreeSet::new();
+    let newest = Vec::from_iter(all().filter(|&one| clusters.insert(one.cluster.as_str())));
+    let matching = match wanted {
+        Some(wanted) => all().filter(|one| one.id.starts_with(wanted)).collect(),
+        None => newest.clone(),
+    };
+    let list = |snapshots: &[&Snapshot]| {
+        let lines = snapshots.iter().map(|one| {
+            let time = render_zulu(one.time.saturating_mul(1_000_000_000), false);
+            format!("{} (by {} at {time})", one.short_id(), one.host_name)
+        });
+        Vec::from_iter(lines).join(", ")
+    };
+    let (status, message) = match (&matching[..], wanted) {
+        ([one], _) => return Ok(*one),
+        _ if newest.is_empty() => (404, "the repository has no complete snapshot of a cluster".to_owned()),
+        ([], _) => (
+            404,
+            format!("no snapshot of a cluster has that ID; the newest: {}", list(&newest)),
+        ),
+        (_, Some(_)) => (409, format!("several snapshots have such an ID: {}", list(&matching))),
+        (_, None) => {
+            let (count, list) = (newest.len(), list(&newest));
+            (
+                409,
+                format!("the repository has {count} clusters, so choose with --snapshot; the newest of each: {list}"),
+            )
+        }
+    };
+    Err(error(status, message))
+}

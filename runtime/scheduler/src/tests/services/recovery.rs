@@ -1,0 +1,171 @@
+//! What a new cluster makes of an old one's snapshot.
+
+use berth_wire::cluster::HostDocument;
+use berth_wire::transaction::Transaction;
+
+use super::*;
+use crate::model::backups::{BackupRecord, Contents, SavedVolume, Setting, Snapshot, record_key};
+use crate::recovery::{Recovery, RecoveryReport, choose_snapshot, needed_images};
+use crate::services::Job;
+
+fn cluster_snapshot(id: &str, cluster: &str) -> Snapshot {
+    Snapshot {
+        id: id.to_owned(),
+        time: 100,
+        cluster: cluster.to_owned(),
+        contents: Contents::Cluster { images: [].into() },
+        ..Snapshot::default()
+    }
+}
+
+fn volume_snapshot(time: i64, name: &str, copy: &str, restored_from: Option<&str>) -> Snapshot {
+    let volume = SavedVolume {
+        name: name.to_owned(),
+        copy: copy.to_owned(),
+        restored_from: restored_from.map(str::to_owned),
+    };
+    Snapshot {
+        time,
+        host: "b".to_owned(),
+        contents: Contents::Volumes(vec![volume]),
+        ..cluster_snapshot(&time.to_string(), "old")
+    }
+}
+
+/// Replaces the cluster with one that has only the host `new`, named as the old `a`.
+fn recover(web: &mut Web, snapshots: &[Snapshot]) -> RecoveryReport {
+    let host = HostDocument {
+        id: "new".to_owned(),
+        ..HostDocument::clone(&web.cluster.state.hosts["a"])
+    };
+    let setting = Setting {
+        ancestors: vec!["old".to_owned()],
+        ..Setting::default()
+    };
+    let snapshot = cluster_snapshot("1", "old");
+    let recovery = Recovery {
+        snapshot: &snapshot,
+        snapshots,
+        host: &host,
+        setting: &setting,
+    };
+    let (writes, report) = recovery.plan(&web.cluster.documents());
+    web.cluster.locals.clear();
+    web.cluster.write(&Transaction {
+        conditions: Vec::new(),
+        writes,
+    });
+    web.cluster.revive("new");
+    web.cluster.scheduler = crate::Scheduler::new("new", HOST_LEASE_VALUE);
+    web.engines = [("new", LocalTasks::new())].into();
+    web.settle();
+    web.wait(MONITOR_MS);
+    report
+}
+
+#[test]
+fn replicas_start_on_the_new_host_and_nothing_leads_to_the_old_ones() {
+    let mut web = Web::create(|_| {});
+    web.set_image("v2");
+    let gone = ["machines/a", "tokens/join", "authority/next", "tunnels/1"];
+    for name in gone {
+        let (kind, id) = name.split_once('/').unwrap();
+        web.cluster.put(&keys::document_key(kind, id), Some("{}"));
+    }
+    recover(&mut web, &[]);
+    assert!(needed_images(&web.cluster.state).keys().eq(["v1", "v2"]));
+    assert!(web.cluster.state.hosts.keys().eq(["new"]));
+    assert!(
+        web.cluster
+            .documents()
+            .keys()
+            .all(|key| !gone.iter().any(|name| key.ends_with(name)))
+    );
+    assert_eq!(web.hosts(), ["new"; 3]);
+}
+
+#[test]
+fn no_task_starts_without_its_data() {
+    let mounts = json!({ "ContainerSpec": { "Mounts": [{ "Type": "bind", "Source": "/srv/db", "Target": "/db" }] } });
+    for (replicas, has_bind, warning) in [
+        (Some(1), false, "volume data of a has no snapshot"),
+        (None, false, "an empty data"),
+        (Some(1), true, "it writes /srv/db"),
+    ] {
+        let mut web = Web::create(|spec| {
+            spec.settings.replicas = replicas;
+            if has_bind {
+                spec.task.template = serde_json::from_value(mounts.clone()).unwrap();
+            } else {
+                spec.task.volumes.insert("data".to_owned());
+            }
+        });
+        let warnings = recover(&mut web, &[]).warnings.concat();
+        assert!(warnings.contains(warning), "{warnings}");
+        assert!(web.engines["new"].is_empty(), "{warning}");
+    }
+}
+
+#[test]
+fn no_job_runs_again_by_itself() {
+    for (replicas, has_completed) in [(Some(1), true), (Some(1), false), (None, false)] {
+        let mut web =
+            Web::create(|spec| (spec.settings.replicas, spec.settings.job) = (replicas, Some(Job::default())));
+        if has_completed {
+            web.exit(1, "v1", 0);
+        }
+        assert_eq!(recover(&mut web, &[]).warnings.is_empty(), has_completed);
+        assert!(web.engines["new"].is_empty());
+    }
+}
+
+#[test]
+fn later_snapshots_of_volumes_count_but_not_those_of_removed_or_replaced_ones() {
+    let mut web = Web::create(|_| {});
+    let record = BackupRecord {
+        volume: "data".to_owned(),
+        host: "a".to_owned(),
+        ..BackupRecord::default()
+    };
+    web.cluster.put_json(&record_key("first"), &record);
+    let snapshots = [
+        Snapshot {
+            cluster: "other".to_owned(),
+            ..volume_snapshot(140, "foreign", "f", None)
+        },
+        volume_snapshot(130, "data", "first", None),
+        volume_snapshot(120, "data", "second", Some("first")),
+        volume_snapshot(110, "later", "l", None),
+        volume_snapshot(90, "removed", "r", None),
+    ];
+    assert!(recover(&mut web, &snapshots).volumes.iter().eq(["data", "later"]));
+    let state = &web.cluster.state;
+    assert!(state.backups.records.keys().eq(["l", "second"]));
+    assert_eq!(
+        [state.hosts_that_lost("data"), state.hosts_that_lost("later")],
+        [["a"], ["b"]]
+    );
+}
+
+#[test]
+fn only_the_user_chooses_between_clusters() {
+    let all = [
+        cluster_snapshot("b1", "drill"),
+        cluster_snapshot("a2", "shop"),
+        cluster_snapshot("a1", "shop"),
+    ];
+    for (start, wanted, expected) in [
+        (1, None, Ok("a2")),
+        (0, None, Err(409)),
+        (0, Some("a"), Err(409)),
+        (0, Some("a1"), Ok("a1")),
+        (0, Some("c"), Err(404)),
+        (3, None, Err(404)),
+    ] {
+        let chosen = choose_snapshot(&all[start..], wanted);
+        assert_eq!(
+            chosen.map(|one| one.id.as_str()).map_err(|error| error.status),
+            expected
+        );
+    }
+}
