@@ -69,7 +69,7 @@ pub(crate) use groups::{
 };
 pub(crate) use hosts::{
     BackupSettingFlags, ClusterAction, ClusterCommand, ClusterInitArgs, ClusterSettingFlags, DrainArgs, HostsArgs,
-    HostsCommand, HostsUpArgs, JoinArgs, NetworkModeName, RebalanceArgs, StrategyName,
+    HostsCommand, HostsUpArgs, JoinArgs, NetworkModeName, RebalanceArgs, RecoverArgs, StrategyName,
 };
 pub(crate) use keys::{
     DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, KeyspaceFlags, LockArgs,

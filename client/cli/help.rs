@@ -40,6 +40,7 @@ const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
             "machine",
             "drain",
             "rebalance",
+            "recover",
         ],
     ),
     (

@@ -7,6 +7,7 @@ mod container_access;
 mod drain;
 mod machine;
 mod quorum;
+mod recover;
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -42,6 +43,7 @@ pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcom
         ClusterCommand::Cluster(action) => cluster::run(&membership_client(global)?, action, global.output).await,
         ClusterCommand::Up(args) => cluster::up(&membership_client(global)?, &args).await,
         ClusterCommand::Join(args) => join(global, args).await,
+        ClusterCommand::Recover(args) => recover::run(&membership_client(global)?, args, global.output).await,
         ClusterCommand::Leave {
             force,
             discard_services,

@@ -1335,6 +1335,32 @@ paths:
       responses:
         default: {description: Unspecified.}
 
+  /berth/backups/recovery:
+    get:
+      operationId: getRecoveryStep
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: get the progress of `berth recover`'
+      responses:
+        default: {description: Unspecified.}
+    post:
+      operationId: recoverCluster
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: create a cluster from a snapshot'
+      responses:
+        default: {description: Unspecified.}
+    delete:
+      operationId: confirmRecovery
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: note that the report of a recovery was shown'
+      responses:
+        default: {description: Unspecified.}
+
   /berth/network/local:
     get:
       operationId: getLocalNetwork

@@ -47,6 +47,7 @@ pub(crate) enum ClusterCommand {
     Hosts(HostsArgs),
     Drain(DrainArgs),
     Rebalance(RebalanceArgs),
+    Recover(RecoverArgs),
     /// Provision machines as cluster hosts, like docker-machine
     #[command(subcommand)]
     Machine(MachineCommand),
@@ -244,6 +245,40 @@ pub(crate) struct JoinArgs {
     /// Do not copy this host's local keys to the cluster; berth leave restores them
     #[arg(long)]
     pub(crate) drop_keys: bool,
+}
+
+/// Recreate a cluster from its backups, after the loss of all hosts
+///
+/// Run this on a new machine, which becomes the first host. Keys, users, services, releases, secrets, networks and
+/// images return as of the cluster's last snapshot. The command names what is missing, and prints the join command.
+/// Volumes follow with berth volume restore --lost. The repository is only read, and no old host is contacted.
+///
+/// Example: berth recover /mnt/backup --backup-key shop.key
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RecoverArgs {
+    /// The repository, as given to berth cluster set --backup-to
+    pub(crate) repository: String,
+    /// File with the repository's key
+    #[arg(long, value_name = "FILE")]
+    pub(crate) backup_key: PathBuf,
+    /// File with the repository's credentials, as NAME=VALUE lines
+    #[arg(long, value_name = "FILE")]
+    pub(crate) backup_env: Option<PathBuf>,
+    /// Use this snapshot of the cluster instead of the newest
+    #[arg(long, value_name = "ID")]
+    pub(crate) snapshot: Option<String>,
+    /// Address advertised to the other hosts, or an interface name
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "")]
+    pub(crate) advertise_addr: String,
+    /// Listen address for the other hosts; defaults to port 2377 on all addresses
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "")]
+    pub(crate) listen_addr: String,
+    /// Continue although this host has keys; its store is kept as store.before-join
+    #[arg(long)]
+    pub(crate) drop_keys: bool,
+    /// Continue without the images that cannot be loaded, and name them
+    #[arg(long)]
+    pub(crate) skip_damaged_images: bool,
 }
 
 /// List the hosts of the cluster

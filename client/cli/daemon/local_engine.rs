@@ -52,6 +52,14 @@ impl LocalEngine for InProcessEngine {
         })
     }
 
+    fn load_image(&self, archive: PathBuf) -> EngineFuture<'_, ()> {
+        Box::pin(async move {
+            let file = std::fs::File::open(archive)?;
+            let loaded = self.0.images().load(file, |_, _| {}).await;
+            loaded.map(drop).map_err(io::Error::other)
+        })
+    }
+
     fn volumes_dir(&self) -> PathBuf {
         self.0.volumes().directory()
     }

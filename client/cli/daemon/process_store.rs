@@ -3,7 +3,7 @@
 //! client addresses stay the same.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -12,12 +12,12 @@ use anyhow::{Context, bail};
 use berth_access::{Connecting, StoreConnector};
 use berth_cluster::{
     ClusterError, ClusterFuture, ClusterRegistration, HostFilter, MemberSettings, MemberState, RelayHandle,
-    StoreControl, StoreRole,
+    StoreBackup, StoreControl, StoreRole,
 };
 use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{
     AcceptedHostKeys, GatewayPort, HOST_NOT_ALLOWED_MESSAGE, HostInfoHandler, HostWhitelist, HostsSettings,
-    InitialCluster, Node, NodeConfig, NodeError, TlsProtocol, TlsSettings,
+    InitialCluster, Node, NodeConfig, NodeError, OpenedBackup, TlsProtocol, TlsSettings,
 };
 use berth_wire::access::ClientInfo;
 use tokio::net::UnixListener;
@@ -94,6 +94,7 @@ impl InProcessStore {
 
     /// Starts the store at process startup.
     pub(crate) async fn start(&self, role: StoreRole) -> anyhow::Result<()> {
+        self.adopt_recovered_store(&role)?;
         // Do not start a store member that was removed from the cluster. The host's next check of its store
         // starts a proxy instead.
         let is_replaced = matches!(role, StoreRole::Member(_)) && self.was_removed();
@@ -121,6 +122,15 @@ impl InProcessStore {
                 node.client_addrs().iter().copied().take(count).collect();
             self.route.set_member(node.connector(), false);
             *self.node.write().await = Some(node);
+        }
+        Ok(())
+    }
+
+    fn adopt_recovered_store(&self, role: &StoreRole) -> anyhow::Result<()> {
+        if let StoreRole::Member(settings) = role
+            && settings.recovered_store.exists()
+        {
+            self.directories.adopt(&settings.recovered_store)?;
         }
         Ok(())
     }
@@ -197,6 +207,7 @@ impl InProcessStore {
             node.shutdown().await;
         }
         self.is_data_missing.store(false, Ordering::Relaxed);
+        self.adopt_recovered_store(&role)?;
         let is_new_member = matches!(&role, StoreRole::Member(settings) if settings.initial_cluster.is_some());
         if is_new_member {
             self.directories.save_pre_join_data()?;
@@ -244,6 +255,7 @@ fn configure_member(config: &mut NodeConfig, settings: MemberSettings, store: &I
         url,
         initial_cluster,
         identity,
+        recovered_store: _,
         ca_file: authority,
         certificate_name,
         ca_keys_file: authority_keys,
@@ -370,6 +382,19 @@ impl StoreControl for InProcessStore {
 
     fn has_saved_store(&self) -> bool {
         self.directories.has_pre_join_data()
+    }
+
+    fn open_backup(&self, file: &Path, ca_keys: &Path) -> Result<StoreBackup, ClusterError> {
+        let opened = tokio::task::block_in_place(|| OpenedBackup::open(file, ca_keys));
+        let opened = opened.map_err(|error| to_cluster_error(error.into()))?;
+        Ok(StoreBackup {
+            documents: opened.cluster_records(),
+            has_authentication: opened.has_authentication(),
+            create_member: Box::new(move |dir, name, writes| {
+                let created = tokio::task::block_in_place(|| opened.create_member(dir, name, writes));
+                created.map_err(|error| to_cluster_error(error.into()))
+            }),
+        })
     }
 
     fn take_archived_dirs(&self) -> Vec<PathBuf> {

@@ -48,6 +48,12 @@ impl StoreDirectories {
         rename(&self.current, &self.saved)
     }
 
+    /// Makes `recovered` the data of this host's member. It can be repeated after a crash.
+    pub(super) fn adopt(&self, recovered: &Path) -> anyhow::Result<()> {
+        self.save_pre_join_data()?;
+        rename(recovered, &self.current)
+    }
+
     /// Restores the data directory that [`Self::save_pre_join_data`] moved aside, after this host's new
     /// cluster member failed to start. That member never voted or served a client, so its files are deleted.
     pub(super) fn undo_save(&self) -> anyhow::Result<()> {

@@ -68,6 +68,7 @@ mod member;
 mod network;
 mod ownership;
 mod project_socket;
+mod recover;
 mod renewal;
 pub(crate) mod restore_quorum;
 mod silence;
@@ -76,6 +77,7 @@ mod superseded;
 pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
 pub use ownership::Ownership;
+pub use recover::RecoveryRequest;
 
 /// Daemon settings that the cluster needs.
 #[derive(Debug, Clone)]
@@ -198,6 +200,7 @@ pub struct Cluster {
     local_network: Arc<LocalNetwork>,
     pub(crate) engine_slot: EngineSlot,
     docker_access_port: watch::Sender<Option<AccessPort>>,
+    pub(crate) recovery_step: watch::Sender<recover::RecoveryStep>,
     this: Weak<Cluster>,
 }
 
@@ -223,6 +226,7 @@ impl Cluster {
             local_network: Arc::default(),
             engine_slot: EngineSlot::default(),
             docker_access_port: watch::Sender::default(),
+            recovery_step: watch::Sender::default(),
             this: this.clone(),
         })
     }
@@ -237,6 +241,7 @@ impl Cluster {
     /// Connects the engine, once it has started.
     pub async fn set_local_engine(&self, engine: Arc<dyn LocalEngine>) {
         self.engine_slot.set(Some(engine));
+        self.discard_unfinished_recovery();
         // The daemon may have crashed while it left a cluster.
         self.abandon_moves_if_standalone().await;
     }
@@ -521,6 +526,14 @@ impl Cluster {
         Ok(())
     }
 
+    fn host_attributes(&self, own: &LocalHostConfig) -> HostAttributes {
+        HostAttributes {
+            version: self.settings.version.clone(),
+            labels: self.settings.labels.clone(),
+            facts: self.settings.attributes(own),
+        }
+    }
+
     fn build_joined_host(
         &self,
         own: LocalHostConfig,
@@ -531,11 +544,7 @@ impl Cluster {
         if let Err(error) = former_ids::note_start(&self.settings.data_dir, &own) {
             tracing::warn!(reason = %error, "cannot save the host's ID for a later join");
         }
-        let description = HostAttributes {
-            version: self.settings.version.clone(),
-            labels: self.settings.labels.clone(),
-            facts: self.settings.attributes(&own),
-        };
+        let description = self.host_attributes(&own);
         let identity = Arc::new(Identity::new(own, self.dir.clone(), description)?);
         let store = Arc::new(store);
         let engines = Arc::new(Engines::new(

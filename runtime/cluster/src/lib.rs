@@ -52,6 +52,7 @@ pub use api::{Api, check_label};
 pub use berth_scheduler::Feature;
 pub use berth_scheduler::grants;
 pub use berth_scheduler::keys::quorum_recovery as quorum_recovery_key;
+pub use berth_scheduler::recovery::RecoveryReport;
 pub use berth_scheduler::report::leftovers::Leftovers;
 pub use berth_scheduler::services::releases;
 pub use berth_scheduler::volumes::backups;
@@ -61,11 +62,13 @@ pub use berth_scheduler::{restore_warnings, writes_after_restore};
 pub use berth_volumes::restic;
 pub use berth_volumes::{Thaw, VolumeSettings};
 pub use cluster::restore_quorum::{LostHost, QuorumPlan};
-pub use cluster::{Cluster, ClusterSettings, Ownership, is_cloned_host, startup_store_role};
+pub use cluster::{Cluster, ClusterSettings, Ownership, RecoveryRequest, is_cloned_host, startup_store_role};
 pub use error::ClusterError;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
 pub use local_engine::{EngineFuture, LocalEngine, VolumeUsers};
-pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, MemberState, StoreControl, StoreRole};
+pub use membership::roles::{
+    ClusterFuture, ClusterRegistration, MemberSettings, MemberState, StoreBackup, StoreControl, StoreRole,
+};
 pub use membership::store_flags::{ClientPorts, host_prefix};
 pub use repository::all_snapshots;
 pub use secrets::detach_task_files;

@@ -33,6 +33,9 @@ pub trait LocalEngine: Debug + Send + Sync {
     /// Removes an image, unless it is in use or has a tag other than the one that it got at `tagged`.
     fn remove_superseded_image<'a>(&'a self, id: &'a str, tagged: Option<SystemTime>) -> EngineFuture<'a, ()>;
 
+    /// Loads a file of `docker save`.
+    fn load_image(&self, archive: PathBuf) -> EngineFuture<'_, ()>;
+
     /// The directory in which volumes are created.
     fn volumes_dir(&self) -> PathBuf;
 

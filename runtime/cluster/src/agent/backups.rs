@@ -1,5 +1,6 @@
 //! This host's part in backups and restores.
 
 mod attempt;
+pub(crate) mod cluster;
 pub(crate) mod repository;
 pub(crate) mod saver;

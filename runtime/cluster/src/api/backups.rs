@@ -1,6 +1,7 @@
 //! The routes under `/berth/backups`.
 
 mod probe;
+mod recovery;
 mod restores;
 mod saving;
 mod setting;
@@ -14,6 +15,7 @@ use crate::cluster::Cluster;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
+        .merge(recovery::routes())
         .merge(restores::routes())
         .merge(saving::routes())
         .route("/berth/backups/setting", post(setting::change))

@@ -20,7 +20,9 @@ use super::maintenance::send_to_any_member;
 use super::{Cluster, ClusterSettings, bind_cluster_port};
 use crate::error::ClusterError;
 use crate::identity::ca::{generate_ca, generate_key_pair};
-use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, HOST_CONFIG_VERSION, HOST_PEM_FILE, LocalHostConfig};
+use crate::identity::local_host::{
+    CA_CERT_FILE, CA_KEY_FILE, ClusterDir, HOST_CONFIG_VERSION, HOST_PEM_FILE, LocalHostConfig,
+};
 use crate::identity::machine::build_host_record;
 use crate::identity::machine::now;
 use crate::identity::random_id;
@@ -85,6 +87,19 @@ async fn renew_join_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Resul
     }
 }
 
+/// Writes a new CA and the certificate of its first host. The `earlier_keys` of other CAs only decrypt.
+pub(super) fn write_credentials(
+    dir: &ClusterDir,
+    own: &LocalHostConfig,
+    earlier_keys: &str,
+) -> Result<(), ClusterError> {
+    let authority = generate_ca()?;
+    let (secret, public) = generate_key_pair()?;
+    dir.write(CA_CERT_FILE, &authority.certificate)?;
+    dir.write(CA_KEY_FILE, &format!("{}{earlier_keys}", authority.key))?;
+    dir.write(HOST_PEM_FILE, &(secret + &authority.sign(&own.id, &public)?))
+}
+
 impl Cluster {
     /// Creates a cluster with this host as its first member. Existing containers and keys are kept.
     ///
@@ -103,9 +118,31 @@ impl Cluster {
                 .map_or_else(already_joined_error, ClusterError::Unavailable));
         }
         self.store_control.check_role_change()?;
+        let own = self.first_host(listen_addr, advertise_addr).await?;
+        let listener = bind_cluster_port(&own).await?;
+        let kept = self.kept_services()?;
+        Box::pin(self.check_return(&kept, network)).await?;
+        write_credentials(&self.dir, &own, &kept.ca_keys)?;
+        let started = self
+            .bootstrap(&own, listener, network.or(kept.network.as_ref()), &kept)
+            .await;
+        if started.is_err() {
+            self.revert_to_standalone(StoreRole::Standalone).await?;
+        } else {
+            self.delete_kept_services();
+        }
+        started.map(|()| own.id)
+    }
+
+    /// A new identity for the first host of a cluster.
+    pub(super) async fn first_host(
+        &self,
+        listen_addr: &str,
+        advertise_addr: &str,
+    ) -> Result<LocalHostConfig, ClusterError> {
         let addresses = resolve(listen_addr, advertise_addr, None, &self.settings.bridge).await?;
         let id = random_id()?;
-        let own = LocalHostConfig {
+        Ok(LocalHostConfig {
             format: HOST_CONFIG_VERSION,
             name: build_host_record(String::new(), &self.settings.host_name, "", String::new(), 0).name,
             address: addresses.address,
@@ -119,26 +156,7 @@ impl Cluster {
             peers: Vec::new(),
             is_fixed: !advertise_addr.is_empty(),
             id,
-        };
-        let listener = bind_cluster_port(&own).await?;
-        let kept = self.kept_services()?;
-        Box::pin(self.check_return(&kept, network)).await?;
-        let authority = generate_ca()?;
-        let (secret, public) = generate_key_pair()?;
-        self.dir.write(CA_CERT_FILE, &authority.certificate)?;
-        self.dir
-            .write(CA_KEY_FILE, &format!("{}{}", authority.key, kept.ca_keys))?;
-        let certificate = authority.sign(&own.id, &public)?;
-        self.dir.write(HOST_PEM_FILE, &(secret + &certificate))?;
-        let started = self
-            .bootstrap(&own, listener, network.or(kept.network.as_ref()), &kept)
-            .await;
-        if started.is_err() {
-            self.revert_to_standalone(StoreRole::Standalone).await?;
-        } else {
-            self.delete_kept_services();
-        }
-        started.map(|()| own.id)
+        })
     }
 
     async fn bootstrap(
@@ -195,7 +213,7 @@ impl Cluster {
     }
 
     /// Waits until the cached cluster state shows this host with a live lease, so that containers can be placed on it.
-    async fn wait_until_ready(&self, own: &LocalHostConfig) -> bool {
+    pub(super) async fn wait_until_ready(&self, own: &LocalHostConfig) -> bool {
         let Some(joined) = self.joined() else { return false };
         let mut view = joined.store.view.clone();
         let ready = view.wait_for(|view| view.is_host_ready(&own.id));

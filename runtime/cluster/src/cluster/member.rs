@@ -14,7 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::ca::TLS_SERVER_NAME;
-use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, ClusterDir, HOST_PEM_FILE, LocalHostConfig};
+use crate::identity::local_host::{
+    CA_CERT_FILE, CA_KEY_FILE, ClusterDir, HOST_PEM_FILE, LocalHostConfig, RECOVERED_STORE_DIR,
+};
 use crate::membership::join::{CA_KEY_PATH as GET_AUTHORITY_KEY, PemResponse};
 use crate::membership::roles::{
     FailedPromotion, MemberSettings, StoreRole, missing_member_count, replaceable_members, should_be_member,
@@ -145,6 +147,7 @@ fn build_member_settings(
         url: peer_url(own),
         initial_cluster,
         identity: dir.path(HOST_PEM_FILE),
+        recovered_store: dir.path(RECOVERED_STORE_DIR),
         ca_file: dir.path(CA_CERT_FILE),
         certificate_name: TLS_SERVER_NAME.to_owned(),
         ca_keys_file: dir.path(CA_KEY_FILE),

@@ -17,6 +17,8 @@ pub(crate) const CA_CERT_FILE: &str = "ca.pem";
 pub const CA_KEY_FILE: &str = "ca-key.pem";
 /// The host's private key, its certificate and the CA certificate, in one file so that they are replaced atomically.
 pub(crate) const HOST_PEM_FILE: &str = "host.pem";
+/// The store from `berth recover`, until the member first starts.
+pub(crate) const RECOVERED_STORE_DIR: &str = "recovered-store";
 const HOST_CONFIG_FILE: &str = "host.json";
 /// Upper estimate of the disk space that the cluster directory needs.
 const REQUIRED_DISK_BYTES: usize = 256 << 10;
@@ -95,6 +97,35 @@ impl Default for LocalHostConfig {
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterDir(PathBuf);
 
+/// A directory that starts empty, that only root reads, and that is removed when it is dropped.
+#[derive(Debug)]
+pub(crate) struct ScratchDir(ClusterDir);
+
+impl ScratchDir {
+    pub(crate) fn create(dir: ClusterDir) -> Result<Self, ClusterError> {
+        dir.remove()?;
+        let created = fs::DirBuilder::new().mode(0o700).create(&dir.0);
+        created.map_err(|error| ClusterError::internal(&format!("creating {}", dir.0.display()), &error))?;
+        Ok(Self(dir))
+    }
+}
+
+impl std::ops::Deref for ScratchDir {
+    type Target = ClusterDir;
+
+    fn deref(&self) -> &ClusterDir {
+        &self.0
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.remove() {
+            tracing::warn!(%error, "temporary files stay");
+        }
+    }
+}
+
 /// Reads the host's cluster configuration from a data directory; `None` outside a cluster.
 ///
 /// # Errors
@@ -121,6 +152,11 @@ impl ClusterDir {
     /// Like [`Self::former_in`], from the `cluster` directory.
     pub(crate) fn former(&self) -> Self {
         Self(self.0.with_file_name("former-cluster"))
+    }
+
+    /// The directory beside the `cluster` directory in which a recovery is prepared.
+    pub(crate) fn recovery(&self) -> Self {
+        Self(self.0.with_extension("recovering"))
     }
 
     pub(crate) fn subdir(&self, name: &str) -> Self {

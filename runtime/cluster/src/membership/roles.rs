@@ -1,7 +1,8 @@
 //! Decides which hosts run a Raft member of the store and which only proxy to it (gateways), and defines the
 //! interface for switching roles.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
@@ -11,6 +12,7 @@ use berth_access::StoreConnector;
 use berth_discovery::announce::Fencing;
 use berth_sdk::EtcdClient;
 use berth_wire::cluster::HostDocument;
+use berth_wire::transaction::Write;
 use tokio::net::UnixListener;
 
 use crate::error::ClusterError;
@@ -66,6 +68,12 @@ pub trait StoreControl: StoreConnector {
     /// Whether the store directory holds member data, with the host's pre-join data saved next to it.
     fn has_saved_store(&self) -> bool;
 
+    /// Reads a file of `berth backup`, with the file of the CA's keys.
+    ///
+    /// # Errors
+    /// Fails if it is damaged, or no key fits.
+    fn open_backup(&self, file: &Path, ca_keys: &Path) -> Result<StoreBackup, ClusterError>;
+
     /// Returns the data directories archived since the last call.
     fn take_archived_dirs(&self) -> Vec<PathBuf>;
 
@@ -114,6 +122,25 @@ pub struct MemberState {
     pub recovery: Option<String>,
 }
 
+/// Takes a new data directory, the member's name, and the writes to apply.
+type CreateMember = Box<dyn FnOnce(&Path, &str, &[Write]) -> Result<(), ClusterError> + Send>;
+
+/// A backup of a cluster's store.
+pub struct StoreBackup {
+    /// The keys and values of the cluster's directory.
+    pub documents: BTreeMap<String, String>,
+    /// Whether authentication is enabled.
+    pub has_authentication: bool,
+    /// Turns it into the only member of a new store.
+    pub create_member: CreateMember,
+}
+
+impl std::fmt::Debug for StoreBackup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StoreBackup").finish_non_exhaustive()
+    }
+}
+
 /// Settings with which a cluster host registers its containers.
 #[derive(Debug, Clone)]
 pub struct ClusterRegistration {
@@ -156,6 +183,8 @@ pub struct MemberSettings {
     pub initial_cluster: Option<String>,
     /// PEM file with the host's certificate, the CA certificate and the private key.
     pub identity: PathBuf,
+    /// If this directory exists, it becomes the member's data, and the host's own is saved as by a join.
+    pub recovered_store: PathBuf,
     /// CA certificate file.
     pub ca_file: PathBuf,
     /// TLS name expected in other members' certificates.

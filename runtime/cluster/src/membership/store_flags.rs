@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use berth_scheduler::{Feature, State};
 use berth_wire::cluster::HostDocument;
 
+use crate::error::ClusterError;
+
 const PREFIX_ATTRIBUTE: &str = "store.prefix";
 const CLIENT_PORTS_ATTRIBUTE: &str = "store.client-ports";
 
@@ -73,6 +75,36 @@ pub fn host_prefix(host: &HostDocument) -> Option<&str> {
 pub(super) fn known_prefix<'a>(state: &'a State, host: &'a HostDocument) -> Option<&'a str> {
     let reported = state.status.get(&host.id).map(|status| &*status.monitoring.prefix);
     host_prefix(host).or(reported.filter(|prefix| !prefix.is_empty()))
+}
+
+/// Checks that `host` can take the place of all hosts in `old`. Returns a warning if it serves other clients.
+pub(crate) fn check_replacement(old: &State, host: &HostDocument) -> Result<Option<String>, ClusterError> {
+    let hosts: Vec<&HostDocument> = old.hosts.values().map(AsRef::as_ref).collect();
+    let prefixes = Vec::from_iter(hosts.iter().filter_map(|other| known_prefix(old, other)));
+    if let Some((own, other)) = host_prefix(host).zip(prefixes.first())
+        && !prefixes.contains(&own)
+    {
+        return Err(ClusterError::bad_request(format!(
+            "this host has --prefix {own} and the cluster had {other}: restart it with --prefix {other}"
+        )));
+    }
+    let Some(own) = ClientPorts::of(host).filter(|own| own.find(&hosts).is_none()) else {
+        return Ok(None);
+    };
+    let clients = match own {
+        ClientPorts::Network if ClientPorts::Certified.find(&hosts).is_some() => {
+            return Err(ClusterError::bad_request(
+                "the cluster required client certificates, and this host would serve its keys to the network without \
+                 them: restart it with https and --client-cert-auth, or with --listen-client on loopback",
+            ));
+        }
+        ClientPorts::Network => "to the network",
+        ClientPorts::Loopback => "only on loopback",
+        ClientPorts::Certified => "to clients with a certificate",
+    };
+    Ok(Some(format!(
+        "unlike the old hosts, this one serves keys {clients}: no snapshot has --listen-client or its certificates"
+    )))
 }
 
 /// Describes the differences between hosts that a join would have rejected, and that a restart has brought about.

@@ -16,14 +16,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::engines::Engines;
-use super::http::{BufferedResponse, image_path, send_request, stream_between, url_encode};
+use super::http::{BufferedResponse, ProgressingBody, download, image_path, send_request, stream_between, url_encode};
 use super::tls::{Duplex, PeerService};
 use crate::error::ClusterError;
 
 /// Timeout for looking up one object on another host. Generous, so that a busy host is not assumed to lack the object.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for mutating calls. Stop timeouts can be minutes, and images can be large.
-const MUTATING_CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub(crate) const MUTATING_CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// API client for one host's engine.
 #[derive(Debug, Clone, Copy)]
@@ -188,6 +188,13 @@ impl Engine<'_> {
     pub(crate) async fn pull(self, reference: &str) -> Result<(), ClusterError> {
         let target = format!("/images/create?fromImage={}", url_encode(reference));
         self.post(&target, &Value::Null).await?.check_progress_stream()
+    }
+
+    /// Starts to read an image's archive.
+    pub(crate) async fn save_image(self, id: &str) -> Result<ProgressingBody, ClusterError> {
+        let (engine, target) = (self.engines.connect(self.host).await?, image_path(id, "get"));
+        let started = tokio::time::timeout(MUTATING_CALL_TIMEOUT, download(engine, &target)).await;
+        started.map_err(|error| ClusterError::internal("exporting it", &error))?
     }
 
     /// Loads an image from the engine of another host.

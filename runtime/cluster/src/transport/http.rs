@@ -44,12 +44,16 @@ impl BufferedResponse {
         if self.status.is_success() {
             return Ok(self);
         }
+        Err(self.to_error())
+    }
+
+    fn to_error(&self) -> ClusterError {
         let document: Value = self.json().unwrap_or_default();
         let message = document["message"].as_str().map(str::to_owned);
-        Err(ClusterError::Upstream(
+        ClusterError::Upstream(
             self.status,
             message.unwrap_or_else(|| String::from_utf8_lossy(&self.body).trim().to_owned()),
-        ))
+        )
     }
 
     /// Checks a JSON progress stream, whose last line holds the error, if any.
@@ -145,7 +149,7 @@ where
 }
 
 /// A body that fails if it stalls once it has begun. The time that its reader takes does not count.
-struct ProgressingBody {
+pub(crate) struct ProgressingBody {
     body: Incoming,
     limit: Duration,
     has_begun: bool,
@@ -185,6 +189,20 @@ impl Body for ProgressingBody {
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }
+}
+
+/// Sends a GET, and returns the body of a successful response.
+pub(crate) async fn download(source: impl Duplex + 'static, target: &str) -> Result<ProgressingBody, ClusterError> {
+    let failed = |error: io::Error| ClusterError::internal("calling an engine", &error);
+    let request = Request::get(target)
+        .header(header::HOST, "berth")
+        .body(Empty::<Bytes>::new());
+    let request = request.map_err(io::Error::other).map_err(failed)?;
+    let response = send_streaming(source, request).await.map_err(failed)?;
+    if response.status().is_success() {
+        return Ok(ProgressingBody::new(response.into_body(), STALL_TIMEOUT));
+    }
+    Err(buffer_response(response).await.map_err(failed)?.to_error())
 }
 
 /// Streams one engine's GET response into a POST to another engine.

@@ -99,7 +99,7 @@ impl Attempt {
     async fn save(self: &Arc<Self>, agent: &AgentState) -> Result<BackupSuccess, ClusterError> {
         let repository = agent.repository().await?;
         let (snapshot, warning) = if self.job.has(CLUSTER) {
-            return Err(ClusterError::NotImplemented("the cluster cannot be saved".to_owned()));
+            super::cluster::save(agent, &repository, &self.upload).await?
         } else {
             (self.save_volumes(agent, &repository).await?, None)
         };

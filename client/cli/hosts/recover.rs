@@ -1,0 +1,114 @@
+//! `berth recover`: has this host's daemon create a cluster from a snapshot, and prints what is left to do.
+
+use std::time::Duration;
+
+use berth_cluster::{RecoveryReport, RecoveryRequest};
+use berth_sdk::{EngineClient, SdkError};
+use berth_wire::clock::render_zulu;
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+use super::NETWORK_REPORT_TIMEOUT;
+use super::backup_setting::read_access;
+use crate::args::{Output, RecoverArgs};
+use crate::docker::cluster_network;
+use crate::exit::{Failure, INTERRUPTED, Outcome};
+use crate::progress::Progress;
+use crate::terminal::{eprint_line, print_line};
+
+const ROUTE: &str = "/berth/backups/recovery";
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Serialize)]
+struct JsonOutput<'a> {
+    #[serde(flatten)]
+    report: &'a RecoveryReport,
+    token: &'a str,
+}
+
+pub(super) async fn run(engine: &EngineClient, args: RecoverArgs, output: Output) -> Outcome {
+    let request = serde_json::to_value(RecoveryRequest {
+        access: read_access(&args.repository, args.backup_env.as_deref(), &args.backup_key)?,
+        snapshot: args.snapshot,
+        listen_addr: args.listen_addr,
+        advertise_addr: args.advertise_addr,
+        drop_keys: args.drop_keys,
+        skip_damaged_images: args.skip_damaged_images,
+    })?;
+    match engine.get_value(ROUTE).await {
+        Err(SdkError::Engine { status: 404, .. }) => {
+            let text = "this host's daemon cannot recover a cluster: that needs berth serve of this version";
+            return Err(Failure::usage(text.to_owned()));
+        }
+        response => drop(response?),
+    }
+    let response = tokio::select! {
+        response = engine.post_value(ROUTE, &request) => response,
+        () = show_progress(engine) => unreachable!("it never ends"),
+        _ = tokio::signal::ctrl_c() => {
+            eprint_line("the recovery continues on the host: the same command waits for its result");
+            return Ok(INTERRUPTED);
+        }
+    };
+    let response = response.inspect_err(|error| {
+        if !matches!(error, SdkError::Engine { .. }) {
+            eprint_line("the recovery was interrupted: repeat the command once the daemon runs");
+        }
+    });
+    let report: RecoveryReport = serde_json::from_value(response?)?;
+    let token = engine.join_token().await?;
+    if let Ok(Ok(network)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(false)).await {
+        eprint_line(&format!(
+            "the cluster network is {}",
+            cluster_network::format_setting(&network)
+        ));
+        cluster_network::warn(&network);
+    }
+    match output {
+        Output::Text => print_report(&report, &token)?,
+        Output::Json => print_line(&serde_json::to_string(&JsonOutput {
+            report: &report,
+            token: &token,
+        })?)?,
+    }
+    engine.delete_value(ROUTE).await?;
+    Ok(0)
+}
+
+async fn show_progress(engine: &EngineClient) {
+    let mut progress = Progress::new(false);
+    loop {
+        sleep(PROGRESS_INTERVAL).await;
+        if let Ok(Ok(message)) = engine.get_value(ROUTE).await.map(serde_json::from_value) {
+            progress.show(&message);
+        }
+    }
+}
+
+fn print_report(report: &RecoveryReport, token: &str) -> Result<(), Failure> {
+    let [hosts, services, volumes] = [&report.old_hosts, &report.services, &report.volumes]
+        .map(|names| Vec::from_iter(names.iter().map(String::as_str)).join(", "));
+    let time = render_zulu(report.time.saturating_mul(1_000_000_000), false);
+    eprint_line(&format!(
+        "recovered the cluster of {hosts} as of {time} (snapshot {:.8})",
+        report.snapshot
+    ));
+    if !services.is_empty() {
+        eprint_line(&format!("services: {services}"));
+    }
+    eprint_line("locks, and keys that would expire within a day, were left out");
+    for warning in &report.warnings {
+        eprint_line(&format!("warning: {warning}"));
+    }
+    eprint_line("to add the other hosts, run there:");
+    print_line(&format!("berth join {token}"))?;
+    eprint_line("then, here:");
+    if !volumes.is_empty() {
+        eprint_line(&format!(
+            "  berth volume restore --lost    # the users of {volumes} wait for this"
+        ));
+    }
+    eprint_line("  berth rebalance                # until then, what has started stays on this host");
+    eprint_line("backups are off. Unless this is a drill, run berth cluster set --backup-to with the same arguments");
+    Ok(())
+}

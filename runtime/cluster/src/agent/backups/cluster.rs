@@ -1,0 +1,185 @@
+//! Takes the cluster's snapshot: the store, the CA's keys, and the images that the repository lacks.
+//!
+//! Images have snapshots of their own, which later snapshots of the cluster refer to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use berth_scheduler::recovery::needed_images;
+use berth_scheduler::volumes::backups::{Contents, Snapshot};
+use berth_volumes::pause::wait_at;
+use berth_volumes::restic::{Progress, Source};
+use http_body_util::BodyExt as _;
+use tokio::fs::File;
+use tokio::io::AsyncWriteExt as _;
+
+use crate::agent::AgentState;
+use crate::error::ClusterError;
+use crate::identity::local_host::{CA_KEY_FILE, ScratchDir};
+use crate::identity::machine::now;
+use crate::repository::Repository;
+
+/// The file of `berth backup` in the cluster's snapshot.
+pub(crate) const STORE_FILE: &str = "store.backup";
+/// Exported images are uploaded once they take this much of the disk.
+const MAX_BATCH_BYTES: u64 = 512 << 20;
+/// An export fails rather than leave less than this part of the disk free, which the store shares.
+const RESERVED_DISK_DIVISOR: u64 = 10;
+/// On a large disk, this much is enough.
+const MAX_RESERVED_BYTES: u64 = 2 << 30;
+
+/// The file of `docker save` in a snapshot of images.
+pub(crate) fn image_file(id: &str) -> String {
+    format!("{}.tar", id.replace(|ch: char| !ch.is_ascii_alphanumeric(), "-"))
+}
+
+struct ClusterSaver<'a> {
+    agent: &'a AgentState,
+    repository: &'a Repository,
+    progress: &'a Arc<Progress>,
+    scratch: ScratchDir,
+}
+
+/// Returns the snapshot, and a warning if it lacks images. Only a member can take it, and one at a time.
+pub(crate) async fn save(
+    agent: &AgentState,
+    repository: &Repository,
+    progress: &Arc<Progress>,
+) -> Result<(Snapshot, Option<String>), ClusterError> {
+    let saver = ClusterSaver {
+        agent,
+        repository,
+        progress,
+        scratch: ScratchDir::create(agent.identity.dir.subdir("snapshot"))?,
+    };
+    let (time, store) = (now(), saver.scratch.path(STORE_FILE));
+    let written = saver.export_store(&store).await;
+    written.map_err(|error| ClusterError::internal("saving the store", &error))?;
+    // After the store, so that no rotation in between leaves it without its key.
+    let ca_keys = agent.identity.dir.read(CA_KEY_FILE)?;
+    let view = agent.store.quorum_view().await;
+    let view = view.map_err(|error| ClusterError::unavailable(error.chain()))?;
+    let needed = needed_images(&view);
+    wait_at("cluster-exported").await;
+    let missing = saver.save_images(&needed).await?;
+    wait_at("cluster-images-saved").await;
+    let sources = vec![
+        (STORE_FILE.to_owned(), Source::Path(store)),
+        (CA_KEY_FILE.to_owned(), Source::Text(ca_keys)),
+    ];
+    let images = needed.into_keys().collect();
+    let snapshot = saver.upload(time, Contents::Cluster { images }, sources).await?;
+    let warning = missing.first().map(|first| match missing.len() - 1 {
+        0 => format!("the snapshot lacks the image {first}"),
+        more => format!("the snapshot lacks the image {first}, and {more} more"),
+    });
+    Ok((snapshot, warning))
+}
+
+impl ClusterSaver<'_> {
+    async fn upload(
+        &self,
+        time: i64,
+        contents: Contents,
+        sources: Vec<(String, Source)>,
+    ) -> Result<Snapshot, ClusterError> {
+        let snapshot = Snapshot {
+            time,
+            host: self.agent.identity.id.clone(),
+            host_name: self.agent.identity.name(),
+            contents,
+            ..Snapshot::default()
+        };
+        self.repository.save(snapshot, sources, self.progress).await
+    }
+
+    async fn export_store(&self, path: &Path) -> io::Result<()> {
+        let mut stream = self.agent.store.client.backup(false).await.map_err(io::Error::other)?;
+        let mut file = File::create(path).await?;
+        while let Some(chunk) = stream.next().await.map_err(io::Error::other)? {
+            file.write_all(&chunk).await?;
+        }
+        file.flush().await
+    }
+
+    /// Describes each image that no host could export.
+    async fn save_images(&self, needed: &BTreeMap<String, String>) -> Result<Vec<String>, ClusterError> {
+        let mut unsaved = needed.clone();
+        if !unsaved.is_empty() {
+            for snapshot in self.repository.snapshots().await? {
+                // An ancestor may still run, and forget its own.
+                if let Contents::Images(ids) = &snapshot.contents
+                    && snapshot.cluster == self.repository.setting.cluster
+                {
+                    unsaved.retain(|id, _| !ids.contains(id));
+                }
+            }
+        }
+        let (mut missing, mut batch, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        while let Some((id, description)) = unsaved.pop_first() {
+            match self.export_image(&id).await {
+                Ok(size) => {
+                    bytes += size;
+                    batch.insert(id);
+                }
+                Err(error) => {
+                    self.scratch.remove_file(&image_file(&id))?;
+                    tracing::warn!(image = description, reason = %error, "cannot back up an image");
+                    missing.push(format!("{description} ({error})"));
+                }
+            }
+            if bytes >= MAX_BATCH_BYTES || unsaved.is_empty() && !batch.is_empty() {
+                let files = Vec::from_iter(batch.iter().map(|id| image_file(id)));
+                let sources = Vec::from_iter(
+                    files
+                        .iter()
+                        .map(|file| (file.clone(), Source::Path(self.scratch.path(file)))),
+                );
+                self.upload(now(), Contents::Images(std::mem::take(&mut batch)), sources)
+                    .await?;
+                files.iter().try_for_each(|file| self.scratch.remove_file(file))?;
+                bytes = 0;
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns the archive's size. Inventories are late and limited, so they only decide which host is asked first.
+    async fn export_image(&self, id: &str) -> Result<u64, ClusterError> {
+        let view = self.agent.store.snapshot();
+        let mut hosts = Vec::from_iter(view.hosts.keys().filter(|host| view.is_host_ready(host)).cloned());
+        hosts.sort_by_key(|host| (!view.has_image(host, id), *host != self.agent.identity.id));
+        let mut first_error = None;
+        for host in hosts {
+            match self.download(&host, id).await {
+                Ok(size) => return Ok(size),
+                Err(error) if error.status() == http::StatusCode::NOT_FOUND => {}
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| ClusterError::unavailable("no reachable host has it")))
+    }
+
+    async fn download(&self, host: &str, id: &str) -> Result<u64, ClusterError> {
+        let mut archive = self.agent.engines.for_host(host).save_image(id).await?;
+        let failed = |error: io::Error| ClusterError::internal("exporting it", &error);
+        let mut file = File::create(self.scratch.path(&image_file(id))).await.map_err(failed)?;
+        let mut size = 0;
+        while let Some(frame) = archive.frame().await {
+            let data = frame.map_err(failed)?.into_data().unwrap_or_default();
+            let disk = rustix::fs::fstatvfs(&file).map_err(|error| failed(error.into()))?;
+            if disk.f_bavail < (disk.f_blocks / RESERVED_DISK_DIVISOR).min(MAX_RESERVED_BYTES / disk.f_frsize.max(1)) {
+                let name = self.agent.identity.name();
+                return Err(ClusterError::unavailable(format!(
+                    "{name} has too little disk space to export it"
+                )));
+            }
+            file.write_all(&data).await.map_err(failed)?;
+            size += data.len() as u64;
+        }
+        file.flush().await.map_err(failed)?;
+        Ok(size)
+    }
+}

@@ -1,0 +1,268 @@
+//! Implements `berth recover`.
+//!
+//! The new `cluster` directory is prepared aside, with a new CA, a new host and the edited store. One rename puts it in
+//! place. Before that the host is as it was; after it, any start of the member takes over the store.
+
+mod images;
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+
+use berth_scheduler::State;
+use berth_scheduler::recovery::{Recovery, RecoveryReport, choose_snapshot, read_state};
+use berth_scheduler::volumes::backups::{Setting, Snapshot};
+use berth_volumes::pause::wait_at;
+use berth_volumes::restic::{Access, Progress, Restic};
+use berth_wire::cluster::{HostDocument, JoinRequest};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use super::init_join::write_credentials;
+use super::local_keys::LocalKeys;
+use super::{Cluster, bind_cluster_port};
+use crate::agent::backups::cluster::STORE_FILE;
+use crate::error::ClusterError;
+use crate::identity::local_host::{
+    CA_KEY_FILE, ClusterDir, LocalHostConfig, RECOVERED_STORE_DIR, ScratchDir, host_config_version,
+};
+use crate::identity::{Identity, random_id};
+use crate::membership::protection::Protection;
+use crate::membership::roles::StoreRole;
+use crate::membership::store_flags;
+use crate::repository::{all_snapshots, seal_access};
+use crate::secrets::KeyRing;
+
+/// Holds the report until a client has shown it, so that an interrupted command can be repeated.
+const REPORT_FILE: &str = "recovery.json";
+
+/// The arguments of `berth recover`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RecoveryRequest {
+    /// The repository.
+    pub access: Access,
+    /// The start of a snapshot's ID; `None` for the newest.
+    pub snapshot: Option<String>,
+    /// As for a new cluster.
+    pub listen_addr: String,
+    /// As for a new cluster.
+    pub advertise_addr: String,
+    /// Whether the keys of the host's own store may be set aside.
+    pub drop_keys: bool,
+    /// Whether an image that cannot be loaded is only a warning.
+    pub skip_damaged_images: bool,
+}
+
+/// The step that a recovery is at.
+pub(crate) type RecoveryStep = Option<(String, Arc<Progress>)>;
+
+struct Preparation<'a> {
+    cluster: &'a Cluster,
+    request: &'a RecoveryRequest,
+    restic: Restic,
+    snapshots: Vec<Snapshot>,
+    scratch: ScratchDir,
+}
+
+impl Cluster {
+    /// Makes this host the first of a cluster with the state of a snapshot.
+    pub(crate) async fn recover(&self, request: &RecoveryRequest) -> Result<RecoveryReport, ClusterError> {
+        let _guard = self.change_lock.lock().await;
+        if self.joined().is_some() {
+            return self.unconfirmed_report(request).ok_or_else(|| {
+                ClusterError::Conflict(
+                    "this host is in a cluster already: run berth recover on a new machine. For single volumes, use \
+                     berth volume restore"
+                        .to_owned(),
+                )
+            });
+        }
+        let recovered = Box::pin(self.recover_standalone_host(request)).await;
+        self.recovery_step.send_replace(None);
+        recovered.inspect_err(|error| tracing::warn!(reason = %error, "the recovery has failed"))
+    }
+
+    fn unconfirmed_report(&self, request: &RecoveryRequest) -> Option<RecoveryReport> {
+        let report: RecoveryReport = serde_json::from_str(&self.dir.read(REPORT_FILE).ok()?).ok()?;
+        let wanted = request.snapshot.as_deref().unwrap_or_default();
+        (report.repository == request.access.location && report.snapshot.starts_with(wanted)).then_some(report)
+    }
+
+    /// Notes that a client has shown the report.
+    pub(crate) fn confirm_recovery(&self) -> Result<(), ClusterError> {
+        self.dir.remove_file(REPORT_FILE)
+    }
+
+    /// Removes the keys and images that an interrupted recovery has downloaded.
+    pub(super) fn discard_unfinished_recovery(&self) {
+        if let Ok(_guard) = self.change_lock.try_lock()
+            && let Err(error) = self.dir.recovery().remove()
+        {
+            tracing::warn!(%error, "the files of an interrupted recovery stay");
+        }
+    }
+
+    fn begin_step(&self, description: &str) -> Arc<Progress> {
+        let progress = Arc::<Progress>::default();
+        self.recovery_step
+            .send_replace(Some((description.to_owned(), Arc::clone(&progress))));
+        progress
+    }
+
+    async fn recover_standalone_host(&self, request: &RecoveryRequest) -> Result<RecoveryReport, ClusterError> {
+        self.check_store_is_replaceable(request).await?;
+        let mut own = self.first_host(&request.listen_addr, &request.advertise_addr).await?;
+        own.format = host_config_version([berth_scheduler::Feature::Backups]);
+        let listener = bind_cluster_port(&own).await?;
+        self.begin_step("reading the repository");
+        let restic = Restic::new(request.access.clone(), &self.settings.data_dir)?;
+        let preparation = Preparation {
+            cluster: self,
+            request,
+            snapshots: all_snapshots(&restic).await?,
+            restic,
+            scratch: ScratchDir::create(self.dir.recovery())?,
+        };
+        let report = preparation.prepare(&own).await?;
+        wait_at("recover-prepared").await;
+        // Clients may have written during the download.
+        self.check_store_is_replaceable(request).await?;
+        self.begin_step("starting the cluster");
+        self.store_control.archive_saved_store()?;
+        if let Err(error) = self.enter_recovered_cluster(&preparation.scratch, &own, listener).await {
+            let has_switched = self.store_control.has_saved_store();
+            self.revert_to_standalone(if has_switched {
+                StoreRole::Restored
+            } else {
+                StoreRole::Standalone
+            })
+            .await?;
+            return Err(error);
+        }
+        tracing::info!(snapshot = report.snapshot, "the cluster was recovered");
+        for warning in &report.warnings {
+            tracing::warn!("{warning}");
+        }
+        Ok(report)
+    }
+
+    async fn check_store_is_replaceable(&self, request: &RecoveryRequest) -> Result<(), ClusterError> {
+        self.store_control.check_role_change()?;
+        let data_dir = &self.settings.data_dir;
+        let [outer, inner] = [".", "store"].map(|name| fs::metadata(data_dir.join(name)).map(|one| one.dev()).ok());
+        if outer != inner {
+            return Err(ClusterError::Conflict(format!(
+                "{}/store is a file system of its own, so it cannot be replaced: mount that at its parent",
+                data_dir.display()
+            )));
+        }
+        let join = JoinRequest {
+            keep_keys: !request.drop_keys,
+            drop_keys: request.drop_keys,
+            ..JoinRequest::default()
+        };
+        let keys = LocalKeys::read_for_join(self, &join).await?;
+        let first = keys.names().next().map(|key| key.escape_ascii().to_string());
+        first.map_or(Ok(()), |key| {
+            Err(ClusterError::Conflict(format!(
+                "this host has keys of its own, such as {key}: use a new machine, or add --drop-keys to set its store aside"
+            )))
+        })
+    }
+
+    async fn enter_recovered_cluster(
+        &self,
+        scratch: &ClusterDir,
+        own: &LocalHostConfig,
+        listener: TcpListener,
+    ) -> Result<(), ClusterError> {
+        self.store_control.pause_registration(true).await?;
+        self.dir.remove()?;
+        fs::rename(scratch.path("cluster"), self.dir.path(""))
+            .and_then(|()| File::open(&self.settings.data_dir)?.sync_all())
+            .map_err(|error| ClusterError::internal("installing the recovered cluster", &error))?;
+        wait_at("recover-committed").await;
+        self.store_control
+            .set_role(StoreRole::Member(self.member_settings(own, None)))
+            .await?;
+        wait_at("recover-store-started").await;
+        self.start(own.clone(), Some(listener)).await?;
+        self.wait_until_ready(own).await;
+        if let Some(joined) = self.joined() {
+            joined.network.wait_until_connected().await;
+        }
+        self.store_control
+            .set_registration_mode(self.registration_settings())
+            .await
+    }
+}
+
+impl Preparation<'_> {
+    /// Fills the subdirectory `cluster` of the scratch directory, and loads the images.
+    async fn prepare(&self, own: &LocalHostConfig) -> Result<RecoveryReport, ClusterError> {
+        let (cluster, access) = (self.cluster, &self.request.access);
+        let snapshot = choose_snapshot(&self.snapshots, self.request.snapshot.as_deref())?;
+        let (files, dir) = (self.scratch.subdir("snapshot"), self.scratch.subdir("cluster"));
+        let progress = cluster.begin_step(&format!("downloading snapshot {}", snapshot.short_id()));
+        let downloaded = self
+            .restic
+            .restore(&snapshot.id, "", &[], &files.path(""), &progress)
+            .await;
+        downloaded.map_err(|error| self.suggest_earlier(snapshot, error.into()))?;
+        wait_at("recover-downloaded").await;
+        let backup = cluster
+            .store_control
+            .open_backup(&files.path(STORE_FILE), &files.path(CA_KEY_FILE));
+        let backup = backup.map_err(|error| self.suggest_earlier(snapshot, error))?;
+        let old = read_state(&backup.documents);
+        write_credentials(&dir, own, &files.read(CA_KEY_FILE)?)?;
+        let host = Identity::new(own.clone(), dir.clone(), cluster.host_attributes(own))?.host_record();
+        let warnings = self.compare_hosts(&old, &host, backup.has_authentication).await?;
+        let former = old.backups.setting.as_deref().cloned().unwrap_or_default();
+        let setting = Setting {
+            location: access.location.clone(),
+            repository: self.restic.id().await?,
+            sealed: seal_access(&KeyRing::read(&dir)?, access)?,
+            ..former.recovered(random_id()?)
+        };
+        let recovery = Recovery {
+            snapshot,
+            snapshots: &self.snapshots,
+            host: &host,
+            setting: &setting,
+        };
+        let (writes, mut report) = recovery.plan(&backup.documents);
+        (backup.create_member)(&dir.path(RECOVERED_STORE_DIR), &own.name, &writes)?;
+        report.warnings.extend(warnings);
+        report.warnings.extend(self.load_images(&old).await?);
+        dir.write(REPORT_FILE, &json!(report).to_string())?;
+        dir.write_host_config(own)?;
+        Ok(report)
+    }
+
+    fn suggest_earlier(&self, failed: &Snapshot, error: ClusterError) -> ClusterError {
+        let earlier = self.snapshots.iter().skip_while(|one| one.id != failed.id).skip(1);
+        let earlier = Vec::from_iter(earlier.filter(|one| one.cluster == failed.cluster).cloned());
+        match choose_snapshot(&earlier, None) {
+            Ok(one) => {
+                ClusterError::unavailable(format!("{error}; --snapshot {} takes the one before", one.short_id()))
+            }
+            Err(_) => error,
+        }
+    }
+
+    /// Fails if this daemon cannot stand in for those of the old hosts. Returns warnings.
+    async fn compare_hosts(
+        &self,
+        old: &State,
+        host: &HostDocument,
+        has_authentication: bool,
+    ) -> Result<Vec<String>, ClusterError> {
+        let mut warnings = Vec::from_iter(store_flags::check_replacement(old, host)?);
+        if !has_authentication && !Protection::read(&self.cluster.store, false).await?.admits_anonymous() {
+            warnings.push("authentication is disabled on this host now, as it was in the cluster".to_owned());
+        }
+        Ok(warnings)
+    }
+}

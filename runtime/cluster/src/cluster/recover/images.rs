@@ -1,0 +1,117 @@
+//! Loads the images of a recovered cluster into this host's engine, from which the other hosts fetch them.
+
+use std::io;
+
+use berth_scheduler::State;
+use berth_scheduler::recovery::{image_names, needed_images};
+use berth_scheduler::volumes::backups::Contents;
+use berth_volumes::pause::wait_at;
+use berth_wire::docker::ImageInspect;
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use tokio::net::UnixStream;
+
+use super::Preparation;
+use crate::agent::backups::cluster::image_file;
+use crate::error::ClusterError;
+use crate::identity::local_host::ScratchDir;
+use crate::transport::engine_api::MUTATING_CALL_TIMEOUT;
+use crate::transport::http::{BufferedResponse, image_path, send_request, url_encode};
+
+fn engine_error(error: io::Error) -> ClusterError {
+    ClusterError::internal("calling this host's engine", &error)
+}
+
+impl Preparation<'_> {
+    /// Returns warnings. Images get their names last, and a repeated recovery skips those that are loaded.
+    pub(super) async fn load_images(&self, old: &State) -> Result<Vec<String>, ClusterError> {
+        let mut missing = needed_images(old);
+        let total = missing.len();
+        for id in Vec::from_iter(missing.keys().cloned()) {
+            if self.image_id(&id).await?.is_some() {
+                missing.remove(&id);
+            }
+        }
+        let mut failures = Vec::new();
+        for snapshot in &self.snapshots {
+            let Contents::Images(saved) = &snapshot.contents else {
+                continue;
+            };
+            let wanted = Vec::from_iter(saved.iter().filter(|id| missing.contains_key(*id)).cloned());
+            if wanted.is_empty() {
+                continue;
+            }
+            let dir = ScratchDir::create(self.scratch.subdir("images"))?;
+            let files = Vec::from_iter(wanted.iter().map(|id| image_file(id)));
+            let progress = self.cluster.begin_step("downloading images");
+            let downloaded = self
+                .restic
+                .restore(&snapshot.id, "", &files, &dir.path(""), &progress)
+                .await;
+            let download_error = downloaded.err().map(ClusterError::from);
+            // Damage may spare some archives, and the engine verifies the digests of each.
+            for id in wanted {
+                self.cluster
+                    .begin_step(&format!("loading image {} of {total}", total - missing.len() + 1));
+                let loaded = self
+                    .cluster
+                    .engine_slot
+                    .wait()
+                    .await
+                    .load_image(dir.path(&image_file(&id)))
+                    .await;
+                match loaded {
+                    Ok(()) => drop(missing.remove(&id)),
+                    Err(error) => failures.push((id, download_error.clone().unwrap_or_else(|| engine_error(error)))),
+                }
+                wait_at("recover-image-loaded").await;
+            }
+        }
+        let failure = failures.iter().find_map(|(id, error)| Some((missing.get(id)?, error)));
+        if let Some((image, error)) = failure.filter(|_| !self.request.skip_damaged_images) {
+            return Err(ClusterError::unavailable(format!(
+                "image {image}: {error}. The host has only gained unnamed images; --skip-damaged-images recovers the rest"
+            )));
+        }
+        let lost = missing
+            .values()
+            .map(|image| format!("image {image} is missing: build or pull it, and deploy again"));
+        let mut warnings = Vec::from_iter(lost);
+        for (name, id) in image_names(old) {
+            if !missing.contains_key(&id) {
+                warnings.extend(self.tag(&id, &name).await?);
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// Returns a warning if the name is taken.
+    async fn tag(&self, id: &str, name: &str) -> Result<Option<String>, ClusterError> {
+        if let Some(present) = self.image_id(name).await? {
+            return Ok(
+                (present != id).then(|| format!("{name} still names this host's own image; the cluster's is {id}"))
+            );
+        }
+        let target = format!("{}?repo={}", image_path(id, "tag"), url_encode(name));
+        self.call(Method::POST, &target).await?.error_for_status()?;
+        Ok(None)
+    }
+
+    async fn image_id(&self, reference: &str) -> Result<Option<String>, ClusterError> {
+        let response = self.call(Method::GET, &image_path(reference, "json")).await?;
+        if response.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let image: ImageInspect = response.error_for_status()?.json().map_err(engine_error)?;
+        Ok(Some(image.id))
+    }
+
+    async fn call(&self, method: Method, target: &str) -> Result<BufferedResponse, ClusterError> {
+        let engine = UnixStream::connect(&self.cluster.settings.engine)
+            .await
+            .map_err(engine_error)?;
+        send_request(engine, method, target, Bytes::new(), MUTATING_CALL_TIMEOUT)
+            .await
+            .map_err(engine_error)
+    }
+}
