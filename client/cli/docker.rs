@@ -15,5 +15,6 @@ pub(crate) mod registry;
 mod restore;
 pub(crate) mod run_request;
 mod saving;
+mod snapshots;
 pub(crate) mod stats;
 pub(crate) mod system;

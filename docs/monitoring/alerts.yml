@@ -127,6 +127,38 @@ groups:
         annotations:
           summary: 'Job {{ $labels.service }} has skipped a scheduled run within the last hour.'
 
+      - alert: BerthBackupOverdue
+        expr: >-
+          max by (job, kind) (berth_backup_problems{kind=~"overdue|unknown"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Backups that are {{ $labels.kind }}: {{ $value }}. See berth volume snapshots.'
+
+      - alert: BerthBackupFailed
+        expr: >-
+          max by (job, kind) (berth_backup_problems{kind=~"failed|maintenance"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A backup or the maintenance of the repository has failed. See berth volume snapshots.'
+
+      - alert: BerthBackupDamaged
+        expr: >-
+          max by (job) (berth_backup_problems{kind="damage"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: 'The repository has failed its check. See berth volume snapshots.'
+
+      # Add the kind "unset" to require backups of a cluster that never had them.
+      - alert: BerthBackupsOff
+        expr: >-
+          max by (job, kind) (berth_backup_problems{kind=~"off|recovered"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The cluster no longer makes backups. See berth volume snapshots.'
+
       - alert: BerthDiskFull
         expr: >-
           berth:disk_free_bytes < clamp_min(berth:disk_size_bytes / 20, 256 * 2^20)

@@ -158,6 +158,19 @@ paths:
         '404': {$ref: '#/components/responses/NoData'}
         default: {$ref: '#/components/responses/StoreError'}
 
+  /berth/hosts/backups:
+    servers: *store
+    get:
+      operationId: getBackupOverview
+      tags: [store]
+      x-role: read-only
+      summary: Get the state of the backups; paths and errors need a user or a grant
+      security: [{}, {user: []}, {grant: []}]
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/BackupReport'}}}}
+        '404': {$ref: '#/components/responses/NoData'}
+        default: {$ref: '#/components/responses/StoreError'}
+
   /berth/hosts/stacks:
     servers: *store
     get:
@@ -392,6 +405,32 @@ paths:
         '200':
           description: An unknown stack has no services.
           content: {application/json: {schema: {$ref: '#/components/schemas/Stacks'}}}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/backups/status:
+    get:
+      operationId: getBackupStatus
+      tags: [engine]
+      x-role: read-only
+      summary: Get the state of the backups (`berth volume snapshots`)
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/BackupReport'}}}}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/backups/snapshots:
+    get:
+      operationId: listSnapshots
+      tags: [engine]
+      x-role: read-only
+      summary: List the complete snapshots in the repository, newest first, once for each volume
+      parameters:
+        - {name: volume, in: query, schema: {type: string}, description: 'Only this volume, or `(cluster)`.'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {type: array, items: {$ref: '#/components/schemas/HistoryRow'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/stacks/{name}/forecast:
@@ -1638,12 +1677,65 @@ components:
         kind:
           type: string
           enum: [no_majority, host_lost, host_stopped, disk_full, certificate, deploy_failed, service_degraded,
-            container_failing, container_waiting, host_behind]
+            container_failing, container_waiting, host_behind, backup_failing, backup_warning]
         text: {type: string}
         host: {type: string, description: The host's ID.}
         container: {type: string, description: The container's ID.}
         service: {type: string, description: The service's name.}
         is_down: {type: boolean, description: As in Service.}
+    BackupReport:
+      type: object
+      description: Times are Unix seconds, and hosts are given by name.
+      required: [time, is_on, rows, excluded, problems]
+      properties:
+        time: {type: integer}
+        is_on: {type: boolean}
+        repository: {type: string}
+        keep: {type: string}
+        rows:
+          type: array
+          items:
+            type: object
+            properties:
+              name: {type: string, description: 'A volume, or `(cluster)`.'}
+              host: {type: string}
+              state: {type: string, enum: [ok, pending, 'off', unknown, failed, overdue]}
+              last_success: {type: [integer, 'null']}
+              pause_ms: {type: [integer, 'null']}
+              every_secs: {type: integer}
+              error: {type: string}
+        excluded:
+          type: array
+          items:
+            type: object
+            properties:
+              kind: {type: string, enum: [bind, anonymous, volume, container]}
+              name: {type: string, description: A name or a path.}
+              owner: {type: string, description: The host; for a path the service or container.}
+              reason: {type: string}
+        problems:
+          type: array
+          description: Empty if all is well.
+          items:
+            type: object
+            properties:
+              kind:
+                type: string
+                enum: [no_quorum, unset, 'off', recovered, overdue, failed, unknown, maintenance, damage]
+              text: {type: string}
+              cause: {type: string}
+    HistoryRow:
+      type: object
+      properties:
+        id: {type: string}
+        name: {type: string}
+        time: {type: integer, description: Unix seconds.}
+        host: {type: string}
+        copy: {type: string, description: The ID of the volume's copy.}
+        is_superseded: {type: boolean, description: Whether a restore has replaced that copy.}
+        saved_with: {type: array, items: {type: string}, description: The other volumes in the snapshot.}
+        bytes: {type: integer}
+        pause_ms: {type: [integer, 'null']}
     ExpectedRegistration:
       type: object
       required: [name, prefix, container, container_name, host]
@@ -1713,6 +1805,7 @@ components:
       required: [host_count, changes, services]
       properties:
         host_count: {type: integer}
+        unsaved: {type: array, items: {type: string}, description: Lines that name the pinned data without a backup.}
         changes:
           type: array
           description: One for each service of the request.

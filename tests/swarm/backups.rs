@@ -4,6 +4,7 @@ mod recover;
 mod repository;
 mod restores;
 mod saving;
+mod status;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -46,3 +46,30 @@ tests:
       - expr: ALERTS{table="arp_cache"}
         eval_time: 9m
         exp_samples: []
+  # Each lasting problem of the backups fires once, unless the cluster never had any.
+  - interval: 1m
+    input_series:
+      - {series: 'berth_backup_problems{job="overdue", instance="a", kind="overdue"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="unknown", instance="a", kind="unknown"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="failed", instance="a", kind="failed"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="maintenance", instance="a", kind="maintenance"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="damage", instance="a", kind="damage"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="off", instance="a", kind="off"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="recovered", instance="a", kind="recovered"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="unset", instance="a", kind="unset"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="overdue", instance="b", kind="overdue"}', values: 1x65 0x9}
+      - {series: 'berth_backup_problems{job="new", instance="a", kind="unknown"}', values: 0x61 1 0x12}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing", alertname=~"BerthBackup.*"})
+        eval_time: 62m
+        exp_samples:
+          - {labels: '{alertname="BerthBackupOverdue", job="overdue"}', value: 1}
+          - {labels: '{alertname="BerthBackupOverdue", job="unknown"}', value: 1}
+          - {labels: '{alertname="BerthBackupFailed", job="failed"}', value: 1}
+          - {labels: '{alertname="BerthBackupFailed", job="maintenance"}', value: 1}
+          - {labels: '{alertname="BerthBackupDamaged", job="damage"}', value: 1}
+          - {labels: '{alertname="BerthBackupsOff", job="off"}', value: 1}
+          - {labels: '{alertname="BerthBackupsOff", job="recovered"}', value: 1}
+      - expr: ALERTS{alertname=~"BerthBackup.*"}
+        eval_time: 70m
+        exp_samples: []

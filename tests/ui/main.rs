@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod access;
+mod backups;
 mod browser;
 mod hosts;
 mod keys;

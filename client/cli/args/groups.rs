@@ -188,6 +188,14 @@ pub(crate) enum VolumeCommand {
     /// Remove volumes
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
+    /// Show the state of all backups, or the snapshots of one volume
+    ///
+    /// Without VOLUME, it also names the data that is not backed up. It exits with 1 if backups are off, if one has
+    /// failed or is overdue, or if the repository's check has failed.
+    Snapshots {
+        /// List its snapshots in the repository, also after its removal; '(cluster)' lists the cluster's
+        volume: Option<String>,
+    },
 }
 
 /// Bring back a volume from its backup, with the volumes that were saved together with it

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use berth_cluster::backup_report::ProjectForecast;
 use berth_compose::Project;
 use berth_compose::stack::Summary;
 use berth_sdk::EngineClient;
-use berth_wire::forecast::{Forecast, ForecastRequest, Workload};
+use berth_wire::forecast::{ForecastRequest, Workload};
 use serde_json::json;
 
 use super::state::{Images, inspect_all, list_containers, percent_encode};
 use crate::exit::Failure;
-use crate::terminal::{eprint_line, print_diagnostic};
+use crate::terminal::{eprint_line, escape_as_single_line, print_diagnostic};
 
 /// The cluster API takes no longer body. The services of a larger project are planned one by one.
 const MAX_REQUEST_BYTES: usize = 2 << 20;
@@ -20,7 +21,7 @@ pub(super) async fn fetch_forecast(
     client: &EngineClient,
     project: &str,
     request: &ForecastRequest,
-) -> Result<Option<Forecast>, Failure> {
+) -> Result<Option<ProjectForecast>, Failure> {
     post(client, project, request, "").await
 }
 
@@ -29,7 +30,7 @@ async fn post(
     project: &str,
     request: &ForecastRequest,
     query: &str,
-) -> Result<Option<Forecast>, Failure> {
+) -> Result<Option<ProjectForecast>, Failure> {
     let path = format!("/berth/stacks/{}/forecast{query}", percent_encode(project));
     let body = json!(request);
     if body.to_string().len() > MAX_REQUEST_BYTES {
@@ -77,7 +78,14 @@ async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, files: 
 }
 
 /// `files` is the project with its decided binds. Images that are not among the `known` ones are inspected.
-pub(super) async fn print(client: &EngineClient, forecast: &Forecast, files: Option<&Project>, known: &Images) {
+pub(super) async fn print(client: &EngineClient, forecast: &ProjectForecast, files: Option<&Project>, known: &Images) {
+    print_services(client, forecast, files, known).await;
+    for line in &forecast.unsaved {
+        eprint_line(escape_as_single_line(line).trim_end());
+    }
+}
+
+async fn print_services(client: &EngineClient, forecast: &ProjectForecast, files: Option<&Project>, known: &Images) {
     let services = || forecast.services.iter();
     if forecast.host_count == 1 && services().all(|one| one.workload == Workload::Containers) {
         return;

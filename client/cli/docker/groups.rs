@@ -132,6 +132,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
             let remove = async |name: &str| client.remove_volume(name, force).await;
             for_each_name(global, &names, "removed", remove).await
         }
+        VolumeCommand::Snapshots { volume } => super::snapshots::run(global, volume.as_deref()).await,
     }
 }
 

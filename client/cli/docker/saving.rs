@@ -44,6 +44,12 @@ pub(super) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome
     progress.finish();
     let mut code = 0;
     for status in &results {
+        if let SaveState::Saved(saved) = &status.state
+            && let Some(warning) = &saved.warning
+        {
+            print_diagnostic(&format!("{}: {warning}", label(status)));
+            code = FAILED;
+        }
         match &status.state {
             SaveState::Failed { error } => {
                 print_diagnostic(&format!("{}: {error}", label(status)));
@@ -58,9 +64,6 @@ pub(super) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome
                     saved.snapshot,
                     pause.unwrap_or_default()
                 ))?;
-                if let Some(warning) = &saved.warning {
-                    print_diagnostic(&format!("warning: {warning}"));
-                }
             }
             SaveState::Saved(_) | SaveState::Waiting | SaveState::Copying { .. } | SaveState::Uploading { .. } => {}
         }

@@ -1,10 +1,12 @@
-//! `berth notify`: runs a command or calls a webhook when service instances disappear or the store loses quorum.
+//! `berth notify`: runs a command or calls a webhook when instances disappear, the store loses quorum or backups fail.
 
+mod backups;
 mod departures;
 mod receiver;
 
 use std::time::Duration;
 
+use berth_cluster::backup_report::Problem;
 use berth_sdk::EtcdClient;
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -62,6 +64,7 @@ struct TimestampedEvent<'a> {
 enum NotificationEvent {
     Instance(LostInstance),
     Store { reason: String },
+    Backup(Problem),
 }
 
 /// The JSON payload sent to a receiver. Chat webhooks display `text`.
@@ -105,6 +108,8 @@ pub(crate) async fn run(global: &GlobalFlags, session: &StoreSession, args: Noti
     };
     tracker.update(first);
     print_diagnostic(&format!("{} services are followed", tracker.service_count()));
+    let (backup_sender, mut backup_problems) = mpsc::channel(1);
+    tokio::spawn(backups::watch(session.client().clone(), backup_sender));
     let mut batch = NotificationBatch::default();
     loop {
         tokio::select! {
@@ -115,6 +120,11 @@ pub(crate) async fn run(global: &GlobalFlags, session: &StoreSession, args: Noti
                 }
             }
             reason = quorum.wait_for_quorum_loss() => batch.add(NotificationEvent::Store { reason }),
+            Some(problems) = backup_problems.recv() => {
+                for problem in problems {
+                    batch.add(NotificationEvent::Backup(problem));
+                }
+            }
             Ok(permit) = sender.reserve(), if !batch.events.is_empty() => permit.send(std::mem::take(&mut batch)),
             _ = stop_signals.next() => break,
         }
@@ -196,6 +206,7 @@ impl NotificationEvent {
     fn summary_text(&self) -> String {
         match self {
             Self::Store { reason } => format!("the store has no majority: {reason}"),
+            Self::Backup(problem) => problem.message(),
             Self::Instance(gone) => {
                 let services = gone.services.iter().map(|(name, left)| format!("{name} ({left} left)"));
                 let services: Vec<String> = services.collect();

@@ -53,6 +53,7 @@ pub use berth_scheduler::Feature;
 pub use berth_scheduler::grants;
 pub use berth_scheduler::keys::quorum_recovery as quorum_recovery_key;
 pub use berth_scheduler::recovery::RecoveryReport;
+pub use berth_scheduler::report::backups as backup_report;
 pub use berth_scheduler::report::leftovers::Leftovers;
 pub use berth_scheduler::services::releases;
 pub use berth_scheduler::volumes::backups;

@@ -1,5 +1,6 @@
 //! Read-only views of the state: explanations, deploy previews, stack summaries and Docker's documents.
 
+pub mod backups;
 mod containers;
 mod deploy;
 pub mod docker;

@@ -199,6 +199,9 @@ def check_backups():
     berth("cluster", "set", "--backup-to", *REPOSITORY.split())
     job = call("startBackup", {"volumes": ["data", "none"]})
     call("getBackupProgress", id=job["id"], host=job["volumes"][0]["host"], until=lambda rows: "snapshot" in rows[0])
+    call("getBackupStatus", role="read-only", until=lambda report: report["is_on"] and report["excluded"])
+    call("getBackupOverview", until=lambda report: report["is_on"] and not report["repository"])
+    call("listSnapshots", role="read-only", volume="data", until=len)
 
 
 def check_releases():

@@ -54,6 +54,7 @@ fn check_plain_project(cluster: &Fixture) {
             "a failover empties /cache",
             "web   2/2  on host0, host",
             "is lost: volume plain_data, no restart policy",
+            "not backed up: volume plain_data (backups are not set up; ",
         ];
         expect_summary(&plain, command, &summary);
     }
@@ -89,6 +90,7 @@ fn up_refuses_the_impossible_and_predicts_a_power_loss() {
         "stops if host2 is lost: volume site_data, constraint node.hostname==host2",
         "drops to 2/3 if host0, host1 or host2 is lost: the image's VOLUME /cache",
         "no health check in web: ",
+        "volume site_data (backups are not set up; ",
     ];
     for command in ["up -d", "up -d", "up --dry-run"] {
         expect_summary(&site, command, &summary);

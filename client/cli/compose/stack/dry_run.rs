@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_cluster::backup_report::ProjectForecast;
 use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, Summary, Target};
 use berth_compose::{EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::ServiceState;
-use berth_wire::forecast::Forecast;
 use serde_json::Value;
 
 use super::changes::{Change, plan_changes, read_changes};
@@ -118,7 +118,7 @@ async fn ask(
     project: &Project,
     proposal: &Proposal<'_>,
     work: &ImageWork<'_>,
-) -> Result<Option<Forecast>, Failure> {
+) -> Result<Option<ProjectForecast>, Failure> {
     let mut request = proposal.request();
     for service in &mut request.services {
         service.is_forced |= work.builds(&project.services[&service.name].image);
@@ -127,7 +127,7 @@ async fn ask(
         return Ok(None);
     };
     proposal.check_services(client, &forecast).await?;
-    for service in &mut forecast.services {
+    for service in &mut forecast.placement.services {
         // Hosts fetch an image only once it is deployed.
         service.image_source.clear();
     }

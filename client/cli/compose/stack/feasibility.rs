@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use berth_cluster::backup_report::ProjectForecast;
 use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, StackService, Summary};
 use berth_compose::{Condition, EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
@@ -39,7 +40,7 @@ pub(super) struct Proposal<'a> {
 #[derive(Default)]
 pub(super) struct Verdict {
     /// `None` if the daemon is too old.
-    pub(super) forecast: Option<Forecast>,
+    pub(super) forecast: Option<ProjectForecast>,
     /// The unchanged services that get no host, each with its message. The others are deployed without them.
     pub(super) stuck: BTreeMap<String, String>,
     /// Why the deploy must not begin.
@@ -153,7 +154,7 @@ impl<'a> Proposal<'a> {
         Ok(())
     }
 
-    fn judge(&self, forecast: Option<Forecast>, pending: Option<&ImageWork<'_>>) -> Verdict {
+    fn judge(&self, forecast: Option<ProjectForecast>, pending: Option<&ImageWork<'_>>) -> Verdict {
         let (Some(forecast), mut verdict) = (forecast, Verdict::default()) else {
             return Verdict::default();
         };

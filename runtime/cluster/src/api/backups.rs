@@ -5,6 +5,7 @@ mod recovery;
 mod restores;
 mod saving;
 mod setting;
+mod status;
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .merge(recovery::routes())
         .merge(restores::routes())
         .merge(saving::routes())
+        .merge(status::routes())
         .route("/berth/backups/setting", post(setting::change))
         .route("/berth/backups/probe", post(probe::respond))
 }

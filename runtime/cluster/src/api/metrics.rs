@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use berth_scheduler::budget;
-use berth_scheduler::report::metrics::gauges_by_service;
+use berth_scheduler::report::metrics::{gauges_by_service, write_backups};
 use berth_wire::cluster::Availability;
 use berth_wire::prometheus::{CONTENT_TYPE, Page};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use super::overview::{HostOverview, Overview};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::local_host::CA_CERT_FILE;
-use crate::identity::machine::now_nanos;
+use crate::identity::machine::{now, now_nanos};
 use crate::membership::monitor::{FIRST_BUCKET_MICROS, disk_space};
 use crate::state::view::{View, host_port};
 use crate::transport::http::send_request;
@@ -145,6 +145,7 @@ fn write_cluster_metrics(joined: &JoinedHost, page: &mut Page) {
         write_host_resources(&overview, page);
         write_containers(&overview, page);
         write_services(&overview.view, page);
+        write_backups(&overview.view, now(), page);
         write_state_size(&overview.view, page);
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::report::backups::{BackupReport, ProblemKind};
 use berth_scheduler::report::stacks::summaries;
 use berth_scheduler::{Container, ContainerState, StoredStatus};
 use berth_wire::causes::exit_suffix;
@@ -280,6 +281,34 @@ impl Overview {
         (report.mode != Mode::Off).then_some(report)
     }
 
+    pub(super) fn backups(&self) -> BackupReport {
+        self.redact_backups(BackupReport::new(&self.view, now(), self.is_current).with_excluded(&self.view))
+    }
+
+    fn redact_backups(&self, mut report: BackupReport) -> BackupReport {
+        if !self.shows_details {
+            report.redact();
+        }
+        report
+    }
+
+    /// Doing without backups is the operator's choice, which must not occupy the banner for good.
+    fn backup_problems(&self) -> Vec<Value> {
+        if self.view.backups.setting.is_none() {
+            return Vec::new();
+        }
+        let report = self.redact_backups(BackupReport::new(&self.view, now(), self.is_current));
+        let problems = report.problems.iter().filter_map(|problem| {
+            let kind = match problem.kind {
+                ProblemKind::NoQuorum | ProblemKind::Unset | ProblemKind::Off => return None,
+                ProblemKind::Overdue | ProblemKind::Failed | ProblemKind::Damage => "backup_failing",
+                ProblemKind::Recovered | ProblemKind::Maintenance | ProblemKind::Unknown => "backup_warning",
+            };
+            Some(json!({ "kind": kind, "text": problem.message() }))
+        });
+        problems.collect()
+    }
+
     /// What is wrong, the most severe first.
     pub(super) fn problems(&self) -> Vec<Value> {
         let mut problems = Vec::new();
@@ -325,6 +354,7 @@ impl Overview {
             },
         );
         problems.extend(self.stacks().iter().filter_map(service_problem));
+        problems.extend(self.backup_problems());
         problems.extend(self.failing_containers());
         problems.extend(self.view.containers.iter().filter_map(|(id, container)| {
             let reason = self.wait_reason(container)?;

@@ -37,6 +37,7 @@ impl Cluster {
     /// | `summary` | problems, hosts, expected services and the network |
     /// | `containers`, `containers/ID` | all containers; one, with its placement and moves |
     /// | `stacks` | all services and jobs, with their tasks |
+    /// | `backups` | the state of the backups |
     /// | `HOST/logs/ID`, `HOST/logs/ID/SINCE` | the end of a container's log |
     /// | `NAME/health` | that member's `/health` result, or `unknown` |
     pub async fn web_ui_data(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
@@ -85,6 +86,7 @@ impl Cluster {
                 }
                 json_body(&summary)
             }
+            ["backups"] => json_body(&overview().await?.backups()),
             ["stacks"] => json_body(&overview().await?.stacks()),
             ["containers"] => json_body(&overview().await?.containers()),
             ["containers", id] => json_body(&container_details(&joined, &overview().await?, id).await?),

@@ -142,6 +142,7 @@ fn is_read(method: &str, path: &str) -> bool {
             | ["berth", "access", "containers"]
             | ["berth", "backups", "restores"]
             | ["berth", "network", "local" | "path"]
+            | ["berth", "backups", "status" | "snapshots"]
     );
     matches!((method, path), ("GET", _) | ("HEAD", "/_ping")) && is_listed && segments.iter().all(is_plain)
 }

@@ -1,5 +1,11 @@
-//! The gauges of services and jobs, on which the alert rules rest.
+//! The gauges of services, jobs and backups, on which the alert rules rest.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use berth_wire::prometheus::Page;
+
+use super::backups::{BackupReport, ProblemKind};
 use super::docker::{failure_message, job_failure};
 use super::stacks::count_finished_slots;
 use crate::model::{State, Stored};
@@ -12,6 +18,8 @@ use crate::services::{Service, TaskRef, TaskState};
 const FAILURE_WINDOW_NANOS: i64 = 600_000_000_000;
 /// A job counts as failed while a slot needs more retries, since its policy may never give up.
 const MAX_TOLERATED_RETRIES: u64 = 2;
+/// Every host exports the whole cluster, so only the most urgent backups get series of their own.
+const MAX_BACKUP_SERIES: usize = 200;
 
 /// A gauge's name, help text and value.
 pub type Gauge = (&'static str, &'static str, u64);
@@ -114,4 +122,57 @@ fn job_gauges(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> Vec<Ga
             missed.unwrap_or(0).saturating_mul(60),
         ),
     ]
+}
+
+/// Writes the gauges of backups. `now` is in Unix seconds.
+pub fn write_backups(state: &State, now: i64, page: &mut Page) {
+    let BackupReport {
+        is_on,
+        mut rows,
+        problems,
+        ..
+    } = BackupReport::new(state, now, true);
+    let name = "berth_backup_problems";
+    page.head("gauge", name, "Reasons not to rely on the backups.");
+    for (kind, label) in ProblemKind::LABELS {
+        page.sample(
+            name,
+            &[("kind", label)],
+            problems.iter().filter(|one| one.kind == kind).count(),
+        );
+    }
+    if !is_on {
+        return;
+    }
+    rows.sort_by_key(|row| Reverse(row.state));
+    rows.truncate(MAX_BACKUP_SERIES);
+    // A removed host may have had the name of a present one.
+    let mut seen = BTreeSet::new();
+    rows.retain(|row| seen.insert((row.name.clone(), row.host.clone())));
+    let name = "berth_backup_state";
+    page.head("gauge", name, "Always 1; the label has the backup's state.");
+    for row in &rows {
+        page.sample(
+            name,
+            &[
+                ("volume", &row.name),
+                ("host", &row.host),
+                ("state", row.state.as_str()),
+            ],
+            1,
+        );
+    }
+    let name = "berth_backup_last_success_seconds";
+    page.head(
+        "gauge",
+        name,
+        "The time of the newest snapshot, in Unix seconds; 0 without one.",
+    );
+    for row in &rows {
+        page.sample(
+            name,
+            &[("volume", &row.name), ("host", &row.host)],
+            row.last_success.unwrap_or(0),
+        );
+    }
 }

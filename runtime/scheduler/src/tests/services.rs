@@ -1,5 +1,6 @@
 //! The orchestrator with the real commands and task agent, on engines that act instantly.
 
+mod backup_report;
 mod blame;
 mod changes;
 mod forecast;

@@ -36,6 +36,7 @@ const INDEX_HTML: StaticAsset = StaticAsset {
 /// The assets that the UI page loads.
 const STATIC_ASSETS: &[StaticAsset] = &files! {
     "api.js" JS_CONTENT_TYPE,
+    "backups.js" JS_CONTENT_TYPE,
     "banner.js" JS_CONTENT_TYPE,
     "bytes.js" JS_CONTENT_TYPE,
     "catalog.js" JS_CONTENT_TYPE,

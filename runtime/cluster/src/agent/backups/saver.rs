@@ -80,14 +80,23 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
         }
         drop(jobs);
-        if view.is_some_and(|view| view.backups.setting.is_none()) && running.is_empty() {
+        if view.as_ref().is_some_and(|view| view.backups.setting.is_none()) && running.is_empty() {
             if views.wait_for(|view| view.backups.setting.is_some()).await.is_err() {
                 return;
             }
             continue;
         }
+        // A volume that is listed without a record shows as a problem.
+        let count = |view: &View| {
+            view.status
+                .get(&agent.identity.id)
+                .map(|own| own.inventory.volumes.len())
+        };
+        let known = count(&view.unwrap_or_else(|| agent.store.snapshot()));
+        let has_more_volumes = async { views.wait_for(|view| count(view) > known).await.is_ok() };
         tokio::select! {
             () = sleep(POLL_INTERVAL) => {}
+            true = has_more_volumes => {}
             () = agent.saver.requested.notified() => {}
             Some(joined) = running.join_next_with_id() => {
                 ended = Some(joined.unwrap_or_else(|error| (error.id(), Err(ClusterError::internal("saving", &error)))));

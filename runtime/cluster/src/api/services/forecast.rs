@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
+use berth_scheduler::report::backups::{ProjectForecast, unsaved_data};
 use berth_scheduler::report::forecast::plain::forecast_containers;
 use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_before_deploy};
 use berth_scheduler::services::commands::MAX_SERVICES;
@@ -21,6 +22,7 @@ use crate::api::placement::has_majority_without;
 use crate::api::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
+use crate::identity::machine::now;
 
 /// Each service asks all hosts for its image. Further ones wait their turn.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
@@ -70,7 +72,10 @@ pub(super) async fn forecast(
         for (change, warnings) in forecast.changes.iter_mut().zip(warnings) {
             change.warnings = warnings;
         }
-        json_response(&forecast)
+        json_response(&ProjectForecast {
+            placement: forecast,
+            unsaved: unsaved_data(&state, &project, &steps, &[], now()),
+        })
     };
     spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
 }
@@ -87,7 +92,10 @@ async fn forecast_plain(joined: &JoinedHost, mut state: State, project: String, 
         let known = state.containers.clone();
         let started = known.iter().filter(|(_, one)| deploy.started.contains(one.name()));
         mark_running(&mut state, &started.map(|(id, _)| StoredStatus::short_id(id)).collect());
-        json_response(&forecast_containers(&state, &project, &new, &deploy.removed, &critical))
+        json_response(&ProjectForecast {
+            placement: forecast_containers(&state, &project, &new, &deploy.removed, &critical),
+            unsaved: unsaved_data(&state, &project, &[], &new, now()),
+        })
     };
     spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
 }

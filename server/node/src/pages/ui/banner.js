@@ -18,6 +18,7 @@ const KINDS = {
   service_missing: ['bad', 'services', (total) => `${pluralize(total, 'service')} without instances`],
   service_unhealthy: ['bad', 'services', (total) => `${pluralize(total, 'service')} unhealthy`],
   deploy_failed: ['bad', 'stacks', (total) => `${pluralize(total, 'deploy')} failed`],
+  backup_failing: ['bad', 'backups', (total) => pluralize(total, 'backup problem')],
   disk_full: ['bad', 'members', () => 'Disk full'],
   member_dead: ['bad', 'members', (total) => `${pluralize(total, 'member')} unreachable`],
   member_unhealthy: ['bad', 'members', () => 'Unhealthy member'],
@@ -27,6 +28,7 @@ const KINDS = {
   service_degraded: ['mild', 'stacks', (total) => `${pluralize(total, 'service')} degraded`],
   container_failing: ['mild', 'containers', (total) => `${pluralize(total, 'container')} failing`],
   container_waiting: ['mild', 'containers', (total) => `${pluralize(total, 'container')} waiting`],
+  backup_warning: ['mild', 'backups', (total) => pluralize(total, 'backup warning')],
   certificate: ['mild', 'hosts', (total) => pluralize(total, 'certificate problem')],
   other: ['mild', 'hosts', (total) => pluralize(total, 'other problem')],
 };

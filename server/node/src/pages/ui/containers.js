@@ -80,7 +80,7 @@ export function clusterTabs(parent, view, rows, tones, isStale) {
     el(
       'header',
       { class: 'title' },
-      tabs(view, { hosts: 'Hosts', containers: 'Containers', network: 'Network' }),
+      tabs(view, { hosts: 'Hosts', containers: 'Containers', network: 'Network', backups: 'Backups' }),
       counts.map(label),
       isStale && el('span', { class: 'count mild' }, 'last known state'),
     ),

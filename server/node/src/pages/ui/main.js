@@ -1,6 +1,7 @@
 // The entry point: wires up views, routing, watches and sign-in.
 
 import { userName } from './api.js';
+import { Backups } from './backups.js';
 import { Banner } from './banner.js';
 import { Catalog, DOCUMENTS, PREFIX } from './catalog.js';
 import { Containers } from './containers.js';
@@ -25,7 +26,7 @@ import { V3Keys } from './v3-keys.js';
 /** Poll interval for the banner and for the views that have no watch. */
 const POLL_INTERVAL_MS = 3_000;
 /** The entry of the top bar for the views that have none of their own. */
-const PARENT_VIEWS = { v3: 'keys', containers: 'hosts', network: 'hosts' };
+const PARENT_VIEWS = { v3: 'keys', containers: 'hosts', network: 'hosts', backups: 'hosts' };
 /** Refresh interval for relative times such as "5 min". */
 const CLOCK_MS = 20_000;
 /** Render throttling: wait this multiple of the last render's duration, up to the maximum. */
@@ -73,6 +74,7 @@ const views = {
   containers: new Containers(monitor, draw),
   network: new Network(monitor),
   stacks: new Stacks(monitor, draw),
+  backups: new Backups(monitor, draw),
   v3: new V3Keys(draw),
 };
 const { panel } = views.keys;

@@ -3,7 +3,7 @@
 import { parts } from './api.js';
 import { escapeKey, unescapeKey } from './bytes.js';
 
-export const VIEWS = ['services', 'keys', 'hosts', 'members', 'containers', 'v3', 'network', 'stacks'];
+export const VIEWS = ['services', 'keys', 'hosts', 'members', 'containers', 'v3', 'network', 'stacks', 'backups'];
 
 /** @type {(id: string) => string} */
 export const hostLink = (id) => `#/hosts/${encodeURIComponent(id)}`;

@@ -1,0 +1,132 @@
+//! `berth volume snapshots`: the state of all backups, or the history of one.
+
+use std::collections::BTreeSet;
+
+use berth_cluster::backup_report::{BackupReport, HistoryRow, RowState};
+use berth_sdk::{EngineClient, query_of};
+use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::args::{GlobalFlags, Output};
+use crate::docker::containers::engine_client;
+use crate::docker::output::{format_size, format_table};
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::terminal::{escape_as_single_line, print, print_diagnostic, print_line};
+
+pub(super) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
+    let client = engine_client(global)?;
+    if let Some(volume) = volume {
+        return print_history(&client, volume, global.output).await;
+    }
+    let document = fetch(&client, "status").await?;
+    let report = BackupReport::deserialize(&document)?;
+    if global.output == Output::Json {
+        print_line(&document.to_string())?;
+    } else {
+        print_report(&report)?;
+    }
+    for problem in &report.problems {
+        print_diagnostic(escape_as_single_line(&problem.message()).trim_end());
+    }
+    Ok(if report.problems.is_empty() { 0 } else { FAILED })
+}
+
+async fn fetch(client: &EngineClient, target: &str) -> Result<Value, Failure> {
+    match client.get_value(&format!("/berth/backups/{target}")).await {
+        Err(error) if error.engine_status() == Some(404) => Err(Failure::usage(
+            "this daemon cannot back up volumes: upgrade berth on every host".to_owned(),
+        )),
+        result => Ok(result?),
+    }
+}
+
+fn print_report(report: &BackupReport) -> Result<(), Failure> {
+    let rows = report.rows.iter().map(|row| {
+        let age = row.last_success.map(|time| report.time.saturating_sub(time));
+        let state = row.state.as_str().to_owned();
+        vec![
+            row.name.clone(),
+            row.host.clone(),
+            short_age(age),
+            short_pause(row.pause_ms),
+            state,
+        ]
+    });
+    print(&format_table(&["VOLUME", "HOST", "LAST", "PAUSE", "STATE"], rows))?;
+    let mut lines = Vec::from_iter(
+        report
+            .excluded
+            .iter()
+            .map(|one| format!("not backed up: {}", one.describe())),
+    );
+    // The problems explain the other rows.
+    let troubled = report
+        .rows
+        .iter()
+        .filter(|row| row.state <= RowState::Off && !row.error.is_empty());
+    lines.extend(troubled.map(|row| format!("{}: {}", row.name, row.error)));
+    if !report.repository.is_empty() {
+        lines.push(format!("repository: {}, keeping {}", report.repository, report.keep));
+    }
+    for line in lines {
+        print(&escape_as_single_line(&line))?;
+    }
+    Ok(())
+}
+
+async fn print_history(client: &EngineClient, volume: &str, output: Output) -> Outcome {
+    let document = fetch(client, &format!("snapshots?{}", query_of(&[("volume", volume)]))).await?;
+    let rows = Vec::<HistoryRow>::deserialize(&document)?;
+    if output == Output::Json {
+        print_line(&document.to_string())?;
+    } else if !rows.is_empty() {
+        let header = ["SNAPSHOT", "TIME", "HOST", "SIZE", "PAUSE", "COPY", "SAVED WITH"];
+        print(&format_table(&header, rows.iter().map(history_cells)))?;
+    }
+    if !rows.is_empty() {
+        return Ok(0);
+    }
+    // Only the repository still has the name of a removed volume.
+    let all: Vec<HistoryRow> = serde_json::from_value(fetch(client, "snapshots").await?)?;
+    let names = Vec::from_iter(BTreeSet::from_iter(all.into_iter().map(|row| row.name))).join(", ");
+    let lead = if names.is_empty() { "" } else { "; these have: " };
+    Err(Failure::usage(escape_as_single_line(&format!(
+        "{volume} has no snapshots{lead}{names}"
+    ))))
+}
+
+fn history_cells(row: &HistoryRow) -> Vec<String> {
+    let cells = [
+        format!("{:.8}", row.id),
+        render_zulu(row.time.saturating_mul(NANOS_PER_SECOND), false),
+        row.host.clone(),
+        format_size(i64::try_from(row.bytes).unwrap_or(i64::MAX)),
+        short_pause(row.pause_ms),
+        format!(
+            "{:.8}{}",
+            row.copy,
+            if row.is_superseded { " (superseded)" } else { "" }
+        ),
+        row.saved_with.join(", "),
+    ];
+    cells.iter().map(|cell| escape_as_single_line(cell)).collect()
+}
+
+fn short_age(seconds: Option<i64>) -> String {
+    match seconds {
+        None => "never".to_owned(),
+        Some(..-60) => "in the future".to_owned(),
+        Some(age @ -60..120) => format!("{}s ago", age.max(0)),
+        Some(age @ 120..7_200) => format!("{}m ago", age / 60),
+        Some(age @ 7_200..172_800) => format!("{}h ago", age / 3_600),
+        Some(age) => format!("{}d ago", age / 86_400),
+    }
+}
+
+fn short_pause(millis: Option<u64>) -> String {
+    let tenths = millis.map(|millis| millis.div_ceil(100));
+    tenths
+        .map(|tenths| format!("{}.{}s", tenths / 10, tenths % 10))
+        .unwrap_or_default()
+}

@@ -1,0 +1,123 @@
+//! The data that no snapshot has, however well the backups run.
+
+use std::collections::BTreeSet;
+
+use berth_wire::docker::{ContainerSummary, is_anonymous_volume};
+use serde::{Deserialize, Serialize};
+
+use super::rows::records;
+use crate::model::State;
+use crate::model::volumes::original_name;
+use crate::services::TaskSpec;
+use crate::services::writers::{is_data_path, written_sources};
+
+/// Why binds and anonymous volumes are left out.
+pub(super) const UNNAMED: &str = "only named volumes are saved";
+const UNPLACED: &str = "created at its host's own socket, so berth recover omits it and its image";
+
+/// Data that backups leave out.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Exclusion {
+    /// Where it is.
+    pub kind: DataKind,
+    /// A volume's or container's name, a bind's source, or an anonymous volume's mount point.
+    pub name: String,
+    /// The host of a named volume or container; otherwise the service or container that mounts it.
+    pub owner: String,
+    /// Why it is left out.
+    pub reason: String,
+}
+
+/// The kinds of [`Exclusion`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DataKind {
+    /// A writable path of a host.
+    Bind,
+    /// An anonymous volume that a container has.
+    Anonymous,
+    /// A named volume.
+    Volume,
+    /// A container that the cluster has not placed.
+    Container,
+}
+
+impl DataKind {
+    fn of(self, name: &str, owner: &str, reason: &str) -> Exclusion {
+        Exclusion {
+            kind: self,
+            name: name.to_owned(),
+            owner: owner.to_owned(),
+            reason: reason.to_owned(),
+        }
+    }
+}
+
+impl Exclusion {
+    /// Names the data and the reason.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let Self {
+            name, owner, reason, ..
+        } = self;
+        match self.kind {
+            DataKind::Bind => format!("bind {name} of {owner} ({reason})"),
+            DataKind::Anonymous => format!("anonymous volume {name} of {owner} ({reason})"),
+            DataKind::Container => format!("container {name} on {owner} ({reason})"),
+            DataKind::Volume => format!("volume {name} on {owner} ({reason})"),
+        }
+    }
+}
+
+pub(super) fn written_binds(spec: &TaskSpec) -> impl Iterator<Item = String> {
+    written_sources(spec)
+        .into_iter()
+        .filter(|source| source.starts_with('/'))
+}
+
+pub(super) fn list(state: &State) -> Vec<Exclusion> {
+    let mut all = BTreeSet::new();
+    for (record, _) in records(state) {
+        let exemption = record.exemption_under(state.backups.policy(&record.volume));
+        all.extend(exemption.map(|reason| DataKind::Volume.of(&record.volume, &record.host_name, reason.describe())));
+    }
+    // A stopped service or a schedule has no container that shows its binds.
+    for service in state.services.live() {
+        if let Some(revision) = state.services.revision(&service.current.revision) {
+            all.extend(written_binds(&revision.spec).map(|path| DataKind::Bind.of(&path, &service.name, UNNAMED)));
+        }
+    }
+    for (host, status) in state.status.iter().filter(|(host, _)| state.hosts.contains_key(*host)) {
+        let old = status
+            .inventory
+            .volumes
+            .iter()
+            .filter(|name| original_name(name).is_some());
+        all.extend(old.map(|name| DataKind::Volume.of(name, state.host_name(host), "it is an old copy")));
+        for container in state.containers_remaining_on(host) {
+            all.extend(of_container(state, host, container).into_iter().flatten());
+        }
+    }
+    all.into_iter().collect()
+}
+
+/// `None` for a task that has ended.
+fn of_container(state: &State, host: &str, container: &ContainerSummary) -> Option<Vec<Exclusion>> {
+    let task = state.services.task(&container.id);
+    let mut names = container.names.iter().map(|name| name.trim_start_matches('/'));
+    let owner = match task {
+        Some(one) if one.has_ended() => return None,
+        Some(one) => state.services.all.get(&one.task.service)?.name.as_str(),
+        None => names.find(|name| !name.contains('/')).unwrap_or(&container.id),
+    };
+    let found = container.mounts.iter().filter(|mount| mount.rw).filter_map(|mount| {
+        if is_anonymous_volume(&mount.name) && mount.kind == "volume" {
+            return Some(DataKind::Anonymous.of(&mount.destination, owner, UNNAMED));
+        }
+        let is_listed = mount.kind == "bind" && task.is_none() && is_data_path(&mount.source);
+        is_listed.then(|| DataKind::Bind.of(&mount.source, owner, UNNAMED))
+    });
+    let is_unplaced = task.is_none() && !state.containers.contains_key(&container.id);
+    let own = is_unplaced.then(|| DataKind::Container.of(owner, state.host_name(host), UNPLACED));
+    Some(found.chain(own).collect())
+}

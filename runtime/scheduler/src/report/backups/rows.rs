@@ -1,0 +1,191 @@
+//! Judges the backup of each copy of a volume, and that of the cluster.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::ProblemKind;
+use crate::model::State;
+use crate::model::backups::{BackupRecord, CLUSTER, cluster_job_host};
+use crate::model::volumes::original_name;
+
+/// One copy of a volume, or the cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BackupRow {
+    /// The volume's name, or `(cluster)`.
+    pub name: String,
+    /// The host that saves it.
+    pub host: String,
+    /// The verdict.
+    pub state: RowState,
+    /// The time of its newest snapshot in the current repository.
+    pub last_success: Option<i64>,
+    /// For how long that one held the writers.
+    pub pause_ms: Option<u64>,
+    /// The interval between its snapshots.
+    pub every_secs: u32,
+    /// What is known to prevent the next one; otherwise empty.
+    pub error: String,
+}
+
+/// How a backup is doing, the least urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RowState {
+    /// It has succeeded within two intervals.
+    Ok,
+    /// It has not, but has been due for less than that.
+    Pending,
+    /// The cluster takes no snapshots.
+    Off,
+    /// Its host runs and has written no record, so it may be new or long overdue.
+    Unknown,
+    /// The last attempt has failed, or its snapshot lacks images.
+    Failed,
+    /// Two intervals have passed without a success.
+    Overdue,
+}
+
+impl RowState {
+    /// The name in tables and metrics.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Pending => "pending",
+            Self::Off => "off",
+            Self::Unknown => "unknown",
+            Self::Failed => "failed",
+            Self::Overdue => "overdue",
+        }
+    }
+}
+
+/// Why the cluster takes no snapshots.
+pub(super) fn why_off(state: &State) -> Option<(ProblemKind, &'static str)> {
+    Some(match state.backups.setting.as_deref() {
+        Some(setting) if setting.is_saving => return None,
+        None => (
+            ProblemKind::Unset,
+            "backups are not set up; berth cluster set --backup-to starts them",
+        ),
+        Some(setting) if setting.ancestors.is_empty() => (
+            ProblemKind::Off,
+            "backups are switched off; berth cluster set --backup-to resumes them",
+        ),
+        Some(_) => (
+            ProblemKind::Recovered,
+            "backups are off in this recovered cluster; berth cluster set --backup-to resumes them",
+        ),
+    })
+}
+
+/// The records of the current copies, each with whether it is stored or stands for one that is missing.
+pub(super) fn records(state: &State) -> Vec<(BackupRecord, bool)> {
+    let stored = || state.backups.records.values();
+    let known = BTreeSet::from_iter(stored().map(|one| (one.host.as_str(), one.volume.as_str())));
+    let mut all = Vec::from_iter(stored().map(|one| (BackupRecord::clone(one), true)));
+    let mut add = |host: &str, volume: &str| {
+        let record = BackupRecord {
+            volume: volume.to_owned(),
+            host: host.to_owned(),
+            since: state.hosts.get(host).map_or(0, |host| host.since),
+            ..BackupRecord::default()
+        };
+        all.push((record, false));
+    };
+    for (host, status) in state.status.iter().filter(|(host, _)| state.hosts.contains_key(*host)) {
+        for name in status
+            .inventory
+            .volumes
+            .iter()
+            .filter(|name| original_name(name).is_none())
+        {
+            let has_record = |host: &str| known.contains(&(host, name.as_str()));
+            let arriving = state.move_of_volume(name).filter(|one| one.target == *host);
+            if !has_record(host) && !arriving.is_some_and(|one| has_record(&one.source)) {
+                add(host, name);
+            }
+        }
+    }
+    if !state.backups.records.contains_key(CLUSTER) {
+        add(cluster_job_host(state).unwrap_or_default(), CLUSTER);
+    }
+    all.retain(|(record, is_stored)| *is_stored || !state.is_replaced(&record.host, &record.volume));
+    for (record, _) in &mut all {
+        if let Some(host) = state.hosts.get(&record.host) {
+            record.host_name.clone_from(&host.name);
+        }
+    }
+    all
+}
+
+pub(super) fn list(state: &State, now: i64) -> Vec<BackupRow> {
+    let all = records(state).into_iter();
+    let mut rows = Vec::from_iter(all.filter_map(|(record, is_stored)| judge(state, record, is_stored, now)));
+    rows.sort_by_cached_key(|row| (row.name == CLUSTER, row.name.clone(), row.host.clone()));
+    rows
+}
+
+/// `None` for a volume that is exempt.
+fn judge(state: &State, mut record: BackupRecord, is_stored: bool, now: i64) -> Option<BackupRow> {
+    let (setting, policy) = (state.backups.setting.as_deref(), state.backups.policy(&record.volume));
+    if record.exemption_under(policy).is_some() {
+        return None;
+    }
+    record
+        .last
+        .take_if(|last| setting.is_none_or(|setting| setting.repository != last.repository));
+    let due_since = std::mem::take(&mut record.since).max(setting.map_or(0, |setting| setting.since));
+    let is_recent = record.last.is_some() && !record.is_overdue(policy, now);
+    record.since = due_since;
+    let verdict = match (record.is_overdue(policy, now), failure(&record)) {
+        _ if why_off(state).is_some() => RowState::Off,
+        (true, _) if !is_stored && record.volume != CLUSTER && state.is_host_ready(&record.host) => RowState::Unknown,
+        (true, _) => RowState::Overdue,
+        (false, Some(_)) => RowState::Failed,
+        (false, None) if is_recent => RowState::Ok,
+        (false, None) => RowState::Pending,
+    };
+    Some(BackupRow {
+        state: verdict,
+        error: cause(state, &record, verdict),
+        last_success: record.last.as_ref().map(|last| last.time),
+        pause_ms: record.last.and_then(|last| last.pause_ms),
+        every_secs: policy.every_secs,
+        name: record.volume,
+        host: record.host_name,
+    })
+}
+
+fn failure(record: &BackupRecord) -> Option<&String> {
+    let error = record.failure.as_ref().map(|failure| &failure.message);
+    error.or_else(|| record.last.as_ref()?.warning.as_ref())
+}
+
+fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
+    let (host, name) = (&record.host_name, &record.volume);
+    let remedy = if record.last.is_some() {
+        format!("; berth volume restore {name} brings back its last snapshot")
+    } else {
+        String::new()
+    };
+    // Another host takes over the cluster's snapshot.
+    if name != CLUSTER {
+        let copy = state.recorded_copy(&record.host, name);
+        if !state.hosts.contains_key(&record.host) {
+            return format!("{host} has left the cluster{remedy}");
+        } else if state.is_host_lost(&record.host) {
+            return format!("{host} is lost{remedy}");
+        } else if !state.is_host_ready(&record.host) {
+            return format!("berth is stopped on {host}");
+        } else if copy.is_some_and(|copy| copy.is_lost(state, &record.host, name)) {
+            return format!("it has vanished from {host}{remedy}");
+        }
+    }
+    match (verdict, failure(record)) {
+        (RowState::Failed | RowState::Overdue, Some(message)) => message.clone(),
+        (RowState::Unknown | RowState::Overdue, _) => format!("no attempt has ended; see the log and clock of {host}"),
+        (RowState::Ok | RowState::Pending | RowState::Off | RowState::Failed, _) => String::new(),
+    }
+}
