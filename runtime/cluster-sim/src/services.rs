@@ -41,11 +41,17 @@ pub enum Workload {
     Rebalance,
     /// Drains that move the volumes of tasks and placed containers.
     Volumes,
+    /// The same, with backups, retention and restores of those volumes.
+    Backups,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 4] = [Self::Updates, Self::Jobs, Self::Rebalance, Self::Volumes];
+    pub const ALL: [Self; 5] = [Self::Updates, Self::Jobs, Self::Rebalance, Self::Volumes, Self::Backups];
+
+    fn moves_volumes(self) -> bool {
+        matches!(self, Self::Volumes | Self::Backups)
+    }
 }
 
 /// Options of a simulation of services.

@@ -325,8 +325,27 @@ fn volumes_move_without_losing_a_write() {
     simulate_workload(Workload::Volumes, 48, &events);
 }
 
+#[test]
+fn volumes_are_restored_without_losing_a_copy() {
+    let events = [
+        "copies set aside by returning hosts",
+        "faults after a restore's commit",
+        "hosts removed",
+        "lost volumes restored",
+        "moves completed",
+        "restores failed",
+        "restores in place",
+        "restores on another host",
+        "snapshots forgotten",
+        "uploads failed",
+    ];
+    simulate_workload(Workload::Backups, 24, &events);
+}
+
 /// Like [`KNOWN_SEEDS`], in the order of [`ServiceBug::ALL`].
-const KNOWN_SERVICE_SEEDS: [u64; 20] = [0, 0, 36, 1, 1, 2, 2, 2, 7, 3, 14, 0, 0, 3, 4, 4, 0, 1, 0, 0];
+const KNOWN_SERVICE_SEEDS: [u64; 24] = [
+    0, 0, 20, 0, 1, 4, 4, 2, 7, 3, 22, 0, 0, 4, 13, 0, 0, 6, 0, 0, 9, 5, 5, 35,
+];
 
 #[test]
 fn services_detect_each_injected_bug() {

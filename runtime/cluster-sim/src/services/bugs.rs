@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_scheduler::State;
 use berth_scheduler::services::{Phase, Settings, TaskRef, TaskSpec, TaskState, keys};
+use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
 use berth_scheduler::volumes::{MovePhase, VolumeMove};
 use berth_wire::transaction::{Transaction, Write};
 use serde_json::json;
@@ -56,11 +57,19 @@ pub enum ServiceBug {
     EarlyUnmark,
     /// The scheduler aborts a committed move.
     LateAbort,
+    /// A restore's target sets its volumes aside before the commit.
+    EarlySetAside,
+    /// The scheduler forgets the volumes of a removed host.
+    LostVolume,
+    /// Retention takes all snapshots to be of one copy.
+    Retention,
+    /// A returning host ignores the restores that have ended.
+    LateRelease,
 }
 
 impl ServiceBug {
     /// All bugs, each with the invariant that must detect it. A run with a bug checks no other one.
-    pub const ALL: [(Self, u8); 20] = [
+    pub const ALL: [(Self, u8); 24] = [
         (Self::EarlyStart, 1),
         (Self::Parallelism, 2),
         (Self::Monitor, 3),
@@ -81,6 +90,10 @@ impl ServiceBug {
         (Self::VolatileMark, 11),
         (Self::EarlyUnmark, 11),
         (Self::LateAbort, 13),
+        (Self::EarlySetAside, 16),
+        (Self::LostVolume, 17),
+        (Self::Retention, 18),
+        (Self::LateRelease, 19),
     ];
 
     /// The workload that exposes the bug.
@@ -100,6 +113,7 @@ impl ServiceBug {
             | Self::WriteBack
             | Self::Cleanup => Workload::Updates,
             Self::JobSlot | Self::Cursor => Workload::Jobs,
+            Self::EarlySetAside | Self::LostVolume | Self::Retention | Self::LateRelease => Workload::Backups,
             Self::Order => Workload::Rebalance,
             Self::Commit | Self::LastPass | Self::VolatileMark | Self::EarlyUnmark | Self::LateAbort => {
                 Workload::Volumes
@@ -168,6 +182,28 @@ fn distort_committed_moves(view: &State, change: impl Fn(&mut VolumeMove)) -> Rc
     Rc::new(distorted)
 }
 
+fn forget_removed_hosts(view: &State) -> Rc<State> {
+    let mut distorted = view.clone();
+    for host in view.slot_volumes.keys().filter(|host| !view.hosts.contains_key(*host)) {
+        distorted.slot_volumes.remove(host);
+        distorted.backups.records.clear();
+    }
+    Rc::new(distorted)
+}
+
+fn distort_restores(view: &State, phase: RestorePhase, change: impl Fn(&mut VolumeRestore)) -> Rc<State> {
+    let mut distorted = view.clone();
+    for stored in view.restores.all.values().filter(|one| one.phase == phase) {
+        let (mut restore, key) = (
+            VolumeRestore::clone(stored),
+            berth_scheduler::keys::volume_restore(&stored.id),
+        );
+        change(&mut restore);
+        distorted.apply(&key, Some(&json!(restore).to_string()), stored.index);
+    }
+    Rc::new(distorted)
+}
+
 fn is_commit(write: &Write) -> bool {
     let Write::Set(set) = write else { return false };
     serde_json::from_str::<VolumeMove>(&set.value).is_ok_and(|moving| moving.phase == MovePhase::Committed)
@@ -200,6 +236,7 @@ impl World {
             Some(ServiceBug::EarlyStart) => shut_down_tasks(view, |one| one.task.is_retired()),
             Some(ServiceBug::JobSlot) => shut_down_tasks(view, |one| one.state() == TaskState::Complete),
             Some(ServiceBug::Cursor) => forget_cursors(view),
+            Some(ServiceBug::LostVolume) => forget_removed_hosts(view),
             Some(ServiceBug::Order) => hurry_orders(view),
             Some(ServiceBug::LateAbort) => distort_committed_moves(view, |moving| {
                 (moving.phase, moving.error) = (MovePhase::Stopping, "too late".to_owned());
@@ -235,6 +272,17 @@ impl World {
                 moving.phase = MovePhase::Released;
             }
         })
+    }
+
+    pub(super) fn restorer_view(&self, host: usize) -> Rc<State> {
+        let view = &self.hosts[host].daemon.view;
+        match self.bug {
+            Some(ServiceBug::EarlySetAside) => distort_restores(view, RestorePhase::Downloading, |restore| {
+                restore.unreleased.insert(restore.target.clone());
+            }),
+            Some(ServiceBug::LateRelease) => distort_restores(view, RestorePhase::Done, |one| one.unreleased.clear()),
+            Some(_) | None => Rc::clone(view),
+        }
     }
 
     pub(super) fn client_view(&self, host: usize) -> Rc<State> {

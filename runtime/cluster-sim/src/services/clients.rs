@@ -47,7 +47,7 @@ impl World {
         let interval = match self.workload {
             _ if is_setting_up => 400,
             Workload::Updates | Workload::Jobs => 1_500,
-            Workload::Rebalance | Workload::Volumes => 3_500,
+            Workload::Rebalance | Workload::Volumes | Workload::Backups => 3_500,
         };
         if !self.happens_every(interval) {
             return;
@@ -70,7 +70,7 @@ impl World {
                     Workload::Updates => {}
                     Workload::Jobs => self.make_job(&mut spec),
                     Workload::Rebalance => self.make_spreadable(&mut spec),
-                    Workload::Volumes => mount_volumes(&mut spec, name),
+                    Workload::Volumes | Workload::Backups => mount_volumes(&mut spec, name),
                 }
                 self.deploy_new_image(host, &view, None, spec)
             }

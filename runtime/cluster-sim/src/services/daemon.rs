@@ -15,8 +15,10 @@ use super::bugs::ServiceBug;
 use super::client_wait::Wait;
 use super::engine::is_healthy;
 use super::requests::{Call, Origin, Response};
+use super::volumes::backups::SaverLoop;
 use super::volumes::containers::ContainerStep;
 use super::volumes::mover::Mover;
+use super::volumes::restorer::Restorer;
 use super::world::World;
 use crate::keyspace::{SERVICES_PREFIX, lease_renewal_command};
 use crate::oracle;
@@ -48,6 +50,8 @@ pub(super) struct Daemon {
     /// The same for placed containers.
     pub(super) container_steps: BTreeMap<String, ContainerStep>,
     pub(super) mover: Mover,
+    pub(super) saver: SaverLoop,
+    pub(super) restorer: Restorer,
     /// When the host next compares its status with the store's.
     pub(super) status_due: Option<u64>,
     /// When tasks next restart in place; `None` while the host reaches a quorum.
@@ -71,6 +75,8 @@ impl Daemon {
             steps: BTreeMap::new(),
             container_steps: BTreeMap::new(),
             mover: Mover::default(),
+            saver: SaverLoop::default(),
+            restorer: Restorer::default(),
             status_due: None,
             offline_restart_due: None,
             waits: Vec::new(),
@@ -125,7 +131,11 @@ impl World {
         self.hosts[host].daemon.finish_calls(self.now);
         self.finish_steps(host, self.now);
         self.run_scheduler(host);
-        if self.workload == Workload::Volumes {
+        if self.workload == Workload::Backups {
+            self.run_saver(host);
+            self.run_restorer(host);
+        }
+        if self.workload.moves_volumes() {
             self.run_mover(host);
             self.publish_lagging_status(host);
         } else if self.hosts[host].daemon.is_notified {
@@ -225,7 +235,7 @@ impl World {
                 self.begin_step(host, id, step);
             }
         }
-        if self.workload == Workload::Volumes {
+        if self.workload.moves_volumes() {
             return self.run_container_agent(host);
         }
         // While the volumes are being published, the host has a call in progress and confirms nothing.

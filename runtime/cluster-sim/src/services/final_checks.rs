@@ -127,7 +127,10 @@ impl World {
             self.record(check_history(&state, service));
         }
         self.record(check_cleanup(&state));
-        if self.workload == Workload::Volumes {
+        if self.workload == Workload::Backups {
+            self.record(self.check_restores_at_rest());
+        }
+        if self.workload.moves_volumes() {
             self.record(self.check_volumes_at_rest());
         }
         let result = self

@@ -17,9 +17,13 @@
 //! | 13 | Some copy has every acknowledged write; an old copy counts only after a restore or forced removal. |
 //! | 14 | The source of a move keeps its old copy. |
 //! | 15 | At rest there is no move or mark, drains have finished, and users are with their volumes. |
+//! | 16 | A volume's restore sets aside only what its commit has replaced, and then fails only without its target. |
+//! | 17 | Nothing starts on an empty volume in place of one that has a snapshot. |
+//! | 18 | Retention keeps each copy's newest snapshot, and other clusters'. A superseded copy is never the default. |
+//! | 19 | At rest restores have ended, nothing has a superseded copy, and the report shows each volume as saved. |
 //!
-//! After a restore only 7, 9 and 10 hold. Where volumes move, only 11 and 13 outlast a restore or the forced removal
-//! of a host.
+//! After a restore of the store only 7, 9 and 10 hold; where volumes move, only 11 and 13. There, only these two and
+//! 16 to 19 outlast the forced removal of a host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -39,6 +43,7 @@ use super::jobs::JobSlot;
 use super::nemesis::{HARMLESS_START_MS, Scenario};
 use super::requests::{Origin, Request};
 use super::volumes::checks::VolumeHistory;
+use super::volumes::restore_checks::RestoreHistory;
 use super::world::World;
 use crate::invariants::{CheckResult, Violation, check_invariant};
 
@@ -62,6 +67,7 @@ pub(super) struct History {
     /// The job slots that a scheduler has seen completed.
     pub(super) completed_slots: BTreeSet<JobSlot>,
     pub(super) volumes: VolumeHistory,
+    pub(super) restores: RestoreHistory,
 }
 
 pub(super) fn tolerates_failures(service: &Service) -> bool {
@@ -127,10 +133,14 @@ pub(super) fn check_revision_is_stored(state: &State, id: &str) -> CheckResult {
     })
 }
 
-fn check_progress(old: TaskRef<'_>, new: TaskRef<'_>) -> CheckResult {
+fn check_progress(state: &State, old: TaskRef<'_>, new: TaskRef<'_>) -> CheckResult {
+    // A restore does not wait for the tasks of a lost host to end.
+    let mut restores = state.restores.unfinished.values();
+    let may_follow =
+        old.has_ended() || new.task.is_retired() && restores.any(|one| one.unreleased.contains(&old.task.host));
     let expected = Task {
         desired: new.task.desired,
-        volumes_moved_to: if old.has_ended() { new } else { old }.task.volumes_moved_to.clone(),
+        volumes_moved_to: if may_follow { new } else { old }.task.volumes_moved_to.clone(),
         ..Task::clone(old.task)
     };
     let holds = old.task.desired <= new.task.desired
@@ -171,7 +181,7 @@ fn check_deploy(state: &State, command: &Command) -> CheckResult {
 impl World {
     fn is_in_force(&self, invariant: u8) -> bool {
         if self.may_have_stranded_data() {
-            matches!(invariant, 11 | 13)
+            matches!(invariant, 11 | 13) || invariant >= 16 && !self.is_restored()
         } else {
             !self.is_restored() || matches!(invariant, 7 | 9 | 10)
         }
@@ -208,8 +218,9 @@ impl World {
     pub(super) fn check_write(&mut self, request: &Request, before: &State) {
         let after = Rc::clone(&self.keyspace.head);
         self.check_moves(request, before, &after);
+        self.check_restores(before, &after);
         match &request.origin {
-            Origin::Host | Origin::Mover => return,
+            Origin::Host | Origin::Mover | Origin::Saver | Origin::Restorer => return,
             Origin::Container(id) => return self.note_container_report(&after, id),
             Origin::Announcer(id) => return self.record(check_registration(&after, request, id)),
             Origin::Agent(id) => return self.check_task(before, &after, id),
@@ -261,7 +272,7 @@ impl World {
         let Some(new) = after.services.task(id) else { return };
         let old = before.services.task(id);
         if let Some(old) = old {
-            self.record(check_progress(old, new));
+            self.record(check_progress(before, old, new));
         }
         if self.scenario == Scenario::Harmless && self.now >= HARMLESS_START_MS {
             let is_kept = old.is_some() && !new.task.is_retired() && !new.has_ended();

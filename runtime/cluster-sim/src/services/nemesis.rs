@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use berth_scheduler::volumes::orders::record_removal;
 use berth_scheduler::{LEASE_DAEMON_STOPPED, keys, writes_after_restore};
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
@@ -209,6 +210,10 @@ impl World {
         let (state, id) = (&self.keyspace.head, self.hosts[host].id.clone());
         let is_removable = state.is_host_lost(&id) && state.hosts.contains_key(&id);
         if self.hosts[host].is_gone() && is_removable && self.now >= self.quorum_at {
+            let records = record_removal(state, &id).filter(|_| self.workload == Workload::Backups);
+            for write in records.unwrap_or_default().writes {
+                self.write_now(write);
+            }
             self.write_now(Write::delete(keys::document_key("hosts", &id)));
             self.log("hosts removed", id);
         }

@@ -26,6 +26,8 @@ pub(super) enum Origin {
     /// The agent of placed containers, for the one with this ID.
     Container(String),
     Mover,
+    Saver,
+    Restorer,
     /// The announcer, for the task with this ID.
     Announcer(String),
     /// The host publishes its status or confirms a restore.

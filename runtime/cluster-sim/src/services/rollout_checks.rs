@@ -70,8 +70,12 @@ impl Decision<'_> {
             || !task_volumes(self.after, one.task).is_empty()
     }
 
-    /// A move stops all users of its volumes at once, whatever their order and parallelism.
+    /// A move or restore stops all users of its volumes at once, whatever their order and parallelism.
     fn awaits_move(&self, one: TaskRef<'_>) -> bool {
+        let is_restored = |name: &String| self.view.is_replaced(one.task.data_host(), name);
+        if task_volumes(self.after, one.task).iter().any(is_restored) {
+            return true;
+        }
         self.view.volume_moves.get(one.task.data_host()).is_some_and(|moving| {
             moving.phase >= MovePhase::Stopping && !task_volumes(self.after, one.task).is_disjoint(&moving.volumes)
         })

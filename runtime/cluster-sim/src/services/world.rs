@@ -17,6 +17,7 @@ use super::engine::Engine;
 use super::invariants::History;
 use super::nemesis::Scenario;
 use super::requests::Request;
+use super::volumes::backups::Repository;
 use super::{ServiceOptions, Workload};
 use crate::invariants::Violation;
 use crate::keyspace::Keyspace;
@@ -74,6 +75,7 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     /// Requests on their way to the store, by time of arrival and serial number.
     pub(super) in_flight: BTreeMap<(u64, u64), Rc<Request>>,
+    pub(super) repository: Repository,
     pub(super) history: History,
     /// Once this is set, any request violates an invariant.
     pub(super) is_at_rest: bool,
@@ -99,6 +101,7 @@ impl World {
             quorum_at: 0,
             hosts: Vec::new(),
             in_flight: BTreeMap::new(),
+            repository: Repository::default(),
             history: History::default(),
             is_at_rest: false,
             violation: None,
@@ -111,6 +114,7 @@ impl World {
             Workload::Updates | Workload::Jobs => {}
             Workload::Rebalance => world.set_spare_hosts(Availability::Pause),
             Workload::Volumes => world.set_up_volumes(),
+            Workload::Backups => world.set_up_backups(),
         }
         world
     }
@@ -122,6 +126,7 @@ impl World {
             Feature::Services,
             Feature::ServicesV2,
             Feature::SplitDocuments,
+            Feature::Backups,
         ]
         .map(Feature::advertisement);
         let document = HostDocument {
@@ -176,6 +181,7 @@ impl World {
                 Workload::Jobs => self.shift_clocks(),
                 Workload::Rebalance => self.rebalance(),
                 Workload::Volumes => self.use_volumes(),
+                Workload::Backups => self.use_backups(),
             }
         }
     }

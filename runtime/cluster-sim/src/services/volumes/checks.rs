@@ -8,7 +8,6 @@ use berth_scheduler::{Container, ContainerState, RunState, State};
 
 use super::disk::{Mounts, Volume};
 use crate::invariants::{CheckResult, check_invariant};
-use crate::services::Workload;
 use crate::services::requests::{Origin, Request};
 use crate::services::world::World;
 use crate::world::host_index;
@@ -31,15 +30,24 @@ pub(in crate::services) struct VolumeHistory {
     pub(in crate::services) containers: BTreeMap<String, Expectation>,
 }
 
+impl VolumeHistory {
+    pub(super) fn add_dataset(&mut self, writes: Vec<u64>) -> usize {
+        self.datasets.push(writes);
+        self.datasets.len() - 1
+    }
+}
+
 impl World {
     /// Creates a volume with data of its own, unless the host has one of that name.
     pub(in crate::services) fn create_volume(&mut self, host: usize, name: &str) {
-        let (machine, datasets) = (&mut self.hosts[host], &mut self.history.volumes.datasets);
+        let (machine, history) = (&mut self.hosts[host], &mut self.history.volumes);
         machine.daemon.is_notified = true;
         machine.engine.disk.volumes.entry(name.to_owned()).or_insert_with(|| {
-            datasets.push(vec![self.now]);
+            let dataset = history.add_dataset(vec![self.now]);
             Volume {
-                dataset: Some(datasets.len() - 1),
+                dataset: Some(dataset),
+                copy: format!("c{dataset}"),
+                restored_from: None,
                 writes: vec![self.now],
                 mark: None,
             }
@@ -63,7 +71,7 @@ impl World {
 
     /// Whether a restore or the forced removal of a host may have left data only in an old copy, or out of reach.
     pub(in crate::services) fn may_have_stranded_data(&self) -> bool {
-        self.workload == Workload::Volumes && (self.is_restored() || self.keyspace.head.hosts.len() < self.hosts.len())
+        self.workload.moves_volumes() && (self.is_restored() || self.keyspace.head.hosts.len() < self.hosts.len())
     }
 
     fn is_complete(&self, volume: &Volume) -> bool {
@@ -75,9 +83,10 @@ impl World {
     /// The engine's check before each start. If that passes, invariant 12 must hold.
     pub(in crate::services) fn acquire_volumes(&mut self, host: usize, id: &str) -> Result<(), String> {
         self.hosts[host].engine.disk.acquire(id)?;
-        if self.workload == Workload::Volumes {
+        if self.workload.moves_volumes() {
             let disk = &self.hosts[host].engine.disk;
             let result = disk.mounts[id].values().try_for_each(|name| {
+                self.history.restores.check_start(id, name, &disk.volumes[name])?;
                 check_invariant(self.is_complete(&disk.volumes[name]), 12, || {
                     format!(
                         "{id} starts on h{host}, whose volume {name} lacks writes: {:?}",
@@ -110,7 +119,8 @@ impl World {
             for (name, volume) in &host.engine.disk.volumes {
                 let Some(dataset) = volume.dataset else { continue };
                 let is_old = original_name(name).is_some();
-                if self.is_complete(volume) && (!is_old || self.may_have_stranded_data()) {
+                let is_replaced = self.history.restores.set_aside.contains(&volume.copy);
+                if self.is_complete(volume) && (!is_old || is_replaced || self.may_have_stranded_data()) {
                     complete.insert(dataset);
                 }
                 let is_usable = !is_old && !volume.is_incoming() && !host.is_gone();
@@ -153,7 +163,7 @@ impl World {
         }
     }
 
-    fn note_arrival(&mut self, state: &State, moving: &VolumeMove) {
+    pub(super) fn note_new_home(&mut self, state: &State, moving: &VolumeMove) {
         for task in state.services.tasks.values() {
             if let Some(host) = self.history.volume_hosts.get_mut(&(task.service.clone(), task.slot))
                 && *host == moving.source
@@ -163,6 +173,10 @@ impl World {
                 self.log("slots moved", &task.id);
             }
         }
+    }
+
+    fn note_arrival(&mut self, state: &State, moving: &VolumeMove) {
+        self.note_new_home(state, moving);
         for (id, anonymous) in &moving.containers {
             self.log("containers moved", id);
             anonymous

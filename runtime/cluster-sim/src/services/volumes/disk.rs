@@ -13,6 +13,9 @@ pub(in crate::services) type Mounts = BTreeMap<String, String>;
 pub(in crate::services) struct Volume {
     /// Identifies the data of which this is a copy. Volumes with the same name can be unrelated.
     pub(in crate::services) dataset: Option<usize>,
+    /// The engine's ID of the copy.
+    pub(in crate::services) copy: String,
+    pub(in crate::services) restored_from: Option<String>,
     /// The time of each write.
     pub(in crate::services) writes: Vec<u64>,
     pub(in crate::services) mark: Option<Mark>,
@@ -27,6 +30,8 @@ impl Volume {
 #[derive(Debug, Default)]
 pub(in crate::services) struct Disk {
     pub(in crate::services) volumes: BTreeMap<String, Volume>,
+    /// The downloaded volumes of each restore.
+    pub(in crate::services) staged: BTreeMap<String, BTreeMap<String, Volume>>,
     /// The mounts of tasks and placed containers, by container ID.
     pub(in crate::services) mounts: BTreeMap<String, Mounts>,
     /// Before this time, the disk has no space for a copy.
@@ -50,6 +55,12 @@ impl Disk {
             .iter()
             .filter(|(name, volume)| !volume.is_incoming() && !is_anonymous(name));
         listed.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The listed volumes that have data and are no old copies.
+    pub(in crate::services) fn current_copies(&self) -> impl Iterator<Item = String> {
+        let names = self.inventory().into_iter();
+        names.filter(move |name| original_name(name).is_none() && self.volumes[name].dataset.is_some())
     }
 
     pub(in crate::services) fn marks(&self) -> impl Iterator<Item = (&String, &Mark)> {

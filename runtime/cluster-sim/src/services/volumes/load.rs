@@ -14,15 +14,15 @@ use serde_json::{Value, json};
 use super::checks::Expectation;
 use super::containers::ANONYMOUS_PATH;
 use super::disk::long_id;
-use crate::services::RECOVERY_END_MS;
 use crate::services::nemesis::Scenario;
 use crate::services::requests::Origin;
 use crate::services::world::{FAULTS_END_MS, World};
+use crate::services::{RECOVERY_END_MS, Workload};
 use crate::world::host_index;
 
 /// All exist from the start, so that an empty one is always wrong. `db-N` belongs to a slot of `db`, `logs` to
 /// containers, and `files` to both containers and all replicas of `worker`.
-const VOLUMES: [&str; 7] = ["db-1", "db-2", "db-3", "db-4", "db-5", "logs", "files"];
+pub(super) const VOLUMES: [&str; 7] = ["db-1", "db-2", "db-3", "db-4", "db-5", "logs", "files"];
 const IMAGE_ID: &str = "sha256:app";
 /// Clients create no further containers while the cluster has this many.
 const MAX_CONTAINERS: usize = 5;
@@ -88,7 +88,13 @@ impl World {
         if state.containers.len() < MAX_CONTAINERS && self.happens_every(if is_setting_up { 700 } else { 4_000 }) {
             self.request_container(host);
         }
-        if !is_setting_up && self.happens_every(1_200) {
+        // A volume that moves cannot be restored.
+        let drain_interval = if self.workload == Workload::Backups {
+            4_000
+        } else {
+            1_200
+        };
+        if !is_setting_up && self.happens_every(drain_interval) {
             self.drain_or_activate(host);
         }
         if self.happens_every(15_000)
@@ -157,6 +163,7 @@ impl World {
         if let Some(name) = VOLUMES.into_iter().find(|name| moving.volumes.contains(*name))
             && !self.hosts[host].engine.disk.volumes.contains_key(name)
             && self.hosts[host].id != moving.source
+            && !self.keyspace.head.is_replaced(&self.hosts[host].id, name)
         {
             self.create_volume(host, name);
             self.log("namesakes", format_args!("{name} on h{host}"));
@@ -176,7 +183,8 @@ impl World {
             let Some((holder, _)) = view
                 .status
                 .iter()
-                .find(|(_, status)| status.inventory.volumes.contains(name))
+                .find(|(host, status)| status.inventory.volumes.contains(name) && !view.is_replaced(host, name))
+                .filter(|_| view.restore_of_volume(name).is_none())
             else {
                 return;
             };

@@ -96,7 +96,7 @@ impl Host {
         self.engine
             .disk
             .marks()
-            .any(|(_, mark)| self.daemon.view.volume_move(&mark.move_id).is_none())
+            .any(|(_, mark)| !self.daemon.view.needs_marks(&mark.move_id))
     }
 
     fn local_volumes(&self) -> LocalVolumes {
@@ -147,6 +147,8 @@ impl World {
             }
             MoverStep::Cancel => daemon.mover.sender = None,
             MoverStep::SetAside(name) => engine.disk.set_aside(name),
+            // A restore has set it aside since the plan.
+            MoverStep::Unmark(name) if !engine.disk.volumes.contains_key(name) => {}
             MoverStep::Unmark(name) => engine.disk.set_mark(name, None),
             MoverStep::Discard(name) => drop(engine.disk.volumes.remove(name)),
         }
