@@ -1,5 +1,6 @@
 //! Backups, restores and recovery, with the real restic.
 
+mod freezes;
 mod recover;
 mod repository;
 mod restores;
