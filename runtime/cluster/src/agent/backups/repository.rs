@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::volumes::backups::{Maintenance, cluster_job_host, store_maintenance};
+use berth_scheduler::volumes::restores::RestorePhase;
 use berth_scheduler::{State, Stored};
 use berth_volumes::pause;
 use berth_volumes::restic::{Restic, ResticError};
@@ -54,25 +55,22 @@ pub(crate) async fn maintain(agent: Arc<AgentState>) {
     }
 }
 
-/// The maintenance that `host` should be running.
+/// The maintenance that `host` should be running. It yields to a download, which holds no lock against pruning.
 fn due_on<'a>(state: &'a State, host: &str) -> Option<&'a Stored<Maintenance>> {
     let maintenance = state.backups.saving().and(state.backups.maintenance.as_ref())?;
-    (maintenance.is_due(now()) && cluster_job_host(state) == Some(host)).then_some(maintenance)
+    let is_due = maintenance.is_due(now()) && cluster_job_host(state) == Some(host);
+    let mut restores = state.restores.unfinished.values();
+    (is_due && restores.all(|restore| restore.phase != RestorePhase::Downloading)).then_some(maintenance)
 }
 
 /// Never returns: the stored result cancels it.
 async fn run_and_record(agent: &AgentState, before: &Stored<Maintenance>) {
     let mut after = Maintenance::clone(before);
     let error = run(agent, before, &mut after).await.err();
-    let error = error.map(|error| {
-        format!(
-            "the repository's maintenance failed on {}: {error}",
-            agent.identity.name()
-        )
-    });
+    let error = error.map(|error| format!("on {}: {error}", agent.identity.name()));
     after.note_end(error, now());
     if let Some(problem) = after.error.as_ref().or(after.damage.as_ref()) {
-        tracing::warn!("{problem}");
+        tracing::warn!("the maintenance of the backups has failed: {problem}");
     }
     loop {
         agent.store.write(&store_maintenance(before, &after)).await;
