@@ -1,5 +1,6 @@
 //! Backups, restores and recovery, with the real restic.
 
+mod databases;
 mod freezes;
 mod recover;
 mod repository;
@@ -12,7 +13,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{CommandOutput, Hosts, Process, Repository, run};
+use berth_harness::{CommandOutput, FileSystem, Hosts, Process, Repository, run};
 use serde_json::Value;
 
 use crate::services::fixture::run_line;
@@ -21,6 +22,19 @@ use crate::{cluster_docker_cli, start_cluster};
 
 /// Timeout for a command that waits for restic, which runs at low priority on a busy machine.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Whether to run a case, whose name is then printed. `CASE=A,B` selects those whose name contains `A` or `B`.
+#[allow(clippy::print_stdout, reason = "the test runner shows the output of failed tests")]
+fn begin_case(name: &str, is_default: bool) -> bool {
+    let is_selected = match std::env::var("CASE") {
+        Ok(cases) => cases.split(',').any(|case| name.contains(case)),
+        Err(_) => is_default || berth_harness::is_full_run(),
+    };
+    if is_selected {
+        println!("CASE={name}");
+    }
+    is_selected
+}
 
 /// A cluster whose hosts have restic, and a repository for it.
 pub(crate) struct Site {
@@ -32,6 +46,16 @@ impl Site {
     /// Starts a cluster that backs up to a directory.
     pub(crate) fn start(count: u8) -> Self {
         let site = Self::new(start_cluster(count), Repository::empty());
+        site.switch_on().ok();
+        site
+    }
+
+    /// Like [`Self::start`], with all data of each host on a real file system.
+    fn start_on(count: u8, file_system: FileSystem) -> Self {
+        let hosts = Hosts::start_on(&crate::berth(), count, file_system, 4_096);
+        hosts.join_all();
+        crate::expect_voters(&hosts, count.into());
+        let site = Self::new(hosts, Repository::empty());
         site.switch_on().ok();
         site
     }

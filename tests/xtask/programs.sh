@@ -7,10 +7,12 @@ mkdir -p "$1"
 cd "$1"
 rm -rf partial
 
-if ! test -e restic; then
-    echo "== unpacking restic of Debian 13"
-    "$tests/clients/debian13.sh" "$PWD/partial/restic" restic
-    mv partial/restic/usr/bin/restic .
+# Debian 12's restic is too old, and its MariaDB has asynchronous I/O only through io_uring, which containers lack.
+if ! test -e debian13; then
+    echo "== unpacking restic, MariaDB and SQLite of Debian 13"
+    "$tests/clients/debian13.sh" "$PWD/partial/debian" --whole mariadb-client-core mariadb-server-core restic sqlite3
+    mv partial/debian/usr/bin/restic .
+    mv partial/debian/usr debian13
 fi
 # Debian's rclone lacks `serve s3`. The tests report a skip without it.
 if ! test -e rclone && command -v micromamba > /dev/null; then

@@ -1,4 +1,4 @@
-//! A small per-test disk: ext4 on a loop device. It can simulate a power failure, which loses unsynced data.
+//! A small per-test disk on a loop device. It can simulate a power failure, which loses unsynced data.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -16,6 +16,15 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// its dirty data.
 const EXT4_SHUTDOWN_SCRIPT: &str =
     r#"open my $disk, "<", $ARGV[0] or die; my $how = pack("I", 2); ioctl($disk, 0x8004587D, $how) or die"#;
+
+/// The format of a [`Disk`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileSystem {
+    /// Has no reflinks.
+    Ext4,
+    /// Has reflinks, and needs at least 300 MiB.
+    Xfs,
+}
 
 /// A mounted disk. Dropping it unmounts and removes it.
 #[derive(Debug)]
@@ -36,15 +45,22 @@ fn path_str(path: &Path) -> &str {
 }
 
 impl Disk {
-    /// Creates a disk of the given size in MiB and mounts it at `mount_point`, creating that directory.
+    /// Creates an ext4 disk of the given size in MiB and mounts it at `mount_point`, creating that directory.
     ///
     /// # Panics
     /// If formatting or mounting fails. Requires root.
     #[must_use]
     pub fn new(image: PathBuf, mount_point: PathBuf, mebibytes: u64) -> Self {
+        Self::with_file_system(FileSystem::Ext4, image, mount_point, mebibytes)
+    }
+
+    pub(crate) fn with_file_system(kind: FileSystem, image: PathBuf, mount_point: PathBuf, mebibytes: u64) -> Self {
         let file = std::fs::File::create(&image).unwrap();
         file.set_len(mebibytes << 20).unwrap();
-        run_ok("mkfs.ext4", &["-q", "-F", "-m", "0", path_str(&image)]);
+        match kind {
+            FileSystem::Ext4 => run_ok("mkfs.ext4", &["-q", "-F", "-m", "0", path_str(&image)]),
+            FileSystem::Xfs => run_ok("mkfs.xfs", &["-q", "-m", "reflink=1", path_str(&image)]),
+        }
         std::fs::create_dir_all(&mount_point).unwrap();
         let disk = Self {
             image,
@@ -52,7 +68,9 @@ impl Disk {
             power_cuts: 0,
         };
         disk.mount();
-        std::fs::remove_dir(disk.mount_point.join("lost+found")).unwrap();
+        if kind == FileSystem::Ext4 {
+            std::fs::remove_dir(disk.mount_point.join("lost+found")).unwrap();
+        }
         // Sync so that the empty file system itself survives the first power cut.
         run_ok("sync", &["-f", path_str(&disk.mount_point)]);
         disk

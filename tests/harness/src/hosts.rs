@@ -9,8 +9,8 @@ use nix::sys::statvfs::statvfs;
 
 use crate::docker::running_container_pids;
 use crate::{
-    Berth, CommandOutput, DockerCli, Lan, LeakedResources, PausePoint, Process, RESTIC, Scratch, import_app_image,
-    installed_docker_clis, request_unix, run, until,
+    Berth, CommandOutput, Disk, DockerCli, FileSystem, Lan, LeakedResources, PausePoint, Process, RESTIC, Scratch,
+    import_app_image, installed_docker_clis, request_unix, run, until,
 };
 
 /// Timeout for a host to start.
@@ -23,10 +23,37 @@ const CLEANUP_FLAGS: [&str; 2] = ["--subnet", "--userns-range"];
 /// A simulated host.
 #[derive(Debug, Default)]
 struct Host {
+    disk: Option<Disk>,
     scratch: Scratch,
     process: Option<Process>,
     /// Those of [`CLEANUP_FLAGS`] that it was last started with, and their values.
     cleanup_flags: Vec<String>,
+}
+
+impl Host {
+    fn new(options: &HostOptions) -> Self {
+        let mut host = Self::default();
+        let data = host.scratch.join("data");
+        if let Some((kind, mebibytes)) = options.file_system {
+            host.disk = Some(Disk::with_file_system(
+                kind,
+                host.scratch.join("disk.img"),
+                data,
+                mebibytes,
+            ));
+        } else if options.has_disks {
+            std::fs::create_dir(&data).unwrap();
+            mount(
+                Some("tmpfs"),
+                &data,
+                Some("tmpfs"),
+                MsFlags::empty(),
+                Some("size=8g,mode=700"),
+            )
+            .unwrap();
+        }
+        host
+    }
 }
 
 /// Settings that all hosts share, and keep across restarts.
@@ -34,6 +61,8 @@ struct Host {
 pub struct HostOptions {
     /// Whether the data of each host is on a tmpfs that [`Hosts::set_free_space`] can shrink.
     pub has_disks: bool,
+    /// Puts the data of each host on a [`Disk`] of this many MiB instead.
+    pub file_system: Option<(FileSystem, u64)>,
     /// Whether the LAN has IPv6 instead of IPv4.
     pub is_ipv6: bool,
     /// Extra flags of `berth dev`.
@@ -95,6 +124,22 @@ impl Hosts {
         Self::start_all(berth, &vec![&[][..]; usize::from(count)], options)
     }
 
+    /// Like [`Self::start`], with the data of each host on a [`Disk`].
+    #[must_use]
+    pub fn start_on(berth: &Berth, count: u8, file_system: FileSystem, mebibytes: u64) -> Self {
+        let options = HostOptions {
+            file_system: Some((file_system, mebibytes)),
+            ..HostOptions::default()
+        };
+        Self::start_with_options(berth, count, options)
+    }
+
+    /// The disk of a host after [`Self::start_on`].
+    #[must_use]
+    pub fn disk(&self, index: u8) -> &Disk {
+        self.host(index).disk.as_ref().unwrap()
+    }
+
     /// Resizes a host's tmpfs to leave `mebibytes` MiB free.
     ///
     /// # Panics
@@ -141,19 +186,7 @@ impl Hosts {
             _scratch: scratch,
         };
         for index in 0..count {
-            hosts.hosts.push(Host::default());
-            if hosts.options.has_disks {
-                let disk = hosts.path(index, "data");
-                std::fs::create_dir(&disk).unwrap();
-                mount(
-                    Some("tmpfs"),
-                    &disk,
-                    Some("tmpfs"),
-                    MsFlags::empty(),
-                    Some("size=8g,mode=700"),
-                )
-                .unwrap();
-            }
+            hosts.hosts.push(Host::new(&hosts.options));
             hosts.start_host_with(index, &format!("host{index}"), flags[usize::from(index)]);
             import_app_image(&hosts.path(index, ""), &hosts.path(index, "berth.sock"));
         }
@@ -169,7 +202,7 @@ impl Hosts {
     /// Connects and starts one more host, with a new address and no image. Returns its index.
     pub fn add_host(&mut self) -> u8 {
         let index = self.lan.add_host();
-        self.hosts.push(Host::default());
+        self.hosts.push(Host::new(&self.options));
         self.start_host(index, &format!("host{index}"));
         index
     }

@@ -31,7 +31,7 @@ mod wait;
 
 pub use berth::{Berth, Engine, Store};
 pub use cluster::{Cluster, Member};
-pub use disk::Disk;
+pub use disk::{Disk, FileSystem};
 pub use dns::{TestDnsServer, Zone, srv_zone};
 pub use docker::{DockerCli, installed_docker_clis};
 pub use dockerd::{Dockerd, enter_new_netns, unmount_below};

@@ -124,6 +124,7 @@ impl Settings {
             .flat_map(|(_, flags)| flags);
         HostOptions {
             has_disks: true,
+            file_system: None,
             is_ipv6: self.has(Ipv6),
             flags: flags.map(ToString::to_string).collect(),
             client_env: self.client_env(),

@@ -46,6 +46,7 @@ const SKOPEO: Package = package("skopeo", "/usr/bin/skopeo");
 const UMOCI: Package = package("umoci", "/usr/bin/umoci");
 const PYTHON_DOCKER: Package = package("python3-docker", "/usr/lib/python3/dist-packages/docker/client.py");
 const PYTHON_ETCD: Package = package("python3-etcd", "/usr/lib/python3/dist-packages/etcd/client.py");
+const XFS: Package = package("xfsprogs", "/sbin/mkfs.xfs");
 
 /// Test dependencies that ship a system service. [`crate::servers`] unpacks them instead of installing them.
 pub(crate) const SERVERS: &[Package] = &[
@@ -100,6 +101,7 @@ pub(crate) const TEST_PACKAGES: &[Package] = &[
     package("openssh-client", "/usr/bin/ssh"),
     package("openssl", "/usr/bin/openssl"),
     package("sudo", "/usr/bin/sudo"),
+    XFS,
 ];
 
 /// What the full run also installs, to build the Debian package and to boot systems in namespaces.
@@ -127,6 +129,7 @@ pub(crate) const BENCHMARK_PACKAGES: &[Package] = &[
     package("wireguard-go", "/usr/bin/wireguard-go"),
     package("wireguard-tools", "/usr/bin/wg"),
     package("wrk", "/usr/bin/wrk"),
+    XFS,
 ];
 
 /// Packages required by `cargo xtask package`.
