@@ -1,6 +1,7 @@
 //! Backups, restores and recovery, with the real restic.
 
 mod databases;
+mod faults;
 mod freezes;
 mod recover;
 mod repository;
