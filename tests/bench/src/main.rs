@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod backups;
 mod builds;
 mod clients;
 mod cluster;
@@ -43,6 +44,7 @@ use containers::BenchSelection;
 use stats::configured_rounds;
 
 const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|projects [copies]|\
+ backups [pause|transfer|changes]|\
  kills|soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|port]|growth [PART]|--plot FOLDER] \
  (default: store, including watches, and containers)";
 
@@ -63,6 +65,8 @@ fn main() -> ExitCode {
         ["services"] => services::run(),
         ["projects"] => projects::run_copies().and_then(|()| projects::run()),
         ["projects", "copies"] => projects::run_copies(),
+        ["backups"] => backups::PARTS.into_iter().try_for_each(backups::run),
+        ["backups", part] => backups::run(part),
         ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
         ["discovery", "keys"] => container_keys::run(),

@@ -83,15 +83,21 @@ pub(crate) fn compare_in_turns(
             samples[side].push(measure(side)?);
         }
     }
-    let [ours, theirs] = samples;
+    Ok(comparison_row(label, samples))
+}
+
+/// The row of [`compare_in_turns`], from each side's result in each round.
+pub(crate) fn comparison_row(label: &str, [ours, theirs]: [Vec<f64>; 2]) -> Vec<String> {
     let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect();
     let [min, max] = [f64::min, f64::max].map(|choose| ratios.iter().copied().fold(f64::NAN, choose));
-    Ok(vec![
+    let ratio = median(ratios);
+    let digits: usize = if ratio < 0.1 { 3 } else { 2 };
+    vec![
         label.to_owned(),
         format!("{:.0}", median(ours)),
         format!("{:.0}", median(theirs)),
-        format!("{:.2} ({min:.2} to {max:.2})", median(ratios)),
-    ])
+        format!("{ratio:.digits$} ({min:.digits$} to {max:.digits$})"),
+    ]
 }
 
 /// Prints rows as a Markdown table.

@@ -154,8 +154,19 @@ impl PostgresWriter {
     /// If there is no further commit.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
-        let commits = self.commits_until_next();
-        commits
+        self.longest_gap_after(0)
+    }
+
+    /// Like [`Self::longest_gap`], from the last commit before `work`.
+    #[must_use]
+    pub fn longest_gap_during(&self, work: impl FnOnce()) -> Duration {
+        let first = self.commits_until_next().len() - 1;
+        work();
+        self.longest_gap_after(first)
+    }
+
+    fn longest_gap_after(&self, first: usize) -> Duration {
+        self.commits_until_next()[first..]
             .windows(2)
             .map(|pair| pair[1].time - pair[0].time)
             .max()

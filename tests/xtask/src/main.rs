@@ -117,8 +117,11 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
         .context("cargo built no berth-bench")?;
     let mut command = Command::new(program);
     command.args(arguments);
-    let status = if arguments.first().is_some_and(|name| name == "projects") {
-        // This benchmark needs no unpacked baseline, but the tests' sshd and PostgreSQL.
+    let status = if arguments
+        .first()
+        .is_some_and(|name| name == "projects" || name == "backups")
+    {
+        // These benchmarks need no unpacked baseline, but the tests' sshd, restic and PostgreSQL.
         let servers = servers::unpack(&cargo::repository_root().join("target"))?;
         suite::sandbox::with_server_packages_mounted(&servers, || Ok(command.status()?))?
     } else {
