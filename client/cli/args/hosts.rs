@@ -253,6 +253,8 @@ pub(crate) struct JoinArgs {
 /// images return as of the cluster's last snapshot. The command names what is missing, and prints the join command.
 /// Volumes follow with berth volume restore --lost. The repository is only read, and no old host is contacted.
 ///
+/// Services and schedules start with their real secrets, and may send mail or take payments: in a drill, add --stopped.
+///
 /// Example: berth recover /mnt/backup --backup-key shop.key
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RecoverArgs {
@@ -273,6 +275,9 @@ pub(crate) struct RecoverArgs {
     /// Listen address for the other hosts; defaults to port 2377 on all addresses
     #[arg(long, value_name = "ADDR[:PORT]", default_value = "")]
     pub(crate) listen_addr: String,
+    /// Start nothing; plain containers then return only with their volumes
+    #[arg(long)]
+    pub(crate) stopped: bool,
     /// Continue although this host has keys; its store is kept as store.before-join
     #[arg(long)]
     pub(crate) drop_keys: bool,

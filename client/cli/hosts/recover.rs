@@ -33,6 +33,7 @@ pub(super) async fn run(engine: &EngineClient, args: RecoverArgs, output: Output
         listen_addr: args.listen_addr,
         advertise_addr: args.advertise_addr,
         drop_keys: args.drop_keys,
+        stopped: args.stopped,
         skip_damaged_images: args.skip_damaged_images,
     })?;
     match engine.get_value(ROUTE).await {

@@ -15,7 +15,7 @@ use berth_wire::transaction::Write;
 use serde::{Deserialize, Serialize};
 
 use crate::model::backups::{self, Setting, Snapshot};
-use crate::model::{Feature, State, TransactionBuilder, keys, to_json};
+use crate::model::{Feature, Plan, RunState, State, TransactionBuilder, keys, to_json};
 use crate::restore::writes_after_restore;
 use crate::services::{self, Service};
 
@@ -73,6 +73,8 @@ pub struct Recovery<'a> {
     pub host: &'a HostDocument,
     /// The new cluster's backup setting.
     pub setting: &'a Setting,
+    /// Whether no service or container starts by itself.
+    pub is_stopped: bool,
 }
 
 /// The writes so far, and their result.
@@ -94,6 +96,23 @@ impl Draft {
 
     fn set(&mut self, key: String, document: &impl Serialize) {
         self.extend([Write::set(key, to_json(document))]);
+    }
+
+    fn stop_containers(&mut self) {
+        for (id, container) in &self.state.containers.clone() {
+            let mut report = container.report.as_deref().cloned();
+            if let Some(observed) = report.as_mut().and_then(|report| report.observed.as_mut()) {
+                observed.run_state = RunState::Ended;
+                self.set(keys::container(id, "report"), &report);
+                self.set(
+                    keys::container(id, "plan"),
+                    &Plan {
+                        starts: false,
+                        ..container.clone_plan()
+                    },
+                );
+            }
+        }
     }
 
     fn delete(&mut self, key: String) {
@@ -137,7 +156,9 @@ impl Recovery<'_> {
         Feature::Backups.mark_used(&mut guards);
         let mut warnings = Vec::new();
         for service in old.services.live() {
-            if let Some(warning) = losses::reason_to_stop(&old, service) {
+            let warning = losses::reason_to_stop(&old, service);
+            let would_run = !service.is_leaving() && !services::stopping::has_run_ended(&old, service);
+            if warning.is_some() || self.is_stopped && would_run {
                 draft.extend(services::binds::before_removal(&old, service).build().writes);
                 let stopped = Service {
                     is_stopped: true,
@@ -146,10 +167,15 @@ impl Recovery<'_> {
                 };
                 draft.set(services::keys::service(&service.id), &stopped);
                 Feature::Projects.mark_used(&mut guards);
-                warnings.push(warning);
+                warnings.extend(warning);
             }
         }
         draft.extend(guards.build().writes);
+        if self.is_stopped {
+            draft.stop_containers();
+            let commands = "berth -H cluster compose -p PROJECT start, or docker service update --force NAME";
+            warnings.push(format!("all services are stopped until {commands}"));
+        }
         warnings.extend(losses::describe(&old, &draft.state, self.host));
         if documents
             .keys()

@@ -50,6 +50,8 @@ pub struct RecoveryRequest {
     pub advertise_addr: String,
     /// Whether the keys of the host's own store may be set aside.
     pub drop_keys: bool,
+    /// Whether no service or container starts by itself.
+    pub stopped: bool,
     /// Whether an image that cannot be loaded is only a warning.
     pub skip_damaged_images: bool,
 }
@@ -231,6 +233,7 @@ impl Preparation<'_> {
             snapshots: &self.snapshots,
             host: &host,
             setting: &setting,
+            is_stopped: self.request.stopped,
         };
         let (writes, mut report) = recovery.plan(&backup.documents);
         (backup.create_member)(&dir.path(RECOVERED_STORE_DIR), &own.name, &writes)?;

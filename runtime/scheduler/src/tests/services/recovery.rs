@@ -34,6 +34,10 @@ fn volume_snapshot(time: i64, name: &str, copy: &str, restored_from: Option<&str
 
 /// Replaces the cluster with one that has only the host `new`, named as the old `a`.
 fn recover(web: &mut Web, snapshots: &[Snapshot]) -> RecoveryReport {
+    recover_with(web, snapshots, false)
+}
+
+fn recover_with(web: &mut Web, snapshots: &[Snapshot], is_stopped: bool) -> RecoveryReport {
     let host = HostDocument {
         id: "new".to_owned(),
         ..HostDocument::clone(&web.cluster.state.hosts["a"])
@@ -48,6 +52,7 @@ fn recover(web: &mut Web, snapshots: &[Snapshot]) -> RecoveryReport {
         snapshots,
         host: &host,
         setting: &setting,
+        is_stopped,
     };
     let (writes, report) = recovery.plan(&web.cluster.documents());
     web.cluster.locals.clear();
@@ -167,5 +172,17 @@ fn only_the_user_chooses_between_clusters() {
             chosen.map(|one| one.id.as_str()).map_err(|error| error.status),
             expected
         );
+    }
+}
+
+#[test]
+fn a_stopped_recovery_starts_no_task_and_no_container() {
+    for is_stopped in [false, true] {
+        let mut web = Web::create(|_| {});
+        web.cluster.run_container(&request_with("mailer", |_| {}));
+        let warnings = recover_with(&mut web, &[], is_stopped).warnings.concat();
+        assert_eq!(warnings.contains("do not return: mailer"), is_stopped);
+        assert_eq!(web.cluster.state.containers.is_empty(), is_stopped);
+        assert_eq!(web.engines["new"].is_empty(), is_stopped);
     }
 }
