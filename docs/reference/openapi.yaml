@@ -867,6 +867,7 @@ paths:
                 snapshot: {type: [string, 'null'], description: The beginning of a snapshot's ID.}
                 to: {type: [string, 'null'], description: The host that gets the volumes.}
                 new_name: {type: [string, 'null']}
+                is_alone: {type: boolean, description: Leave out the snapshot's other volumes.}
       responses:
         '200':
           description: OK

@@ -219,6 +219,9 @@ pub(crate) struct VolumeRestoreArgs {
     /// Restore only this volume, under a new name; stops nothing
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) new_name: Option<String>,
+    /// Leave the volumes that were saved with it as they are
+    #[arg(long, conflicts_with_all = ["lost", "cancel"])]
+    pub(crate) alone: bool,
     /// Begin although the snapshot is larger than the free space, as with sparse files
     #[arg(long)]
     pub(crate) skip_space_check: bool,

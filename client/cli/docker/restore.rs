@@ -40,6 +40,7 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
         snapshot: args.snapshot,
         to: args.to,
         new_name: args.new_name,
+        is_alone: args.alone,
     };
     let plan = client.post_value("/berth/backups/plans", &json!(order)).await;
     let mut plan: RestorePlan = serde_json::from_value(plan.map_err(request_failure)?)?;

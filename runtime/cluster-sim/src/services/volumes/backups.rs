@@ -233,6 +233,7 @@ impl World {
                 snapshot: self.rng.choice(Vec::from_iter(ids)).filter(|_| self.percent_chance(25)),
                 to: self.percent_chance(35).then_some(to),
                 new_name: self.percent_chance(5).then(|| format!("trial{}", self.now)),
+                is_alone: false,
             };
             self.order_restore(host, &order);
         }

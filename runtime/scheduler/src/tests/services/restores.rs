@@ -382,3 +382,27 @@ fn a_lost_volume_without_a_snapshot_is_an_error_if_a_replica_waits() {
     );
     assert_eq!(notes, ["unused of a has no current snapshot, and stays lost"]);
 }
+
+#[test]
+fn a_set_is_restored_whole_unless_the_order_says_alone() {
+    let mut site = Site::new(1);
+    site.create("a", "logs", "f");
+    site.save("a", "logs", "f", None);
+    site.snapshots[0].contents =
+        Contents::Volumes(site.snapshots.iter().flat_map(Snapshot::volumes).cloned().collect());
+    for (is_alone, count, note) in [
+        (false, 2, "--alone restores only data"),
+        (true, 1, "logs was saved with data"),
+    ] {
+        let plan = site
+            .plan(&RestoreOrder {
+                is_alone,
+                ..named(None)
+            })
+            .unwrap();
+        assert!(
+            plan.restores[0].volumes.len() == count && plan.notes.concat().contains(note),
+            "{plan:?}"
+        );
+    }
+}

@@ -27,6 +27,8 @@ pub struct RestoreOrder {
     pub to: Option<String>,
     /// Restore only this volume, as a new one with that name.
     pub new_name: Option<String>,
+    /// Leave out the other volumes of its snapshot.
+    pub is_alone: bool,
 }
 
 /// What an order would do.
@@ -60,6 +62,7 @@ pub fn plan_restores(
         state,
         snapshots,
         to,
+        is_alone: order.is_alone,
         ledger: ResourceLedger::from_state(state),
         plan: RestorePlan {
             id: format!("{seed:.8}"),
@@ -92,6 +95,7 @@ struct Planner<'a> {
     state: &'a State,
     snapshots: &'a [Snapshot],
     to: Option<&'a str>,
+    is_alone: bool,
     ledger: ResourceLedger<'a>,
     plan: RestorePlan,
 }
@@ -192,6 +196,11 @@ impl<'a> Planner<'a> {
             ));
         }
         self.include_snapshot(&mut draft, name, version);
+        if draft.versions.len() > 1 && !self.state.is_host_lost(draft.source) {
+            draft
+                .notes
+                .insert(format!("these were saved together: --alone restores only {name}"));
+        }
         if holder.is_some() && (self.state.is_host_lost(source) || self.to.is_some_and(|to| to != source)) {
             while self.include_companions(&mut draft)? {}
         }
@@ -209,6 +218,12 @@ impl<'a> Planner<'a> {
                 draft.source = only.host;
             }
             let holder = history.holder_on(draft.source);
+            if self.is_alone {
+                draft.notes.insert(format!(
+                    "{other} was saved with {name}, and may not match it afterwards"
+                ));
+                continue;
+            }
             let is_planned = |one: &VolumeRestore| one.source == draft.source && one.volumes.contains_key(other);
             // A volume that has left the set has later snapshots, which the loss of its host is no reason to ignore.
             let has_left = holder.is_some_and(|holder| holder.is_lost)
