@@ -1,5 +1,6 @@
 //! Commands on containers and images.
 
+mod backups;
 pub(crate) mod build;
 pub(crate) mod cluster_network;
 pub(crate) mod containers;
@@ -12,9 +13,6 @@ mod promote;
 pub(crate) mod proxies;
 pub(crate) mod prune;
 pub(crate) mod registry;
-mod restore;
 pub(crate) mod run_request;
-mod saving;
-mod snapshots;
 pub(crate) mod stats;
 pub(crate) mod system;

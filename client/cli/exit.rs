@@ -85,6 +85,15 @@ pub(crate) fn store_failure(error: SdkError) -> Failure {
     Failure::new(code, error)
 }
 
+/// Maps the error of a route at which only an older daemon, or an engine without a store, responds with 404.
+pub(crate) fn new_route_failure(error: SdkError) -> Failure {
+    if error.engine_status() == Some(404) {
+        let text = "this command needs berth serve of this version: upgrade berth on every host, and restart it";
+        return Failure::usage(text.to_owned());
+    }
+    error.into()
+}
+
 /// Maps a container start error to an exit code by matching the engine's message, as docker's client does.
 pub(crate) fn start_failure(error: SdkError) -> Failure {
     let text = error.to_string();

@@ -3,7 +3,6 @@
 
 mod applet;
 mod args;
-mod backups;
 mod boot_time;
 mod cert;
 mod child;

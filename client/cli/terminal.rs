@@ -42,7 +42,7 @@ pub(crate) fn confirm_removal(warning: &str) -> io::Result<bool> {
 
 /// Asks the user to confirm a change, and prints `otherwise` if they decline.
 pub(crate) fn confirm(warning: &str, otherwise: &str) -> io::Result<bool> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !can_ask() {
         return Ok(true);
     }
     write_stderr(&format!("{warning}Are you sure you want to continue? [y/N] "))?;
@@ -53,6 +53,20 @@ pub(crate) fn confirm(warning: &str, otherwise: &str) -> io::Result<bool> {
         eprint_line(otherwise);
     }
     Ok(confirmed)
+}
+
+/// Like [`confirm`], but fails without a terminal, where the command needs `--yes`.
+pub(crate) fn require_confirmation(otherwise: &str) -> io::Result<bool> {
+    if !can_ask() {
+        return Err(io::Error::other(format!(
+            "{otherwise}: without a terminal, confirm with --yes"
+        )));
+    }
+    confirm("", otherwise)
+}
+
+fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Writes a frame of container output to the corresponding local stream.

@@ -11,6 +11,7 @@ use crate::args::{
     InspectByNameArgs, ListArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs,
     SystemCommand, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
+use crate::docker::backups::{restore, saving, snapshots};
 use crate::docker::containers::{
     attach, column_width_mode, engine_client, files, for_each_name, operations, parse_filters, print_list, run,
 };
@@ -115,7 +116,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
             };
             for_each_name(global, &names, "abandoned", abandon).await
         }
-        VolumeCommand::Backup { names } => super::saving::back_up(global, names).await,
+        VolumeCommand::Backup { names } => saving::back_up(global, names).await,
         VolumeCommand::Create(args) => create_volume(global, args).await,
         VolumeCommand::Inspect(args) => {
             let client = engine_client(global)?;
@@ -123,16 +124,16 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
             inspect(&args, fetch).await
         }
         VolumeCommand::Ls(args) => list_volumes(global, args).await,
-        VolumeCommand::Policy(args) => super::saving::policy(global, args).await,
+        VolumeCommand::Policy(args) => saving::policy(global, args).await,
         VolumeCommand::Promote { name, replace, force } => super::promote::promote(global, &name, replace, force).await,
         VolumeCommand::Prune(args) => prune(global, &args, PruneKind::Volumes).await,
-        VolumeCommand::Restore(args) => super::restore::restore(global, args).await,
+        VolumeCommand::Restore(args) => restore::restore(global, args).await,
         VolumeCommand::Rm(RemoveArgs { names, force }) => {
             let client = engine_client(global)?;
             let remove = async |name: &str| client.remove_volume(name, force).await;
             for_each_name(global, &names, "removed", remove).await
         }
-        VolumeCommand::Snapshots { volume } => super::snapshots::run(global, volume.as_deref()).await,
+        VolumeCommand::Snapshots { volume } => snapshots::run(global, volume.as_deref()).await,
     }
 }
 

@@ -14,7 +14,7 @@ use berth_sdk::{EngineClient, SdkError};
 use serde_json::json;
 
 use crate::args::{BackupSettingFlags, Output};
-use crate::exit::{Failure, INTERRUPTED};
+use crate::exit::{Failure, INTERRUPTED, new_route_failure};
 use crate::terminal::{eprint_line, print_line};
 
 /// No more of a file is read. That is already more than [`Access::validate`] accepts.
@@ -65,10 +65,7 @@ pub(super) async fn set(engine: &EngineClient, flags: &BackupSettingFlags, outpu
             INTERRUPTED,
             anyhow::anyhow!("the change continues: berth volume snapshots shows its result"),
         )),
-        Some(Err(SdkError::Engine { status: 404, .. })) => Err(Failure::usage(
-            "this daemon has no backups: upgrade berth on every host".to_owned(),
-        )),
-        Some(response) => show(&serde_json::from_value(response?)?, output),
+        Some(response) => show(&serde_json::from_value(response.map_err(new_route_failure)?)?, output),
     }
 }
 

@@ -1,40 +1,25 @@
 //! `berth cluster restore-quorum`: shows what the cluster loses, asks, and has the daemon restore the quorum.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal as _};
 
 use berth_cluster::QuorumPlan;
 use berth_sdk::EngineClient;
 use serde_json::json;
 
 use crate::args::Output;
-use crate::exit::{Failure, Outcome};
-use crate::terminal::{confirm, eprint_line, print_line};
+use crate::exit::{Failure, Outcome, new_route_failure};
+use crate::terminal::{eprint_line, print_line, require_confirmation};
 
 const PATH: &str = "/berth/quorum";
 
 pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: Output) -> Outcome {
-    let plan: QuorumPlan = match engine.get_value(PATH).await {
-        Err(error) if error.engine_status() == Some(404) => {
-            return Err(Failure::usage(
-                "this daemon cannot restore a quorum: upgrade berth on its host, and restart it".to_owned(),
-            ));
-        }
-        response => serde_json::from_value(response?)?,
-    };
+    let plan: QuorumPlan = serde_json::from_value(engine.get_value(PATH).await.map_err(new_route_failure)?)?;
     if let Some(obstacle) = &plan.obstacle {
         return Err(Failure::usage(obstacle.clone()));
     }
     print_losses(&plan);
-    if !is_confirmed {
-        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            return Err(Failure::usage(
-                "nothing was changed: without a terminal, confirm with --yes".to_owned(),
-            ));
-        }
-        if !confirm("", "nothing was changed")? {
-            return Ok(1);
-        }
+    if !is_confirmed && !require_confirmation("nothing was changed")? {
+        return Ok(1);
     }
     eprint_line("restarting the store, which continues even after Ctrl-C; containers keep running");
     engine.post_value(PATH, &json!({ "survivors": plan.survivors })).await?;

@@ -12,7 +12,7 @@ use super::NETWORK_REPORT_TIMEOUT;
 use super::backup_setting::read_access;
 use crate::args::{Output, RecoverArgs};
 use crate::docker::cluster_network;
-use crate::exit::{Failure, INTERRUPTED, Outcome};
+use crate::exit::{Failure, INTERRUPTED, Outcome, new_route_failure};
 use crate::progress::Progress;
 use crate::terminal::{eprint_line, print_line};
 
@@ -36,13 +36,7 @@ pub(super) async fn run(engine: &EngineClient, args: RecoverArgs, output: Output
         stopped: args.stopped,
         skip_damaged_images: args.skip_damaged_images,
     })?;
-    match engine.get_value(ROUTE).await {
-        Err(SdkError::Engine { status: 404, .. }) => {
-            let text = "this host's daemon cannot recover a cluster: that needs berth serve of this version";
-            return Err(Failure::usage(text.to_owned()));
-        }
-        response => drop(response?),
-    }
+    engine.get_value(ROUTE).await.map_err(new_route_failure)?;
     let response = tokio::select! {
         response = engine.post_value(ROUTE, &request) => response,
         () = show_progress(engine) => unreachable!("it never ends"),

@@ -11,10 +11,10 @@ use serde_json::Value;
 use crate::args::{GlobalFlags, Output};
 use crate::docker::containers::engine_client;
 use crate::docker::output::{format_size, format_table};
-use crate::exit::{FAILED, Failure, Outcome};
+use crate::exit::{FAILED, Failure, Outcome, new_route_failure};
 use crate::terminal::{escape_as_single_line, print, print_diagnostic, print_line};
 
-pub(super) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
+pub(crate) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
     let client = engine_client(global)?;
     if let Some(volume) = volume {
         return print_history(&client, volume, global.output).await;
@@ -33,12 +33,8 @@ pub(super) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
 }
 
 async fn fetch(client: &EngineClient, target: &str) -> Result<Value, Failure> {
-    match client.get_value(&format!("/berth/backups/{target}")).await {
-        Err(error) if error.engine_status() == Some(404) => Err(Failure::usage(
-            "this daemon cannot back up volumes: upgrade berth on every host".to_owned(),
-        )),
-        result => Ok(result?),
-    }
+    let response = client.get_value(&format!("/berth/backups/{target}")).await;
+    response.map_err(new_route_failure)
 }
 
 fn print_report(report: &BackupReport) -> Result<(), Failure> {

@@ -1,34 +1,28 @@
 //! `berth volume restore`: shows the plan, starts exactly that, and follows it. The cluster does not need the client.
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::time::Duration;
 
+use berth_cluster::backups::policy::check_volume_name;
 use berth_cluster::restores::plan::{RestoreOrder, RestorePlan};
 use berth_cluster::restores::{RestorePhase, RestoreProgress};
-use berth_sdk::{EngineClient, SdkError};
+use berth_sdk::EngineClient;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::args::{GlobalFlags, Output, VolumeRestoreArgs};
 use crate::docker::output::format_size;
-use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome};
+use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome, new_route_failure};
 use crate::progress::Progress;
 use crate::remote::engine_client;
 use crate::terminal::{
-    StopSignals, confirm, eprint_line, escape_as_single_line, print_diagnostic, print_line, write_stderr,
+    StopSignals, eprint_line, escape_as_single_line, print_diagnostic, print_line, require_confirmation, write_stderr,
 };
 
 const RESTORES: &str = "/berth/backups/restores";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the command outlasts an election, a restart or a failing step. Then it exits, and the restore continues.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
-
-fn request_failure(error: SdkError) -> Failure {
-    match error.engine_status() {
-        Some(404) => Failure::usage("this daemon cannot restore volumes: upgrade berth on every host".to_owned()),
-        Some(_) | None => error.into(),
-    }
-}
 
 pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Outcome {
     let client = engine_client(global)?;
@@ -43,7 +37,7 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
         is_alone: args.alone,
     };
     let plan = client.post_value("/berth/backups/plans", &json!(order)).await;
-    let mut plan: RestorePlan = serde_json::from_value(plan.map_err(request_failure)?)?;
+    let mut plan: RestorePlan = serde_json::from_value(plan.map_err(new_route_failure)?)?;
     for note in &plan.notes {
         write_stderr(&escape_as_single_line(note))?;
     }
@@ -52,15 +46,8 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
     }
     if plan.restores.is_empty() {
         eprint_line("nothing to restore");
-    } else if !args.yes && order.new_name.is_none() {
-        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            return Err(Failure::usage(
-                "nothing was restored: without a terminal, confirm this with --yes".to_owned(),
-            ));
-        }
-        if !confirm("", "nothing was restored")? {
-            return Ok(FAILED);
-        }
+    } else if !args.yes && order.new_name.is_none() && !require_confirmation("nothing was restored")? {
+        return Ok(FAILED);
     }
     let mut signals = StopSignals::new()?;
     for restore in &mut plan.restores {
@@ -91,17 +78,11 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
 }
 
 async fn cancel(global: &GlobalFlags, client: &EngineClient, name: &str) -> Outcome {
-    if name.is_empty()
-        || !name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
-    {
-        return Err(Failure::usage(format!("{name:?} is not the name of a volume")));
-    }
+    check_volume_name(name).map_err(|error| Failure::usage(error.message))?;
     client
         .delete_value(&format!("{RESTORES}/{name}"))
         .await
-        .map_err(request_failure)?;
+        .map_err(new_route_failure)?;
     print_line(&if global.output == Output::Json {
         json!({ "cancelled": name }).to_string()
     } else {

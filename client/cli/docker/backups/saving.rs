@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::args::{GlobalFlags, Output, VolumePolicyArgs};
 use crate::docker::output::format_size;
-use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome};
+use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome, new_route_failure};
 use crate::progress::Progress;
 use crate::remote::engine_client;
 use crate::terminal::{StopSignals, print_diagnostic, print_line};
@@ -23,7 +23,7 @@ const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duratio
 /// A host's volumes count as failed once it has kept its lease, but not responded for this long.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome {
+pub(crate) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome {
     let (client, mut signals) = (engine_client(global)?, StopSignals::new()?);
     let mut progress = Progress::new(false);
     let saving = async {
@@ -131,7 +131,7 @@ fn show(progress: &mut Progress, status: &SaveStatus) {
     }
 }
 
-pub(super) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outcome {
+pub(crate) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outcome {
     let (client, mut reports) = (engine_client(global)?, Vec::new());
     let change = PolicyChange {
         mode: args.mode.map(BackupMode::from),
@@ -178,10 +178,5 @@ fn format_millis(millis: u64) -> String {
 }
 
 fn read_response<T: DeserializeOwned>(response: Result<Value, SdkError>) -> Result<T, Failure> {
-    if response.as_ref().is_err_and(|error| error.engine_status() == Some(404)) {
-        return Err(Failure::usage(
-            "this daemon cannot back up volumes: upgrade berth on every host".to_owned(),
-        ));
-    }
-    Ok(serde_json::from_value(response?)?)
+    Ok(serde_json::from_value(response.map_err(new_route_failure)?)?)
 }

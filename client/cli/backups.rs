@@ -1,1 +1,0 @@
-//! The commands that back up and restore volumes and the cluster.
