@@ -128,6 +128,7 @@ fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
 
     site.docker_on(2, &format!("run -d --name local --restart always -v data:/data {IDLE}"))
         .ok();
+    expect_berth_why_contains(&site.hosts, 0, "placed", "container local of its own socket");
     site.hosts.power_off(2);
     site.write(2, "data", "file", "later");
     for user in ["db", "placed"] {

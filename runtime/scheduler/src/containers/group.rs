@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::reasons::Pin;
+
 use crate::model::{
     Container, ContainerStatus, LocalResource, Placement, Plan, Request, ReschedulePolicy, RunState, State, Stored,
 };
@@ -129,6 +131,17 @@ impl<'a> ColocationGroup<'a> {
     pub(crate) fn reason_to_stay_with_volumes(&self) -> Option<String> {
         self.describe_pin(GroupMember::pin_besides_volumes)
             .or_else(|| self.auto_remove_reason())
+    }
+
+    /// The same for a restore, which leaves the containers of the host's own socket behind.
+    pub(crate) fn reason_to_stay_after_restore(&self) -> Option<String> {
+        let own_pin = |member: &GroupMember<'a>| {
+            let (pin, request) = (member.pin_besides_volumes()?, member.request);
+            let is_own =
+                request.requirements.bound.as_deref() == Some(pin) || request.reschedule == ReschedulePolicy::Never;
+            (is_own || !matches!(Pin::parse(pin), Some(Pin::Container(_)))).then_some(pin)
+        };
+        self.describe_pin(own_pin).or_else(|| self.auto_remove_reason())
     }
 
     fn describe_pin(&self, pin: impl Fn(&GroupMember<'a>) -> Option<&'a str>) -> Option<String> {

@@ -24,6 +24,8 @@ pub struct VolumeRestore {
     pub target_lease: String,
     /// By the names that they get.
     pub volumes: BTreeMap<String, RestoredVolume>,
+    /// The IDs of the placed containers that change their host with them.
+    pub followers: BTreeSet<String>,
     /// How far it is.
     pub phase: RestorePhase,
     /// From the commit on, the hosts that have yet to set aside their volumes of these names.

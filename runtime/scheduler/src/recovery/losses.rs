@@ -110,7 +110,7 @@ fn placed_containers(new: &State) -> Vec<String> {
         let fails_over = group.pin_reason().is_none() && group.fails_over();
         let is_saved = |volume: &str| new.lost_with_backup(volume).contains(&group.current_host());
         let follows_restore =
-            group.reason_to_stay_with_volumes().is_none() && group.volumes().into_iter().any(is_saved);
+            group.reason_to_stay_after_restore().is_none() && group.volumes().into_iter().any(is_saved);
         let started = group.ids_to_start_on_failover();
         for member in &group.members {
             let name = member.container.name();

@@ -143,8 +143,10 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 }
 
+/// The plan counts, since stopping one container may pin those that are linked to it.
 fn can_follow(group: &ColocationGroup<'_>, restore: &VolumeRestore) -> bool {
     group.volumes().iter().any(|name| restore.volumes.contains_key(*name))
-        && group.reason_to_stay_with_volumes().is_none()
+        && (group.members.iter().any(|member| restore.followers.contains(member.id))
+            || group.reason_to_stay_after_restore().is_none())
         && !group.members.iter().any(|member| member.container.is_handing_over())
 }

@@ -361,6 +361,9 @@ impl<'a> Planner<'a> {
             };
             restore.volumes.insert(name.clone(), volume);
         }
+        if restore.changes_host() {
+            restore.followers = users.placed().map(|member| member.id.to_owned()).collect();
+        }
         check_form(&restore)?;
         check_restore(state, &restore)?;
         let effects = describe_effects(state, &restore, &users)?;
@@ -412,7 +415,7 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
             }
             notes.push(format!("{user} does not follow: create it again"));
         }
-        let placed = users.placed().join(", ");
+        let placed = Vec::from_iter(users.placed().map(|member| member.observed.name.as_str())).join(", ");
         notes.extend(
             (!placed.is_empty()).then(|| format!("created again, without files outside named volumes: {placed}")),
         );

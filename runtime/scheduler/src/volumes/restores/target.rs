@@ -35,7 +35,7 @@ impl<'a> Users<'a> {
         groups.retain(|group| group.volumes().iter().any(|name| volumes.contains(*name)));
         let (mut staying, mut running) = (Vec::new(), Vec::new());
         groups.retain(|group| {
-            let Some(reason) = group.reason_to_stay_with_volumes() else {
+            let Some(reason) = group.reason_to_stay_after_restore() else {
                 return true;
             };
             let runs = group.members.iter().any(GroupMember::is_running);
@@ -113,7 +113,7 @@ impl<'a> Users<'a> {
 
     /// Counts the users on `host`, for the further restores of a plan.
     pub(super) fn reserve(&self, ledger: &mut ResourceLedger<'a>, host: &'a str) {
-        for member in self.groups.iter().flat_map(|group| &group.members) {
+        for member in self.placed() {
             ledger.add(host, member.id, member.container);
         }
         for one in self.live_tasks() {
@@ -123,10 +123,9 @@ impl<'a> Users<'a> {
         }
     }
 
-    /// The names of the placed containers that follow the volumes.
-    pub(super) fn placed(&self) -> Vec<&'a str> {
-        let members = self.groups.iter().flat_map(|group| &group.members);
-        members.map(|member| member.observed.name.as_str()).collect()
+    /// The placed containers that follow the volumes.
+    pub(super) fn placed(&self) -> impl Iterator<Item = &GroupMember<'a>> {
+        self.groups.iter().flat_map(|group| &group.members)
     }
 
     /// The one-time jobs among the users or in their stacks that may have run after `time`, in Unix seconds.
