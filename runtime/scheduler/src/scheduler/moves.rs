@@ -123,14 +123,18 @@ impl<'a> SchedulingRound<'a, '_> {
     fn fail_over(&mut self, group: &ColocationGroup<'a>) {
         let (state, current_host) = (self.state, group.current_host());
         let name = state.host_name(current_host);
+        let can_be_restored = |volume: &str| state.lost_with_backup(volume).contains(&current_host);
+        // A restore puts the data on a host before the containers are created there.
+        let has_data =
+            |volume: &str| state.reports_volume(current_host, volume) == Some(true) || can_be_restored(volume);
         let pin_reason = group.pin_reason().filter(|_| {
-            group
-                .members
-                .iter()
-                .any(|member| member.container.is_created_on_assigned_host())
+            group.volumes().into_iter().any(has_data)
+                || group
+                    .members
+                    .iter()
+                    .any(|member| member.container.is_created_on_assigned_host())
         });
         if pin_reason.is_some() || group.is_created_on_one_host() && !group.fails_over() {
-            let can_be_restored = |volume: &str| state.lost_with_backup(volume).contains(&current_host);
             if !state.hosts.contains_key(current_host) && !group.volumes().into_iter().any(can_be_restored) {
                 return self.delete_group_records(group);
             }

@@ -222,6 +222,26 @@ fn a_change_of_the_plans_premises_fails_the_restore_and_stops_nothing() {
 }
 
 #[test]
+fn a_container_waits_for_a_target_that_is_lost_before_it_is_created_there() {
+    let mut site = Site::new(0);
+    site.create("b", "data", "b");
+    site.save("b", "data", "b", None);
+    let mut request = crate::tests::cluster::request_preferring_host("db", "b");
+    request.requirements.bound = Some("volume data".to_owned());
+    assert_eq!(site.web.cluster.run_container(&request), "b");
+    site.web.cluster.stalled.insert("a");
+    site.start(&named(Some("a")));
+    assert_eq!(site.finish(), [RestorePhase::Arrived]);
+    site.web.cluster.lose_hosts(&["a"]);
+    site.web.wait(DEADLINE_MS);
+    assert_eq!(site.web.cluster.explain_placement("db").host, "a");
+    site.web.cluster.stalled.clear();
+    site.web.cluster.revive("a");
+    assert_eq!(site.finish(), [RestorePhase::Done]);
+    assert_eq!(site.web.cluster.hosts_running("db"), ["a"]);
+}
+
+#[test]
 fn a_second_restore_and_a_drain_do_not_overlap_the_first() {
     let mut site = Site::new(1);
     let mut second = site.plan(&named(Some("c"))).unwrap().restores.remove(0);
