@@ -202,6 +202,7 @@ def check_backups():
     call("getBackupStatus", role="read-only", until=lambda report: report["is_on"] and report["excluded"])
     call("getBackupOverview", until=lambda report: report["is_on"] and not report["repository"])
     call("listSnapshots", role="read-only", volume="data", until=len)
+    call("planRestores", {"volume": "data", "new_name": "trial"}, until=lambda plan: plan["restores"])
 
 
 def check_releases():

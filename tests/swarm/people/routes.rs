@@ -16,6 +16,7 @@ const READABLE: &str = "
     /networks /networks/* /networks/create /networks/prune /volumes /volumes/* /volumes/create /volumes/prune
     /nodes /nodes/* /services /services/* /services/*/logs /tasks /tasks/* /tasks/*/logs
     /secrets /secrets/* /configs /configs/* /berth/releases/*
+    /berth/backups/status /berth/backups/snapshots /berth/backups/restores /berth/backups/policies/*
     /berth/crashed /berth/hosts /berth/placements /berth/placements/* /berth/moves /berth/authority /berth/drains/*
     /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/* /berth/access/containers";
 
@@ -34,7 +35,8 @@ const DENIED: &str = "
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/services/*/stop /berth/services/*/start /berth/quorum
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
-    /berth/backups/setting /berth/backups/probe
+    /berth/backups/setting /berth/backups/probe /berth/backups/plans /berth/backups/restores/*
+    /berth/backups/jobs /berth/backups/jobs/* /berth/backups/jobs/*/* /berth/backups/recovery
     /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";
 
@@ -76,7 +78,9 @@ fn paths_in_source() -> BTreeSet<String> {
             paths.insert(prefix.to_owned() + &segments.collect::<String>());
         }
     }
-    let files = std::fs::read_dir(root.join("cluster/src/api")).unwrap();
+    let files = ["cluster/src/api", "cluster/src/api/backups"]
+        .into_iter()
+        .flat_map(|directory| std::fs::read_dir(root.join(directory)).unwrap());
     let files = files.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
     // That is the router of --metrics-addr.
     let files = files.filter(|path| !path.ends_with("metrics.rs"));
@@ -148,7 +152,12 @@ pub(super) fn walk(hosts: &Hosts, reader: &Laptop<'_>) {
         for (path, response) in paths.iter().zip(responses) {
             let is_readable = READABLE.split_whitespace().any(|known| known == *path);
             let is_allowed = is_readable && method == "-XGET" || (method, *path) == ("--head", "/_ping");
-            let statuses: &[&str] = if is_allowed { &["200", "400", "404"] } else { &["403"] };
+            let statuses: &[&str] = match (is_allowed, path.starts_with("/berth/backups/")) {
+                (true, false) => &["200", "400", "404"],
+                // There 404 stands for an older daemon.
+                (true, true) => &["200", "400", "409"],
+                (false, _) => &["403"],
+            };
             assert!(
                 statuses.iter().any(|status| response.ends_with(status)),
                 "{method} {path}: {response}"
