@@ -211,8 +211,16 @@ fn volumes_on(state: &State, host: &str) -> BTreeSet<String> {
 #[must_use]
 pub fn record_removal(state: &State, host: &str) -> Option<Transaction> {
     state.hosts.get(host)?;
-    let mut records = Records::current(state);
-    for name in volumes_on(state, host) {
+    let (mut records, mut names) = (Records::current(state), volumes_on(state, host));
+    // No host lists a volume from when its old copy is set aside until the restored one is installed.
+    for restore in state.restores.unfinished.values() {
+        if restore.is_committed() && restore.target == host && !restore.source.is_empty() {
+            let is_hidden =
+                |name: &&String| restore.source == host || state.reports_volume(&restore.source, name) != Some(true);
+            names.extend(restore.volumes.keys().filter(is_hidden).cloned());
+        }
+    }
+    for name in names {
         if records.hosts_where(&name, |_, _| true).is_empty() {
             records.edit(host, &name);
         }

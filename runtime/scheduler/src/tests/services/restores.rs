@@ -242,6 +242,35 @@ fn a_container_waits_for_a_target_that_is_lost_before_it_is_created_there() {
 }
 
 #[test]
+fn a_new_replica_waits_for_a_volume_whose_target_was_removed_after_the_commit() {
+    for to in ["b", "a"] {
+        let mut site = Site::new(0);
+        site.create("b", "data", "b");
+        site.save("b", "data", "b", None);
+        let mut restore = site.start(&named(Some(to))).restores.remove(0);
+        restore.phase = RestorePhase::Downloaded;
+        site.web.cluster.put_json(&keys::volume_restore(&restore.id), &restore);
+        site.web.settle();
+        site.execute("b", restore.id, RestoreStep::SetAside(["data".to_owned()].into()));
+        site.report("b");
+        site.web.cluster.lose_hosts(&[to]);
+        let records = crate::volumes::orders::record_removal(&site.web.cluster.state, to).unwrap();
+        assert!(site.web.cluster.write(&records));
+        remove_host(&mut site.web, to);
+        site.web.update(|spec| spec.settings.replicas = Some(1));
+        site.web.wait(MONITOR_MS);
+        assert!(site.web.hosts().is_empty(), "{to}");
+        // A lost copy takes another host's snapshot only by order.
+        site.start(&RestoreOrder {
+            snapshot: (to != "b").then(|| "1".to_owned()),
+            ..named(Some("c"))
+        });
+        assert_eq!(site.finish(), [RestorePhase::Failed, RestorePhase::Done]);
+        assert_eq!(site.web.hosts(), ["c"]);
+    }
+}
+
+#[test]
 fn a_second_restore_and_a_drain_do_not_overlap_the_first() {
     let mut site = Site::new(1);
     let mut second = site.plan(&named(Some("c"))).unwrap().restores.remove(0);
