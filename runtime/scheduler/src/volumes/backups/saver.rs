@@ -28,6 +28,10 @@ const RETRY_SECS: (i64, i64) = (60, 900);
 const RETRY_AFTER_PAUSE_SECS: (i64, i64) = (300, 6 * 3_600);
 /// The cluster is saved this long after a change, so that one snapshot covers most deploys.
 const DEPLOY_DELAY_SECS: i64 = 60;
+/// The schedules of two hosts are this far apart, so that the replicas of a database do not pause together.
+const HOST_OFFSET_SECS: i64 = 15;
+/// Maintenance needs the repository to itself. Backups yield to it for so long, each by at most half its interval.
+const MAX_YIELD_SECS: i64 = 3_600;
 
 /// A named volume on this host, other than an old copy.
 #[derive(Debug, Clone)]
@@ -88,9 +92,10 @@ struct Entry {
 
 impl Entry {
     /// When the next attempt is due. If the clock was set back behind the last one, that is now.
-    fn due_at(&self, state: &State, now: i64) -> i64 {
+    fn due_at(&self, state: &State, offset: i64, now: i64) -> i64 {
         let (backups, record) = (&state.backups, &self.record);
         let every = i64::from(backups.policy(&record.volume).every_secs);
+        let half = (every / 2).max(1);
         let after = |time: i64, wait: i64| if time > now { now } else { time + wait.min(every) };
         if let Some(failure) = &record.failure {
             let policy = backups.policies.get(&record.volume).map(|policy| policy.index);
@@ -104,8 +109,17 @@ impl Entry {
             return after(failure.time, if may_be_repaired { 0 } else { wait.min(limit) });
         }
         let regular = match &record.last {
-            Some(last) => after(last.time, every),
-            None => after(record.since, self.first_delay.min(every / 2)),
+            Some(last) if last.time >= record.since => {
+                let maintenance = backups.maintenance.as_ref();
+                let yields = maintenance.is_some_and(|one| (0..MAX_YIELD_SECS).contains(&(now - one.due)));
+                let lateness = (last.time - offset).rem_euclid(half);
+                after(last.time, every - lateness) + if yields { half } else { 0 }
+            }
+            // A restored copy has only the snapshot that it came from.
+            Some(_) | None => after(
+                record.since,
+                (self.first_delay + offset % (4 * HOST_OFFSET_SECS)).min(half),
+            ),
         };
         self.changed_at
             .map_or(regular, |time| regular.min(after(time, DEPLOY_DELAY_SECS)))
@@ -136,6 +150,8 @@ pub struct Saver {
     requests: requests::Requests,
     /// Whether backups were on at the last observation.
     was_saving: bool,
+    /// How many seconds this host's schedule is behind that of the first host.
+    offset: i64,
 }
 
 impl Saver {
@@ -153,7 +169,7 @@ impl Saver {
             if self.requests.awaits(name) {
                 i64::MIN
             } else {
-                entry.due_at(state, now)
+                entry.due_at(state, if name == CLUSTER { 0 } else { self.offset }, now)
             }
         };
         let turns = self.saved().map(|(name, entry)| (turn(name, entry), name));

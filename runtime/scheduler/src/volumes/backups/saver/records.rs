@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::docker::VolumeKind;
 use berth_wire::transaction::Transaction;
 
-use super::{Entry, LocalCopy, Saver};
+use super::{Entry, HOST_OFFSET_SECS, LocalCopy, Saver};
 use crate::model::backups::{BackupMode, BackupRecord, CLUSTER, Exemption, SavedVolume, cluster_job_host, record_key};
 use crate::model::{Agent, State};
 
@@ -48,6 +48,8 @@ impl Saver {
             }
         }
         self.was_saving = state.backups.saving().is_some();
+        let earlier_hosts = state.hosts.keys().filter(|id| id.as_str() < agent.host);
+        self.offset = earlier_hosts.map(|_| HOST_OFFSET_SECS).sum();
         self.reject_impossible_requests();
         if agent.sees_own_lease(state) {
             self.writes(state, agent)

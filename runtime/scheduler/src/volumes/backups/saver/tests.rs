@@ -199,7 +199,7 @@ fn schedule_survives_restarts_and_clock_jumps() {
     host.add("data", "");
     assert_eq!([0, 59, 60].map(|now| host.run_at(now)), ["", "", "data"]);
     host.saver = Saver::default();
-    let runs = [3_659, 3_660, 900_000, 900_001, 4_000, 4_001].map(|now| host.run_at(now));
+    let runs = [3_599, 3_600, 900_000, 900_001, 4_000, 4_001].map(|now| host.run_at(now));
     assert_eq!(runs, ["", "data", "data", "", "data", ""]);
 }
 
@@ -361,4 +361,31 @@ fn policy_is_checked_and_the_default_is_not_stored() {
         host.commit(&change_policy(&host.state, "data", every(seconds)).unwrap());
         assert_eq!(host.state.backups.policies.len(), stored);
     }
+}
+
+#[test]
+fn hosts_take_turns_also_after_a_manual_backup() {
+    let mut host = Host::with(&[("data", "")]);
+    host.set("hosts/0", &json!({ "id": "0", "name": "first" }));
+    assert_eq!([14, 15].map(|now| host.run_at(now)), ["", "data"]);
+    host.saver.request("1", &names("data"));
+    let runs = [100, 3_614, 3_620, 7_214, 7_215].map(|now| host.run_at(now));
+    assert_eq!(runs, ["data", "", "data", "", "data"]);
+}
+
+#[test]
+fn schedule_yields_to_maintenance_without_becoming_overdue() {
+    let mut host = Host::with(&[("data", "")]);
+    host.run_at(0);
+    host.set("backups/maintenance", &json!({ "due": 3_000 }));
+    assert_eq!([5_399, 5_400, 9_000].map(|now| host.run_at(now)), ["", "data", "data"]);
+}
+
+#[test]
+fn restored_copy_is_saved_as_soon_as_a_new_one() {
+    let mut host = Host::with(&[]);
+    let record = json!({ "volume": "data", "host": "a", "since": 100, "last": { "repository": "r", "time": 90 } });
+    host.set("backups/records/data", &record);
+    host.add("data", "");
+    assert_eq!([100, 160, 300].map(|now| host.run_at(now)), ["", "data", ""]);
 }
