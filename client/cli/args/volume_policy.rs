@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 /// Flags of `berth volume policy`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct VolumePolicyArgs {
-    /// Volume names; a policy applies to that name on all hosts
+    /// Volume names, or '(cluster)'; a policy applies to that name on all hosts
     #[arg(required = true, value_name = "VOLUME")]
     pub(crate) names: Vec<String>,
     /// Time between snapshots, such as 15m or 1d; initially 1h

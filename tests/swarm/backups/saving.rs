@@ -51,6 +51,12 @@ fn policies_decide_what_a_single_host_saves() {
         site.berth("volume policy data").ok().trim(),
         "data: every 1h, with a pause of at most 2m"
     );
+    assert_eq!(
+        site.berth("volume policy (cluster) --every 2h").ok().trim(),
+        "(cluster): every 2h"
+    );
+    site.berth("volume policy (cluster) --mode off")
+        .assert_fails("only --every");
     site.write(0, "uploads", "file", "picture");
 
     let results = back_up(&site, "");

@@ -151,6 +151,7 @@ pub(crate) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outc
             let every = format_millis(u64::from(report.policy.every_secs) * 1_000);
             let limit = format_millis(report.policy.max_pause_ms.into());
             print_line(&match report.policy.mode {
+                _ if name == CLUSTER => format!("{name}: every {every}"),
                 BackupMode::Pause => format!("{name}: every {every}, with a pause of at most {limit}"),
                 BackupMode::Live => format!("{name}: every {every}, live"),
                 BackupMode::Off => format!("{name}: off"),

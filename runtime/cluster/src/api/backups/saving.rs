@@ -43,7 +43,7 @@ struct Order {
 /// Asks every host, since the store may not yet list a new volume.
 async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     let Order { volumes: names } = parse(&body)?;
-    for name in names.iter().filter(|name| *name != CLUSTER) {
+    for name in &names {
         check_volume_name(name)?;
     }
     joined.store.wait_for_initial_sync().await;

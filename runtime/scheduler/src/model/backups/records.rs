@@ -143,12 +143,23 @@ impl BackupRecord {
     }
 }
 
-/// The host that saves the cluster's state: the oldest ready member, which has the CA's keys.
+/// The ready member that saves the cluster's state and maintains the repository: at first the oldest. From the second
+/// failure on they take turns, and the one that succeeds continues.
 #[must_use]
 pub fn cluster_job_host(state: &State) -> Option<&str> {
     let members = state
         .hosts
         .values()
         .filter(|host| host.is_member && state.is_host_ready(&host.id));
-    members.min_by_key(|host| host.since).map(|host| host.id.as_str())
+    let mut members = Vec::from_iter(members.map(|host| (host.since, host.id.as_str())));
+    members.sort_unstable();
+    let turn = state
+        .backups
+        .records
+        .get(CLUSTER)
+        .and_then(|record| match &record.failure {
+            Some(failure) if failure.attempts > 1 => (failure.attempts as usize - 1).checked_rem(members.len()),
+            Some(_) | None => members.iter().position(|(_, id)| *id == record.host),
+        });
+    members.get(turn.unwrap_or(0)).map(|(_, id)| *id)
 }

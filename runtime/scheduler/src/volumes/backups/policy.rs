@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
 
-use crate::model::backups::{BackupMode, Exemption, Policy, key};
+use crate::model::backups::{BackupMode, CLUSTER, Exemption, Policy, key};
 use crate::model::services::{ServiceError, error};
 use crate::model::volumes::{is_anonymous_volume, original_name};
 use crate::model::{State, TransactionBuilder};
@@ -41,12 +41,12 @@ pub struct PolicyReport {
     pub warnings: Vec<String>,
 }
 
-/// Checks that a volume of this name could be saved.
+/// Checks that a volume of this name could be saved. [`CLUSTER`] passes too.
 ///
 /// # Errors
 /// 400 for an invalid name, an anonymous volume or an old copy.
 pub fn check_volume_name(name: &str) -> Result<(), ServiceError> {
-    if berth_plan::validate_volume_name(name).is_err() {
+    if name != CLUSTER && berth_plan::validate_volume_name(name).is_err() {
         return Err(error(400, format!("{name:?} is not the name of a volume")));
     }
     if is_anonymous_volume(name) || original_name(name).is_some() {
@@ -61,7 +61,8 @@ pub fn check_volume_name(name: &str) -> Result<(), ServiceError> {
 /// Whether the store knows a volume or a policy of this name.
 #[must_use]
 pub fn is_known_volume(state: &State, name: &str) -> bool {
-    state.backups.policies.contains_key(name)
+    name == CLUSTER
+        || state.backups.policies.contains_key(name)
         || state.backups.records_of(name).next().is_some()
         || state
             .hosts
@@ -80,6 +81,12 @@ pub fn change_policy(state: &State, name: &str, change: PolicyChange) -> Result<
         every_secs: change.every_secs.unwrap_or(old.every_secs),
         max_pause_ms: change.max_pause_ms.unwrap_or(old.max_pause_ms),
     };
+    if name == CLUSTER && (change.mode.is_some() || change.max_pause_ms.is_some()) {
+        return Err(error(
+            400,
+            "the cluster's state is always saved without a pause: only --every applies",
+        ));
+    }
     if !EVERY_SECS.contains(&new.every_secs) {
         return Err(error(400, "--every must be between 10s and 31d"));
     }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::*;
-use crate::model::backups::{Exemption, Policy, Setting};
+use crate::model::backups::{Exemption, Policy, Setting, cluster_job_host};
 use crate::model::services::{Service, Task};
 use crate::model::{Agent, Request, StoredStatus, to_json};
 use crate::volumes::backups::policy::{PolicyChange, change_policy};
@@ -388,4 +388,30 @@ fn restored_copy_is_saved_as_soon_as_a_new_one() {
     host.set("backups/records/data", &record);
     host.add("data", "");
     assert_eq!([100, 160, 300].map(|now| host.run_at(now)), ["", "data", ""]);
+}
+
+#[test]
+fn another_member_saves_the_cluster_after_two_failures() {
+    let mut host = Host::with(&[]);
+    for id in ["a", "b"] {
+        host.set(
+            &format!("hosts/{id}"),
+            &json!({ "id": id, "name": id, "is_member": true }),
+        );
+    }
+    for (holder, attempts, next) in [
+        ("a", 1, "a"),
+        ("a", 2, "b"),
+        ("b", 2, "b"),
+        ("b", 0, "b"),
+        ("b", 3, "a"),
+        ("gone", 0, "a"),
+    ] {
+        let failure = (attempts > 0).then(|| json!({ "attempts": attempts }));
+        host.set(
+            "backups/records/(cluster)",
+            &json!({ "host": holder, "failure": failure }),
+        );
+        assert_eq!(cluster_job_host(&host.state), Some(next), "{holder} {attempts}");
+    }
 }
