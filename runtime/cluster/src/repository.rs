@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::volumes::backups::{self, RepositoryEntry, Setting, Snapshot};
+use berth_scheduler::volumes::backups::{self, BackupState, Maintenance, RepositoryEntry, Setting, Snapshot};
 use berth_volumes::pause;
 use berth_volumes::restic::{Access, Backup, Entry, Progress, Restic, ResticError, Source};
 use time::OffsetDateTime;
@@ -74,7 +74,11 @@ impl Repository {
         pause::wait_at("backup-stored").await;
         let text = "The snapshot in this one's tag berth-receipt is complete.\n";
         let receipt = Backup {
-            sources: vec![(".receipt".to_owned(), Source::Text(text.to_owned()))],
+            // `restic forget --keep-last` groups by path, so it spares a receipt with a path of its own.
+            sources: vec![(
+                format!(".receipt-{}", snapshot.short_id()),
+                Source::Text(text.to_owned()),
+            )],
             tags: snapshot.receipt_tags(),
             host: snapshot.host_name.clone(),
             // `restic restore latest` must not choose it.
@@ -84,15 +88,20 @@ impl Repository {
         Ok(snapshot)
     }
 
-    /// Deletes this cluster's expired snapshots, unless any snapshot or receipt is unreadable.
-    pub(crate) async fn apply_retention(&self) -> Result<(), ClusterError> {
+    /// Deletes this cluster's expired snapshots, unless any snapshot or receipt is unreadable or newly missing.
+    pub(crate) async fn apply_retention(&self, state: &BackupState, run: &mut Maintenance) -> Result<(), ClusterError> {
         let (entries, warning) = self.restic.list().await?;
         if let Some(warning) = warning {
             return Err(ResticError::Failed(warning).into());
         }
         let entries: Vec<RepositoryEntry> = entries.into_iter().filter_map(convert).collect();
-        let expired = backups::expired_snapshots(&entries, &self.setting, now());
-        Ok(self.restic.forget(&expired).await?)
+        run.note_missing(backups::missing_snapshots(&entries, &self.setting, state, now()));
+        if run.damage.is_none() {
+            let expired = backups::expired_snapshots(&entries, &self.setting, state, now());
+            self.restic.forget(&expired).await?;
+            self.restic.prune().await?;
+        }
+        Ok(())
     }
 }
 

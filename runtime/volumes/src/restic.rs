@@ -199,7 +199,7 @@ impl Restic {
         self.maintain(self.prepare(&["check", &subset])).await.map(drop)
     }
 
-    /// Deletes these snapshots, and then all data that no snapshot needs.
+    /// Deletes these snapshots. Their data stays until [`Self::prune`].
     ///
     /// # Errors
     /// If the repository stays locked or refuses deletions.
@@ -212,6 +212,14 @@ impl Restic {
                 return Err(ResticError::Failed(self.access.redact(&warning)));
             }
         }
+        Ok(())
+    }
+
+    /// Deletes the data that no snapshot needs.
+    ///
+    /// # Errors
+    /// As [`Self::forget`].
+    pub async fn prune(&self) -> Result<(), ResticError> {
         self.maintain(self.prepare(&["prune"])).await.map(drop)
     }
 

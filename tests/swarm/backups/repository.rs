@@ -114,3 +114,24 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     assert_fails(&site.switch_on(), "config does not exist");
     assert!(!config.exists(), "an unmounted repository is not created again");
 }
+
+#[test]
+fn snapshots_that_others_delete_are_missed_and_taken_again() {
+    let site = Site::start(1);
+    site.berth("volume policy data other --mode live --force").ok();
+    for name in ["data", "other"] {
+        site.docker_on(0, &format!("volume create {name}")).ok();
+    }
+    site.berth("volume backup").ok();
+    let ids = site.snapshot_ids("data");
+    site.repository
+        .restic(&["forget", "--retry-lock=2m", "--keep-last=1"])
+        .ok();
+    assert_eq!(site.snapshot_ids("data"), [ids[0].as_str()], "its receipt stays");
+
+    fs::remove_file(site.repository.directory().join("snapshots").join(&ids[0])).unwrap();
+    site.berth("cluster set --backup-keep 1h,1d,1w").ok();
+    wait_for_status(&site, "has deleted snapshots", true);
+    wait_for_status(&site, "no longer in the repository", false);
+    assert_eq!(site.snapshot_ids("data").len(), 1);
+}

@@ -71,6 +71,12 @@ impl BackupState {
         self.setting.as_deref().filter(|setting| setting.is_saving)
     }
 
+    /// Whether maintenance has found that this snapshot is gone.
+    pub(crate) fn is_missing(&self, last: &BackupSuccess) -> bool {
+        let maintenance = self.maintenance.as_ref();
+        maintenance.is_some_and(|one| one.missing.contains(short_snapshot_id(&last.snapshot)))
+    }
+
     /// The policy of the volumes with this name.
     #[must_use]
     pub fn policy(&self, volume: &str) -> Policy {

@@ -7,4 +7,4 @@ pub mod saver;
 
 pub use crate::model::backups::*;
 pub use maintenance::{SettingChange, SettingOutcome, store_maintenance, store_setting};
-pub use retention::expired_snapshots;
+pub use retention::{expired_snapshots, missing_snapshots};

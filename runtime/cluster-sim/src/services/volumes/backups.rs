@@ -188,7 +188,7 @@ impl World {
             tags.filter(|tag| tag.starts_with("copy="))
                 .for_each(|tag| "copy=all/0".clone_into(tag));
         }
-        for id in expired_snapshots(&listed, &setting(), self.unix_time()) {
+        for id in expired_snapshots(&listed, &setting(), &self.keyspace.head.backups, self.unix_time()) {
             self.repository.entries.retain(|entry| entry.id != id);
             self.repository.files.remove(&id);
             self.log("snapshots forgotten", id);

@@ -92,7 +92,8 @@ async fn run(agent: &AgentState, before: &Stored<Maintenance>, after: &mut Maint
     }
     pause::wait_at("maintenance-checked").await;
     wait_for_confirmation(agent, before).await;
-    repository.apply_retention().await
+    let backups = agent.store.snapshot().backups.clone();
+    repository.apply_retention(&backups, after).await
 }
 
 /// Waits until a majority confirms the run, since a host that is cut off may have an old setting.

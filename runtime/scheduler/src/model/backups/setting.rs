@@ -1,5 +1,6 @@
 //! Where backups go, for how long they stay, and the state of the repository's maintenance. Times are Unix seconds.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -107,4 +108,6 @@ pub struct Maintenance {
     pub error: Option<String>,
     /// What a check has found. It stays until the same share passes.
     pub damage: Option<String>,
+    /// The short IDs of the records' last snapshots that the repository lacked.
+    pub missing: BTreeSet<String>,
 }

@@ -90,11 +90,21 @@ impl SavedVolume {
     }
 }
 
+pub(crate) fn short_snapshot_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}
+
 impl Snapshot {
+    /// The IDs of its copies, or [`super::CLUSTER`].
+    pub(crate) fn copies(&self) -> impl Iterator<Item = &str> {
+        let cluster = matches!(self.contents, Contents::Cluster { .. }).then_some(super::CLUSTER);
+        self.volumes().iter().map(|volume| volume.copy.as_str()).chain(cluster)
+    }
+
     /// The ID as restic shows it.
     #[must_use]
     pub fn short_id(&self) -> &str {
-        self.id.get(..8).unwrap_or(&self.id)
+        short_snapshot_id(&self.id)
     }
 
     /// Its volumes, if any.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ProblemKind;
 use crate::model::State;
-use crate::model::backups::{BackupRecord, CLUSTER, cluster_job_host};
+use crate::model::backups::{BackupFailure, BackupRecord, CLUSTER, cluster_job_host};
 use crate::model::volumes::original_name;
 
 /// One copy of a volume, or the cluster.
@@ -136,6 +136,12 @@ fn judge(state: &State, mut record: BackupRecord, is_stored: bool, now: i64) -> 
     record
         .last
         .take_if(|last| setting.is_none_or(|setting| setting.repository != last.repository));
+    if record.last.take_if(|last| state.backups.is_missing(last)).is_some() {
+        record.failure.get_or_insert_with(|| BackupFailure {
+            message: "its last snapshot is no longer in the repository".to_owned(),
+            ..BackupFailure::default()
+        });
+    }
     let due_since = std::mem::take(&mut record.since).max(setting.map_or(0, |setting| setting.since));
     let is_recent = record.last.is_some() && !record.is_overdue(policy, now);
     record.since = due_since;

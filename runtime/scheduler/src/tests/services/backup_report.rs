@@ -106,6 +106,16 @@ fn old_snapshot_or_one_in_another_repository_is_not_ok() {
 }
 
 #[test]
+fn deleted_snapshot_is_not_ok() {
+    let mut cluster = saving();
+    let last = json!({ "repository": "r", "time": START, "snapshot": "4f2a91c0ffff" });
+    record(&mut cluster, "data", &json!({ "last": last }));
+    cluster.put_json(&key("maintenance"), &json!({ "missing": ["4f2a91c0"] }));
+    assert_eq!(states(&cluster, 0), ["failed", "pending"]);
+    assert_eq!(report(&cluster, 0).rows[0].last_success, None);
+}
+
+#[test]
 fn failures_are_problems_at_once_and_can_be_redacted() {
     let mut cluster = saving();
     assert!(!kinds(&cluster, 48 * HOUR).contains(&ProblemKind::Maintenance));

@@ -1,6 +1,6 @@
 //! Changes of the backup setting, and the schedule of the repository's maintenance.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::network::NetworkRejection;
 use berth_wire::transaction::Transaction;
@@ -106,6 +106,17 @@ impl Maintenance {
         self.damage = damage;
     }
 
+    /// A snapshot counts as damage when it is first missed. That of a lost volume must not prevent pruning for good.
+    pub fn note_missing(&mut self, missing: BTreeSet<String>) {
+        if let Some(id) = missing.difference(&self.missing).next() {
+            self.damage = Some(format!(
+                "something other than Berth has deleted snapshots or their receipts, such as {id}: check for the \
+                 bucket's lifecycle rules and for jobs that run restic forget"
+            ));
+        }
+        self.missing = missing;
+    }
+
     /// Records the end of a run. One that keeps failing is not repeated hourly, since each reads much data.
     pub fn note_end(&mut self, error: Option<String>, now: i64) {
         let is_first_error = error.is_some() && self.error.is_none();
@@ -134,6 +145,16 @@ mod tests {
         maintenance.note_end(None, 9 * DAY);
         assert_eq!((maintenance.part, maintenance.succeeded), (1, Some(9 * DAY)));
         assert_eq!([0, 9, 10].map(|day| maintenance.is_due(day * DAY)), [true, false, true]);
+    }
+
+    #[test]
+    fn missing_snapshot_is_damage_for_one_run() {
+        let mut maintenance = Maintenance::default();
+        for is_first in [true, false] {
+            maintenance.note_check(None);
+            maintenance.note_missing(["4f2a91c0".to_owned()].into());
+            assert_eq!(maintenance.damage.is_some(), is_first);
+        }
     }
 
     #[test]

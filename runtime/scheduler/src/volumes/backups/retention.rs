@@ -1,23 +1,32 @@
 //! Decides which snapshots are deleted. Days and weeks count only if they have a snapshot, so neither an outage nor a
-//! clock that jumps ahead empties the history.
+//! clock that jumps ahead empties the history. For a copy that no longer exists they all count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::backups::{CLUSTER, Contents, Keep, RepositoryEntry, Setting, Snapshot, complete_snapshots};
+use crate::model::backups::{
+    BackupState, Contents, Keep, RepositoryEntry, Setting, Snapshot, complete_snapshots, short_snapshot_id,
+};
 
 pub(super) const HOUR: i64 = 3_600;
 pub(super) const DAY: i64 = 24 * HOUR;
 
 /// The IDs to forget. Only this cluster's own snapshots and receipts can be among them.
 #[must_use]
-pub fn expired_snapshots(entries: &[RepositoryEntry], setting: &Setting, now: i64) -> Vec<String> {
+pub fn expired_snapshots(
+    entries: &[RepositoryEntry],
+    setting: &Setting,
+    backups: &BackupState,
+    now: i64,
+) -> Vec<String> {
     let complete = complete_snapshots(entries, now);
     let is_candidate = |snapshot: &&Snapshot| snapshot.cluster == setting.cluster && snapshot.time <= now;
     let own: Vec<&Snapshot> = complete.iter().filter(is_candidate).collect();
     let Some(latest) = own.first().map(|snapshot| snapshot.time) else {
         return Vec::new();
     };
-    let mut kept = kept_by_copies(&own, setting.keep, latest);
+    let mut kept = kept_by_copies(&own, setting.keep, backups, latest);
+    let recorded = recorded_snapshots(backups);
+    kept.extend(recorded.iter().copied());
     kept.extend(
         complete
             .iter()
@@ -40,7 +49,7 @@ pub fn expired_snapshots(entries: &[RepositoryEntry], setting: &Setting, now: i6
             Some(_) => !kept.contains(entry.id.as_str()),
             None => is_settled(entry.time) && entry.snapshot().is_some(),
         };
-        is_unneeded && is_own(entry)
+        is_unneeded && is_own(entry) && !recorded.contains(entry.original.as_str())
     });
     let originals = |entries: &[&RepositoryEntry]| -> BTreeSet<String> {
         entries.iter().map(|entry| entry.original.clone()).collect()
@@ -54,26 +63,57 @@ pub fn expired_snapshots(entries: &[RepositoryEntry], setting: &Setting, now: i6
     expired.into_iter().map(|entry| entry.id.clone()).collect()
 }
 
+/// The IDs on which the status relies. A restored copy has no other snapshot at first.
+pub(super) fn recorded_snapshots(backups: &BackupState) -> BTreeSet<&str> {
+    let successes = backups.records.values().filter_map(|record| record.last.as_ref());
+    successes.map(|last| last.snapshot.as_str()).collect()
+}
+
+/// The short IDs of the recorded snapshots that are gone without a successor. `backups` must be older than `entries`.
+#[must_use]
+pub fn missing_snapshots(
+    entries: &[RepositoryEntry],
+    setting: &Setting,
+    backups: &BackupState,
+    now: i64,
+) -> BTreeSet<String> {
+    let (complete, mut newest) = (complete_snapshots(entries, now), BTreeMap::new());
+    for snapshot in complete.iter().rev() {
+        newest.extend(snapshot.copies().map(|copy| (copy, snapshot.time)));
+    }
+    let ids: BTreeSet<&String> = complete.iter().map(|snapshot| &snapshot.id).collect();
+    let missing = backups.records.iter().filter_map(|(copy, record)| {
+        let last = record
+            .last
+            .as_ref()
+            .filter(|last| last.repository == setting.repository)?;
+        let is_there = ids.contains(&last.snapshot) || newest.get(copy.as_str()) >= Some(&last.time);
+        (!is_there).then(|| short_snapshot_id(&last.snapshot).to_owned())
+    });
+    missing.collect()
+}
+
+fn day_and_week(time: i64) -> (i64, i64) {
+    let day = time.div_euclid(DAY);
+    // Day 0 was a Thursday.
+    (day, (day + 3).div_euclid(7))
+}
+
 /// The IDs of the snapshots that any of their copies keeps. `snapshots` are sorted, newest first.
-fn kept_by_copies<'a>(snapshots: &[&'a Snapshot], keep: Keep, latest: i64) -> BTreeSet<&'a str> {
+fn kept_by_copies<'a>(snapshots: &[&'a Snapshot], keep: Keep, backups: &BackupState, latest: i64) -> BTreeSet<&'a str> {
     let mut periods: BTreeMap<&str, (BTreeSet<i64>, BTreeSet<i64>)> = BTreeMap::new();
-    let mut kept = BTreeSet::new();
+    let (mut kept, (today, this_week)) = (BTreeSet::new(), day_and_week(latest));
     for &snapshot in snapshots {
-        let cluster = matches!(snapshot.contents, Contents::Cluster { .. }).then_some(CLUSTER);
         let is_recent = latest - snapshot.time < i64::from(keep.hours) * HOUR;
-        let day = snapshot.time.div_euclid(DAY);
-        // Day 0 was a Thursday.
-        let week = (day + 3).div_euclid(7);
-        for copy in snapshot
-            .volumes()
-            .iter()
-            .map(|volume| volume.copy.as_str())
-            .chain(cluster)
-        {
+        let (day, week) = day_and_week(snapshot.time);
+        for copy in snapshot.copies() {
+            let is_within = |count: usize, age: i64, limit: u32| {
+                count <= limit as usize && (age < i64::from(limit) || backups.records.contains_key(copy))
+            };
             let (days, weeks) = periods.entry(copy).or_default();
             let is_newest = days.is_empty();
-            let is_daily = days.insert(day) && days.len() <= keep.days as usize;
-            let is_weekly = weeks.insert(week) && weeks.len() <= keep.weeks as usize;
+            let is_daily = days.insert(day) && is_within(days.len(), today - day, keep.days);
+            let is_weekly = weeks.insert(week) && is_within(weeks.len(), this_week - week, keep.weeks);
             if is_newest || is_recent || is_daily || is_weekly {
                 kept.insert(snapshot.id.as_str());
             }
@@ -91,7 +131,7 @@ mod tests {
     const NOW: i64 = 7_003 * DAY + 23 * HOUR;
 
     #[derive(Default)]
-    struct Repository(Vec<RepositoryEntry>);
+    struct Repository(Vec<RepositoryEntry>, BackupState);
 
     fn volumes(copies: &[&str]) -> Contents {
         let volume = |copy: &&str| SavedVolume {
@@ -135,7 +175,12 @@ mod tests {
                 keep: keep.parse().unwrap(),
                 ..Setting::default()
             };
-            expired_snapshots(&self.0, &parent.recovered("own".to_owned()), now)
+            expired_snapshots(&self.0, &parent.recovered("own".to_owned()), &self.1, now)
+        }
+
+        fn record(&mut self, copy: &str, age: i64) {
+            let record = serde_json::json!({ "last": { "snapshot": age.to_string(), "time": NOW - age * HOUR } });
+            self.1.apply(&format!("records/{copy}"), Some(&record.to_string()), 1);
         }
     }
 
@@ -208,6 +253,32 @@ mod tests {
         }
         repository.save("own", 4, Contents::Images(BTreeSet::from(["new".to_owned()])));
         assert_eq!(repository.expired("0h,0d,0w", NOW), ["102", "2", "r102", "r2"]);
+    }
+
+    #[test]
+    fn removed_copy_ages_down_to_its_newest_and_a_lost_one_does_not() {
+        let mut repository = Repository::default();
+        for (age, copy) in [(0, "a"), (900, "b"), (950, "b"), (30, "c"), (60, "c")] {
+            repository.save("own", age, volumes(&[copy]));
+        }
+        assert_eq!(repository.expired("24h,7d,4w", NOW), ["950", "r950"]);
+        repository.record("b", 900);
+        assert!(repository.expired("24h,7d,4w", NOW).is_empty());
+    }
+
+    #[test]
+    fn recorded_snapshots_stay_and_are_missed() {
+        let mut repository = Repository::default();
+        for (age, copy) in [(1, "a"), (2, "a"), (900, "without-receipt")] {
+            repository.save("own", age, volumes(&[copy]));
+        }
+        repository.0.pop();
+        for (copy, age) in [("a", 5), ("restored", 2), ("without-receipt", 900), ("deleted", 7)] {
+            repository.record(copy, age);
+        }
+        assert!(repository.expired("0h,0d,0w", NOW).is_empty());
+        let missing = missing_snapshots(&repository.0, &Setting::default(), &repository.1, NOW);
+        assert_eq!(Vec::from_iter(missing), ["7", "900"]);
     }
 
     #[test]

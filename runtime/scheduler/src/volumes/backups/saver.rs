@@ -109,6 +109,7 @@ impl Entry {
             return after(failure.time, if may_be_repaired { 0 } else { wait.min(limit) });
         }
         let regular = match &record.last {
+            Some(last) if backups.is_missing(last) => now,
             Some(last) if last.time >= record.since => {
                 let maintenance = backups.maintenance.as_ref();
                 let yields = maintenance.is_some_and(|one| (0..MAX_YIELD_SECS).contains(&(now - one.due)));

@@ -118,7 +118,9 @@ impl<'a> History<'a> {
         let Some(first) = found.next().filter(|_| !prefix.is_empty()) else {
             return Err(error(
                 409,
-                format!("{name} has no snapshot {prefix:?}: see berth volume snapshots {name}"),
+                format!(
+                    "{name} has no snapshot {prefix:?} with a receipt of completion: see berth volume snapshots {name}"
+                ),
             ));
         };
         if found.any(|other| other.snapshot.id != first.snapshot.id) {

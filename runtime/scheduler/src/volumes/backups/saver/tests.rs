@@ -327,6 +327,8 @@ fn member_saves_the_cluster_after_a_deploy_and_keeps_what_can_be_restored() {
     assert_eq!(host.run_at(660), "");
     host.set("containers/lasting/request", &Request::default());
     assert_eq!([700, 760].map(|now| host.run_at(now)), ["", CLUSTER]);
+    host.set("volume-restores/1", &json!({ "phase": "done" }));
+    assert_eq!([800, 860].map(|now| host.run_at(now)), ["", CLUSTER]);
     assert_eq!(host.recorded(), names("(cluster) saved"));
     assert_eq!(
         unreached_volumes(&host.state, "gone", &names(""), "")[0].volume,
