@@ -56,6 +56,7 @@ impl Repository {
     pub(crate) async fn save(
         &self,
         mut snapshot: Snapshot,
+        parent: Option<String>,
         sources: Vec<(String, Source)>,
         progress: &Arc<Progress>,
     ) -> Result<Snapshot, ClusterError> {
@@ -68,6 +69,7 @@ impl Repository {
             tags: snapshot.tags(),
             host: snapshot.host_name.clone(),
             time: format_time(snapshot.time),
+            parent,
         };
         let summary = self.restic.back_up(backup, progress).await?;
         (snapshot.id, snapshot.bytes) = (summary.snapshot_id, summary.total_bytes_processed);
@@ -83,6 +85,7 @@ impl Repository {
             host: snapshot.host_name.clone(),
             // `restic restore latest` must not choose it.
             time: format_time(snapshot.time - 1),
+            parent: None,
         };
         self.restic.back_up(receipt, &Arc::default()).await?;
         Ok(snapshot)

@@ -71,6 +71,8 @@ pub struct Backup {
     pub host: String,
     /// `YYYY-MM-DD HH:MM:SS` in UTC.
     pub time: String,
+    /// The ID of an existing snapshot with the same files. Without it, restic reads all snapshots to find one.
+    pub parent: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -149,6 +151,15 @@ impl Restic {
             "--time",
             &backup.time,
         ];
+        arguments.extend(backup.parent.iter().flat_map(|id| ["--parent", id.as_str()]));
+        if backup
+            .sources
+            .iter()
+            .all(|(_, source)| matches!(source, Source::Text(_)))
+        {
+            // Skips the search for a parent.
+            arguments.push("--force");
+        }
         arguments.extend(tags.chain(["--"]).chain(names));
         let mut launch = self.prepare(&arguments);
         launch.sources = backup.sources;

@@ -155,7 +155,7 @@ impl Attempt {
             sources.push((format!("{name}/_data"), Source::Path(engine.data_dir(name))));
             sources.push((format!("{name}/volume.json"), Source::Text(json!(volume).to_string())));
         }
-        let saving = repository.save(draft, sources, &self.upload);
+        let saving = repository.save(draft, self.job.parent.clone(), sources, &self.upload);
         unless(|| self.settings(engine).is_err(), "it was removed or replaced", saving).await
     }
 
@@ -182,7 +182,7 @@ impl Attempt {
             )
         };
         let sources = self.job.volumes.iter().map(source).collect();
-        let saving = repository.save(draft, sources, &self.upload);
+        let saving = repository.save(draft, self.job.parent.clone(), sources, &self.upload);
         let is_full = || is_short_of_space(&engine.volumes_dir());
         let result = unless(
             is_full,

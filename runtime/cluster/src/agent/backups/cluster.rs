@@ -92,7 +92,7 @@ impl ClusterSaver<'_> {
             contents,
             ..Snapshot::default()
         };
-        self.repository.save(snapshot, sources, self.progress).await
+        self.repository.save(snapshot, None, sources, self.progress).await
     }
 
     async fn export_store(&self, path: &Path) -> io::Result<()> {

@@ -8,6 +8,7 @@ use axum::extract::Query;
 use axum::routing::get;
 use berth_scheduler::report::backups::{BackupReport, RowState, history};
 use serde::Deserialize;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{ApiResult, InCluster, json_response};
@@ -17,6 +18,10 @@ use crate::identity::machine::now;
 /// A host records a new volume just after it lists it. After this time the missing record is reported.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Each listing runs restic, and read-only grants may request one. Further requests wait.
+const MAX_LISTINGS: usize = 2;
+
+static LISTINGS: Semaphore = Semaphore::const_new(MAX_LISTINGS);
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -47,6 +52,7 @@ struct HistoryQuery {
 async fn list_snapshots(InCluster(joined): InCluster, Query(query): Query<HistoryQuery>) -> ApiResult {
     joined.store.confirm_view().await;
     joined.store.require_synced()?;
+    let _turn = LISTINGS.acquire().await;
     let snapshots = joined.agent.repository().await?.snapshots().await?;
     json_response(&history(&joined.store.snapshot(), &snapshots, query.volume.as_deref()))
 }

@@ -55,6 +55,8 @@ pub struct SaveJob {
     pub max_pause_ms: Option<u32>,
     /// Whether the last attempt has failed. The repository must then respond before anything is frozen again.
     pub is_retry: bool,
+    /// The snapshot of the set's previous job, if that has succeeded in this process.
+    pub parent: Option<String>,
     repository: String,
     started: i64,
 }
@@ -88,6 +90,8 @@ struct Entry {
     first_delay: i64,
     /// For the cluster, when a change since the last attempt was noticed.
     changed_at: Option<i64>,
+    /// The result of its previous job. That in a stored record may have expired.
+    previous: Option<BackupSuccess>,
 }
 
 impl Entry {
@@ -189,6 +193,7 @@ impl Saver {
                 .map(|one| one.max_pause_ms)
                 .min(),
             is_retry: false,
+            parent: None,
             repository,
             started: now,
         };
@@ -196,6 +201,10 @@ impl Saver {
             let entry = self.entries.get_mut(name)?;
             (entry.attempt_index, entry.changed_at) = (state.index, None);
             job.is_retry |= entry.record.failure.is_some();
+            let exists = |last: &BackupSuccess| last.repository == job.repository && !state.backups.is_missing(last);
+            if let Some(previous) = entry.previous.take().filter(exists) {
+                job.parent = Some(previous.snapshot);
+            }
             job.volumes.push(entry.local.volume.clone());
             self.requests.begin(name);
         }
@@ -212,7 +221,10 @@ impl Saver {
                 .entries
                 .get_mut(name)
                 .filter(|entry| entry.local.volume.copy == *copy);
-            let Some(Entry { record, .. }) = entry else { continue };
+            let Some(Entry { record, previous, .. }) = entry else {
+                continue;
+            };
+            *previous = result.as_ref().ok().cloned();
             let attempts = record.failure.take().map_or(0, |earlier| earlier.attempts) + 1;
             match result.clone() {
                 Ok(success) => record.last = Some(success),

@@ -417,3 +417,24 @@ fn another_member_saves_the_cluster_after_two_failures() {
         assert_eq!(cluster_job_host(&host.state), Some(next), "{holder} {attempts}");
     }
 }
+
+#[test]
+fn only_the_previous_success_in_the_same_repository_is_a_parent() {
+    let mut host = Host::with(&[("data", "")]);
+    for (repository, has_parent, succeeds) in [
+        ("r", false, true),
+        ("r", true, false),
+        ("r", false, true),
+        ("s", false, true),
+    ] {
+        host.use_repository(repository, true);
+        host.saver.request("1", &names("data"));
+        let job = host.start().unwrap();
+        assert_eq!(job.parent.is_some(), has_parent);
+        if succeeds {
+            host.succeed(&job);
+        } else {
+            host.saver.finish(&job, &Err(BackupFailure::default()));
+        }
+    }
+}
