@@ -1703,6 +1703,7 @@ components:
               state: {type: string, enum: [ok, pending, 'off', unknown, failed, overdue]}
               last_success: {type: [integer, 'null']}
               pause_ms: {type: [integer, 'null']}
+              is_live: {type: boolean, description: Whether its files are read while they change.}
               every_secs: {type: integer}
               error: {type: string}
         excluded:
@@ -1734,6 +1735,8 @@ components:
         host: {type: string}
         copy: {type: string, description: The ID of the volume's copy.}
         is_superseded: {type: boolean, description: Whether a restore has replaced that copy.}
+        is_removed: {type: boolean, description: Whether that copy was removed or abandoned instead.}
+        is_origin: {type: boolean, description: Whether a current copy was restored from this snapshot.}
         saved_with: {type: array, items: {type: string}, description: The other volumes in the snapshot.}
         bytes: {type: integer}
         pause_ms: {type: [integer, 'null']}

@@ -22,7 +22,9 @@ fn check_history(site: &Site) {
     let first = site.back_up("files");
     site.berth("volume restore files --yes").ok();
     let second = site.back_up("files");
+    expect_output(site, "volume snapshots files", 0, &["(current)", "(restored)"]);
     site.docker_on(0, "volume rm files").ok();
+    expect_output(site, "volume snapshots files", 0, &["(removed)"]);
     let table = site.berth("volume snapshots files");
     let line = |id: &str| table.ok().lines().find(|line| line.starts_with(&id[..8])).unwrap();
     assert!(
@@ -51,6 +53,7 @@ fn missing_backups_show_in_the_exit_code_and_in_notices() {
         1,
         &["backups are not set up", "not backed up: anonymous volume /cache of db"],
     );
+    site.berth("volume policy data files --max-pause 5m").ok();
     site.switch_on().ok();
     site.berth("volume backup").ok();
     expect(&site, 0, &["data", "host1", " ago", "ok", "(cluster)"]);

@@ -45,7 +45,11 @@ fn print_report(report: &BackupReport) -> Result<(), Failure> {
             row.name.clone(),
             row.host.clone(),
             short_age(age),
-            short_pause(row.pause_ms),
+            if row.is_live {
+                "live".to_owned()
+            } else {
+                short_pause(row.pause_ms)
+            },
             state,
         ]
     });
@@ -93,17 +97,20 @@ async fn print_history(client: &EngineClient, volume: &str, output: Output) -> O
 }
 
 fn history_cells(row: &HistoryRow) -> Vec<String> {
+    let fate = match (row.is_superseded, row.is_removed) {
+        _ if row.copy.is_empty() => "",
+        _ if row.is_origin => " (restored)",
+        (true, _) => " (superseded)",
+        (false, true) => " (removed)",
+        (false, false) => " (current)",
+    };
     let cells = [
         format!("{:.8}", row.id),
         render_zulu(row.time.saturating_mul(NANOS_PER_SECOND), false),
         row.host.clone(),
         format_size(i64::try_from(row.bytes).unwrap_or(i64::MAX)),
         short_pause(row.pause_ms),
-        format!(
-            "{:.8}{}",
-            row.copy,
-            if row.is_superseded { " (superseded)" } else { "" }
-        ),
+        format!("{}{fate}", row.copy),
         row.saved_with.join(", "),
     ];
     cells.iter().map(|cell| escape_as_single_line(cell)).collect()

@@ -5,6 +5,8 @@ mod excluded;
 mod project;
 mod rows;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::model::State;
@@ -200,6 +202,10 @@ pub struct HistoryRow {
     pub copy: String,
     /// Whether a restore has replaced that copy.
     pub is_superseded: bool,
+    /// Whether that copy was removed or abandoned instead.
+    pub is_removed: bool,
+    /// Whether a current copy was restored from this snapshot.
+    pub is_origin: bool,
     /// The other volumes in the snapshot.
     pub saved_with: Vec<String>,
     /// The size of all its files.
@@ -211,6 +217,9 @@ pub struct HistoryRow {
 /// The rows with this name, or all, in the order of `snapshots`.
 #[must_use]
 pub fn history(state: &State, snapshots: &[Snapshot], wanted: Option<&str>) -> Vec<HistoryRow> {
+    let exists = |copy: &str| copy.is_empty() || state.backups.records.contains_key(copy);
+    let restored = state.restores.volumes().filter(|(_, new)| exists(&new.copy));
+    let origins = BTreeSet::from_iter(restored.map(|(name, new)| (name.as_str(), new.snapshot.as_str())));
     let mut rows = Vec::new();
     for snapshot in snapshots {
         let volumes = || {
@@ -225,13 +234,16 @@ pub fn history(state: &State, snapshots: &[Snapshot], wanted: Option<&str>) -> V
             .filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
         for (name, copy) in selected {
             let others = volumes().filter(|(other, _)| *other != name);
+            let is_superseded = !copy.is_empty() && state.is_superseded(copy);
             rows.push(HistoryRow {
                 id: snapshot.id.clone(),
                 name: name.to_owned(),
                 time: snapshot.time,
                 host: snapshot.host_name.clone(),
                 copy: copy.to_owned(),
-                is_superseded: !copy.is_empty() && state.is_superseded(copy),
+                is_superseded,
+                is_removed: !is_superseded && !exists(copy),
+                is_origin: origins.contains(&(name, snapshot.id.as_str())),
                 saved_with: others.map(|(other, _)| other.to_owned()).collect(),
                 bytes: snapshot.bytes,
                 pause_ms: snapshot.pause_ms,

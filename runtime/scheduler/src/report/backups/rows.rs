@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ProblemKind;
 use crate::model::State;
-use crate::model::backups::{BackupFailure, BackupRecord, CLUSTER, cluster_job_host};
+use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, CLUSTER, cluster_job_host};
 use crate::model::volumes::original_name;
 
 /// One copy of a volume, or the cluster.
@@ -22,6 +22,8 @@ pub struct BackupRow {
     pub last_success: Option<i64>,
     /// For how long that one held the writers.
     pub pause_ms: Option<u64>,
+    /// Whether its files are read while they change.
+    pub is_live: bool,
     /// The interval between its snapshots.
     pub every_secs: u32,
     /// What is known to prevent the next one; otherwise empty.
@@ -158,6 +160,7 @@ fn judge(state: &State, mut record: BackupRecord, is_stored: bool, now: i64) -> 
         error: cause(state, &record, verdict),
         last_success: record.last.as_ref().map(|last| last.time),
         pause_ms: record.last.and_then(|last| last.pause_ms),
+        is_live: policy.mode == BackupMode::Live,
         every_secs: policy.every_secs,
         name: record.volume,
         host: record.host_name,
@@ -180,7 +183,8 @@ fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
     if name != CLUSTER {
         let copy = state.recorded_copy(&record.host, name);
         if !state.hosts.contains_key(&record.host) {
-            return format!("{host} has left the cluster{remedy}");
+            let abandon = state.abandon_command(&record.host, name);
+            return format!("{host} has left the cluster{remedy}; {abandon} gives it up");
         } else if state.is_host_lost(&record.host) {
             return format!("{host} is lost{remedy}");
         } else if !state.is_host_ready(&record.host) {

@@ -92,6 +92,7 @@ fn volume_of_a_removed_host_stays_in_the_report() {
     let message = report(&cluster, 3 * HOUR).problems[0].message();
     let expected = "the backup of data on b is overdue: b has left the cluster; berth volume restore data";
     assert!(message.starts_with(expected), "{message}");
+    assert!(message.contains("berth volume abandon"), "{message}");
 }
 
 #[test]
