@@ -433,6 +433,33 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/backups/forget:
+    post:
+      operationId: forgetSnapshots
+      tags: [engine]
+      x-role: admin
+      summary: List or delete the snapshots of removed and superseded copies (`berth volume forget`)
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                volume: {type: string}
+                snapshot: {type: [string, 'null'], description: 'The beginning of one ID, also of a current copy.'}
+                confirmed:
+                  type: array
+                  items: {type: string}
+                  description: The IDs of an earlier response, in its order. Without any, nothing is deleted.
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {type: array, items: {$ref: '#/components/schemas/HistoryRow'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/stacks/{name}/forecast:
     post:
       operationId: forecastProject

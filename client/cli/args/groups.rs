@@ -158,6 +158,20 @@ pub(crate) enum VolumeCommand {
     },
     /// Create a volume and print its name
     Create(VolumeCreateArgs),
+    /// Delete the snapshots of a removed or superseded volume
+    ///
+    /// Otherwise its newest one stays for ever. Lists them and asks first. The last snapshot of a current or lost
+    /// volume is never deleted, nor is one from before berth recover.
+    Forget {
+        /// Volume name
+        volume: String,
+        /// Delete only this snapshot, which may also be of a current volume
+        #[arg(long, value_name = "ID")]
+        snapshot: Option<String>,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Show details of volumes, as a JSON list
     Inspect(InspectByNameArgs),
     /// List volumes

@@ -118,6 +118,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
         }
         VolumeCommand::Backup { names } => saving::back_up(global, names).await,
         VolumeCommand::Create(args) => create_volume(global, args).await,
+        VolumeCommand::Forget { volume, snapshot, yes } => snapshots::forget(global, volume, snapshot, yes).await,
         VolumeCommand::Inspect(args) => {
             let client = engine_client(global)?;
             let fetch = async |name: &str| Ok(serde_json::to_value(client.inspect_volume(name).await?));

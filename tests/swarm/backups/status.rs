@@ -38,6 +38,11 @@ fn check_history(site: &Site) {
         1,
         &["these have: (cluster), data, files"],
     );
+    site.berth("volume forget data --yes")
+        .assert_fails("choose one with --snapshot");
+    site.berth("volume forget files").assert_fails("confirm with --yes");
+    site.berth("volume forget files --yes").ok();
+    assert!(site.snapshot_ids("files").is_empty());
 }
 
 /// <https://github.com/Dokploy/dokploy/issues/1359>

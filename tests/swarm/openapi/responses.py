@@ -201,7 +201,9 @@ def check_backups():
     call("getBackupProgress", id=job["id"], host=job["volumes"][0]["host"], until=lambda rows: "snapshot" in rows[0])
     call("getBackupStatus", role="read-only", until=lambda report: report["is_on"] and report["excluded"])
     call("getBackupOverview", until=lambda report: report["is_on"] and not report["repository"])
-    call("listSnapshots", role="read-only", volume="data", until=len)
+    older = call("listSnapshots", role="read-only", volume="data", until=len)[0]["id"]
+    berth("volume", "backup", "data")
+    call("forgetSnapshots", {"volume": "data", "snapshot": older})
     call("planRestores", {"volume": "data", "new_name": "trial"}, until=lambda plan: plan["restores"])
 
 

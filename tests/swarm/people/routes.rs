@@ -35,7 +35,7 @@ const DENIED: &str = "
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/services/*/stop /berth/services/*/start /berth/quorum
     /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
-    /berth/backups/setting /berth/backups/probe /berth/backups/plans /berth/backups/restores/*
+    /berth/backups/setting /berth/backups/probe /berth/backups/forget /berth/backups/plans /berth/backups/restores/*
     /berth/backups/jobs /berth/backups/jobs/* /berth/backups/jobs/*/* /berth/backups/recovery
     /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";

@@ -1,18 +1,21 @@
-//! `berth volume snapshots`: the state of all backups, or the history of one.
+//! `berth volume snapshots`: the state of all backups, or the history of one. Also `berth volume forget`.
 
 use std::collections::BTreeSet;
 
 use berth_cluster::backup_report::{BackupReport, HistoryRow, RowState};
+use berth_cluster::backups::ForgetOrder;
 use berth_sdk::{EngineClient, query_of};
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::args::{GlobalFlags, Output};
 use crate::docker::containers::engine_client;
 use crate::docker::output::{format_size, format_table};
 use crate::exit::{FAILED, Failure, Outcome, new_route_failure};
-use crate::terminal::{escape_as_single_line, print, print_diagnostic, print_line};
+use crate::terminal::{
+    eprint_line, escape_as_single_line, print, print_diagnostic, print_line, require_confirmation, write_stderr,
+};
 
 pub(crate) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
     let client = engine_client(global)?;
@@ -81,8 +84,7 @@ async fn print_history(client: &EngineClient, volume: &str, output: Output) -> O
     if output == Output::Json {
         print_line(&document.to_string())?;
     } else if !rows.is_empty() {
-        let header = ["SNAPSHOT", "TIME", "HOST", "SIZE", "PAUSE", "COPY", "SAVED WITH"];
-        print(&format_table(&header, rows.iter().map(history_cells)))?;
+        print(&history_table(&rows))?;
     }
     if !rows.is_empty() {
         return Ok(0);
@@ -94,6 +96,39 @@ async fn print_history(client: &EngineClient, volume: &str, output: Output) -> O
     Err(Failure::usage(escape_as_single_line(&format!(
         "{volume} has no snapshots{lead}{names}"
     ))))
+}
+
+pub(crate) async fn forget(global: &GlobalFlags, volume: String, snapshot: Option<String>, yes: bool) -> Outcome {
+    const ROUTE: &str = "/berth/backups/forget";
+    let client = engine_client(global)?;
+    let mut order = ForgetOrder {
+        volume,
+        snapshot,
+        confirmed: Vec::new(),
+    };
+    let chosen = client.post_value(ROUTE, &json!(order)).await;
+    let rows: Vec<HistoryRow> = serde_json::from_value(chosen.map_err(new_route_failure)?)?;
+    write_stderr(&history_table(&rows))?;
+    eprint_line("This deletes these snapshots for good, with all volumes in them.");
+    if !yes && !require_confirmation("nothing was deleted")? {
+        return Ok(FAILED);
+    }
+    eprint_line("deleting them once no backup runs");
+    order.confirmed = rows.into_iter().map(|row| row.id).collect();
+    let deleted = client.post_value(ROUTE, &json!(order)).await?;
+    print_line(&match global.output {
+        Output::Json => deleted.to_string(),
+        Output::Text => format!(
+            "deleted; the daily maintenance frees their space, and berth volume snapshots {} lists any others",
+            order.volume
+        ),
+    })?;
+    Ok(0)
+}
+
+fn history_table(rows: &[HistoryRow]) -> String {
+    let header = ["SNAPSHOT", "TIME", "HOST", "SIZE", "PAUSE", "COPY", "SAVED WITH"];
+    format_table(&header, rows.iter().map(history_cells))
 }
 
 fn history_cells(row: &HistoryRow) -> Vec<String> {

@@ -1,17 +1,20 @@
-//! API handlers for `berth volume snapshots`.
+//! API handlers for `berth volume snapshots` and `berth volume forget`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Bytes;
 use axum::extract::Query;
-use axum::routing::get;
+use axum::routing::{get, post};
 use berth_scheduler::report::backups::{BackupReport, RowState, history};
+use berth_scheduler::volumes::backups::{ForgetOrder, snapshots_to_forget};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{ApiResult, InCluster, json_response};
+use crate::agent::backups::saver::require_saving;
+use crate::api::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::identity::machine::now;
 
@@ -27,6 +30,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
         .route("/berth/backups/status", get(report))
         .route("/berth/backups/snapshots", get(list_snapshots))
+        .route("/berth/backups/forget", post(forget))
 }
 
 async fn report(InCluster(joined): InCluster) -> ApiResult {
@@ -55,4 +59,19 @@ async fn list_snapshots(InCluster(joined): InCluster, Query(query): Query<Histor
     let _turn = LISTINGS.acquire().await;
     let snapshots = joined.agent.repository().await?.snapshots().await?;
     json_response(&history(&joined.store.snapshot(), &snapshots, query.volume.as_deref()))
+}
+
+/// Leaves the data and the receipts to maintenance, which waits for downloads.
+async fn forget(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let order: ForgetOrder = parse(&body)?;
+    let repository = joined.agent.repository().await?;
+    let snapshots = repository.snapshots().await?;
+    let view = joined.store.confirmed_services_view().await?;
+    require_saving(&view)?;
+    let chosen = snapshots_to_forget(&view, &snapshots, &order)?;
+    if !order.confirmed.is_empty() {
+        tracing::info!(volume = order.volume, snapshots = ?order.confirmed, "forgetting snapshots");
+        repository.restic.forget(&order.confirmed).await?;
+    }
+    json_response(&history(&view, &chosen, Some(&order.volume)))
 }
