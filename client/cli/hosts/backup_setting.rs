@@ -121,7 +121,7 @@ fn read_key(path: &Path) -> Result<String, Failure> {
 
 /// Reads the variables, and the files that they name, relative to this one.
 fn read_env(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
-    let invalid = |line: usize| file_failure(path, &format!("line {line} is not NAME=VALUE"));
+    let invalid = |line: usize| file_failure(path, &format!("line {line} is not NAME=VALUE with a literal value"));
     let mut env = parse_env(&read(path)?).map_err(invalid)?;
     for name in FILE_VARIABLES {
         if let Some(value) = env.get_mut(name) {
@@ -147,12 +147,21 @@ fn parse_env(text: &str) -> Result<BTreeMap<String, String>, usize> {
         {
             return Err(index + 1);
         }
-        let quoted = ['"', '\'']
-            .into_iter()
-            .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-        env.insert(name.to_owned(), quoted.unwrap_or(value).to_owned());
+        env.insert(name.to_owned(), parse_value(value).ok_or(index + 1)?.to_owned());
     }
     Ok(env)
+}
+
+/// Removes quotes and a comment. `None` for a substitution, which only a shell could make.
+fn parse_value(text: &str) -> Option<&str> {
+    let (value, rest) = if let Some(quote) = text.chars().next().filter(|first| matches!(first, '"' | '\'')) {
+        text.strip_prefix(quote)?.split_once(quote)?
+    } else {
+        let comment = [" #", "\t#"].into_iter().filter_map(|start| text.find(start)).min();
+        (text.get(..comment.unwrap_or(text.len()))?.trim_end(), "")
+    };
+    let is_literal = text.starts_with('\'') || !(value.contains("$(") || value.contains("${"));
+    (is_literal && (rest.is_empty() || rest.trim_start().starts_with('#'))).then_some(value)
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
@@ -174,5 +183,10 @@ mod tests {
         let env = parse_env("# keys\r\nexport A='x y'\r\n\nB=$a#b=\n").unwrap();
         assert_eq!(json!(env), json!({ "A": "x y", "B": "$a#b=" }));
         assert_eq!(parse_env("A=1\nc2VjcmV0=="), Err(2));
+        let env = parse_env("A=x  # checked\nB=\"y #\" # too\nC='$(z)'").unwrap();
+        assert_eq!(json!(env), json!({ "A": "x", "B": "y #", "C": "$(z)" }));
+        for line in ["A=\"$(cat secret)\"", "A=${B}", "A='x"] {
+            assert_eq!(parse_env(line), Err(1), "{line}");
+        }
     }
 }

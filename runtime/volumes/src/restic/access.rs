@@ -65,10 +65,13 @@ impl Access {
             &FILE_VARIABLES[..],
         ]
         .concat();
-        if let Some(name) = self.env.keys().find(|name| !allowed.contains(&name.as_str())) {
-            let allowed = allowed.join(", ");
+        let names = self.env.keys().map(String::as_str);
+        let others: Vec<&str> = names.filter(|name| !allowed.contains(name)).collect();
+        if !others.is_empty() {
+            let (others, allowed) = (others.join(", "), allowed.join(", "));
             return Err(ResticError::Invalid(format!(
-                "--backup-env cannot set {name}, only {allowed}"
+                "--backup-env cannot set {others}: the repository is an argument, and --backup-key names the file \
+                 with its password. It can set {allowed}"
             )));
         }
         let values = || self.env.values().chain([&self.key, &self.location]);

@@ -28,7 +28,7 @@ pub enum ResticError {
     #[error("the repository is busy: {0}")]
     Locked(String),
     /// restic made no progress, and was ended.
-    #[error("the repository is unreachable, full or unreadable: {0}")]
+    #[error("the repository is unreachable, full or unreadable, or rejects the credentials: {0}")]
     Unavailable(String),
     /// A check has found errors.
     #[error("the repository is damaged: {0}; restic check --read-data shows how to repair it")]
