@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use berth_harness::{Disk, PausePoint, Process, run};
+use berth_harness::{Disk, PausePoint, Process, run, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -108,6 +108,31 @@ fn nothing_writes_during_a_pause_and_commands_keep_their_effect() {
     assert!(finish(held, 1).contains("removed"));
 }
 
+/// <https://github.com/jareware/docker-volume-backup/issues/17>
+#[test]
+fn pause_that_outlasts_a_health_check_replaces_no_task() {
+    const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+    let site = Site::start(1);
+    site.berth("volume policy data --max-pause 5m --force").ok();
+    site.docker(&format!(
+        "service create -d --no-resolve-image --name db --mount src=data,dst=/data --health-retries 1 \
+         --health-interval 10ms --health-timeout {PROBE_TIMEOUT:?} --health-cmd 'sleep 1; echo >> /data/probes' \
+         app sleep 1000"
+    ))
+    .ok();
+    let probes = || site.read(0, "data", "probes").len();
+    expect_that(probes, |count| *count > 1);
+    let tasks = site.docker("service ps -q db").stdout;
+    let held = freeze(&site);
+    let (before, start) = (probes(), Instant::now());
+    until("the probe's timeout", BACKUP_TIMEOUT, || {
+        (start.elapsed() > PROBE_TIMEOUT).then_some(())
+    });
+    finish(held, 0);
+    expect_that(probes, |count| *count > before + 2);
+    assert_eq!(site.docker("service ps -q db").ok().trim(), tasks.trim());
+}
+
 /// <https://github.com/Dokploy/dokploy/issues/4263>
 #[test]
 fn pause_ends_whichever_process_dies_or_hangs() {
@@ -128,10 +153,12 @@ fn pause_ends_whichever_process_dies_or_hangs() {
     expect_that(|| site.berth("volume backup data"), |output| output.code == 0);
     assert!(!site.has_frozen_container(0));
 
-    site.berth("volume policy data --max-pause 5s").ok();
+    site.berth("volume policy data --max-pause 20s").ok();
     let held = freeze(&site);
     site.hosts.process(0).signal(Signal::SIGSTOP);
-    expect_eq(|| site.has_frozen_container(0), false);
+    until("the deadline", BACKUP_TIMEOUT, || {
+        (!site.has_frozen_container(0)).then_some(())
+    });
     site.hosts.process(0).signal(Signal::SIGCONT);
     finish(held, 1);
 }

@@ -11,7 +11,7 @@ use crate::start_cluster;
 /// Before the first check, kills a restic that has its lock. Only a lock of the same host is stale at once.
 const LEAVE_STALE_LOCK: &str = r#"
 if [ $1 = check ] && [ ! -e $0.killed ]; then
-    $RESTIC backup --stdin-from-command -- sh -c "touch $0.killed; kill -9 \$PPID"
+    $RESTIC backup --stdin-from-command -- sh -c "echo $* > $0.killed; kill -9 \$PPID"
 fi
 exec $RESTIC "$@""#;
 
@@ -78,6 +78,7 @@ fn a_refused_setting_leaves_nothing_behind() {
 fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     need_root();
     let site = Site::start(1);
+    site.berth("volume policy data --max-pause 5m --force").ok();
     site.docker("volume create data").ok();
     site.write(0, "data", "file", "old");
     let old = site.back_up("data");
@@ -85,7 +86,10 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     site.write(0, "data", "file", "new");
     let new = site.back_up("data");
 
-    site.wrap_restic(0, r#"[ $1 = backup ] || exec $RESTIC "$@"; $RESTIC "$@"; exit 3"#);
+    site.wrap_restic(
+        0,
+        r#"case "$*" in *volume=data*) $RESTIC "$@"; exit 3;; esac; exec $RESTIC "$@""#,
+    );
     assert_eq!(site.berth("volume backup data").code, 1);
     site.berth("volume policy data --mode off").ok();
     assert_eq!(
@@ -93,7 +97,6 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
         new,
         "an incomplete snapshot is not offered"
     );
-    site.wrap_restic(0, r#"exec $RESTIC "$@""#);
 
     let damaged = site.repository.directory().join("snapshots").join("a".repeat(64));
     fs::write(&damaged, [0_u8; 100]).unwrap();
@@ -105,7 +108,8 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     site.wrap_restic(0, LEAVE_STALE_LOCK);
     site.berth("cluster set --backup-keep 0h,0d,0w").ok();
     wait_for_status(&site, "the repository is damaged", false);
-    assert!(site.hosts.path(0, "bin/restic.killed").exists());
+    let check = fs::read_to_string(site.hosts.path(0, "bin/restic.killed")).unwrap();
+    assert!(check.contains("--read-data-subset=1/30"), "{check}");
     assert_eq!(site.read_saved(&new, "data", "file"), "new");
     assert_eq!(site.snapshot_ids("data"), [new]);
 
