@@ -133,7 +133,8 @@ pub(crate) enum ClusterAction {
     /// Replace the cluster's CA, the hosts' keys and the join token
     ///
     /// Use this if you do not trust a removed host, which may have kept them. Containers keep running. Offline hosts
-    /// must join again, and all grants of berth access become void.
+    /// must join again, and all grants of berth access become void. Backups must be off, and then need a new
+    /// repository with a new key and new credentials: every host knew the old ones.
     RotateCa,
     /// Continue with the surviving hosts after the loss of a majority
     ///

@@ -225,12 +225,8 @@ fn fill_production(site: &Site) {
     }
     site.write(0, "data", "file", "early");
     site.berth("volume backup").ok();
-    for line in [
-        "cluster rotate-ca",
-        "user add root:secret",
-        "auth enable",
-        "volume backup",
-    ] {
+    site.rotate_ca();
+    for line in ["user add root:secret", "auth enable", "volume backup"] {
         site.berth(line).ok();
     }
     assert_eq!(snapshots_with(site, ".tar").len(), 1, "an image is saved once");

@@ -82,7 +82,7 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     site.docker("volume create data").ok();
     site.write(0, "data", "file", "old");
     let old = site.back_up("data");
-    site.berth("cluster rotate-ca").ok();
+    site.rotate_ca();
     site.write(0, "data", "file", "new");
     let new = site.back_up("data");
 

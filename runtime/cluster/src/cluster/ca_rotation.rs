@@ -32,8 +32,21 @@ impl Cluster {
     pub(crate) async fn rotate_ca(&self) -> Result<Vec<String>, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
-        let hosts = read_hosts(&joined).await?;
-        if let Some(old) = hosts.iter().find(|host| !Feature::Secrets.is_supported_by(host)) {
+        let state = retry(|| joined.store.quorum_view())
+            .await
+            .map_err(|error| store_error(&error))?;
+        if state.backups.saving().is_some() {
+            return Err(ClusterError::bad_request(
+                "nothing was changed: the next backup would give the new CA key to any removed host, which knows the \
+                 repository's key. First run berth cluster set --backup-to off. After the rotation, revoke the old \
+                 credentials, and set a new repository with a new --backup-key",
+            ));
+        }
+        if let Some(old) = state
+            .hosts
+            .values()
+            .find(|host| !Feature::Secrets.is_supported_by(host))
+        {
             return Err(ClusterError::bad_request(format!(
                 "nothing was changed: first upgrade or remove {}, whose berth cannot replace the authority",
                 old.name

@@ -61,6 +61,14 @@ pub(crate) async fn save(
     let ca_keys = agent.identity.dir.read(CA_KEY_FILE)?;
     let view = agent.store.quorum_view().await;
     let view = view.map_err(|error| ClusterError::unavailable(error.chain()))?;
+    // These keys may come from a rotation that is meant to exclude the readers of this repository.
+    if view
+        .backups
+        .saving()
+        .is_none_or(|setting| setting.repository != repository.setting.repository)
+    {
+        return Err(ClusterError::unavailable("the backup setting has changed"));
+    }
     let needed = needed_images(&view);
     wait_at("cluster-exported").await;
     let missing = saver.save_images(&needed).await?;
