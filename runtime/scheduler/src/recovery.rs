@@ -24,9 +24,8 @@ pub use choice::choose_snapshot;
 pub use images::{image_names, needed_images};
 
 /// The keys and directories that describe the old hosts, or would admit them.
-const HOST_DOCUMENTS: [&str; 15] = [
+const HOST_DOCUMENTS: [&str; 14] = [
     "authority",
-    "backups/maintenance",
     "evictions",
     "faults",
     "hosts",

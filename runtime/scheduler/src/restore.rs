@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 
-use crate::model::{State, StoredHostSettings, TransactionBuilder, keys};
+use crate::model::{State, StoredHostSettings, TransactionBuilder, backups, keys};
 use crate::network::correct_restored_claims;
 use crate::services::jobs::cron_of;
 use crate::services::{self, Phase, Service, ServiceStatus};
@@ -68,6 +68,7 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
             writes.revert_placement(id, container, &plan);
         }
     }
+    stop_backups(&state, &mut writes);
     mark_schedules(&state, &mut writes);
     correct_restored_claims(&state, &mut writes);
     writes.build().writes
@@ -81,6 +82,17 @@ pub fn read_state(backup: &BTreeMap<String, String>) -> State {
         state.apply(key, Some(value), 0);
     }
     state
+}
+
+/// The setting may have been replaced since, and the original cluster may still use the repository.
+fn stop_backups(state: &State, writes: &mut TransactionBuilder) {
+    if let Some(setting) = &state.backups.setting {
+        // All members must restore the same data, so the new ID is chosen when backups resume.
+        writes.set(backups::key("setting"), &setting.recovered(String::new()));
+    }
+    if state.backups.maintenance.is_some() {
+        writes.delete(backups::key("maintenance"));
+    }
 }
 
 /// Has the scheduler skip the runs since the backup. All members must restore the same data, so no clock is read here.
@@ -117,11 +129,15 @@ pub fn restore_warnings(backup: &BTreeMap<String, String>) -> Vec<String> {
     let forgotten =
         "the next compose up reruns any one-time job, such as a migration, that was deployed after the backup";
     let has_stack = state.services.live().any(|service| service.compose_project().is_some());
-    let warnings = [
-        warning(restarted, &starts),
-        warning(skipped, &|service| cron_of(service).is_some()),
-        has_stack.then(|| forgotten.to_owned()),
-    ];
+    let warnings =
+        [
+            warning(restarted, &starts),
+            warning(skipped, &|service| cron_of(service).is_some()),
+            has_stack.then(|| forgotten.to_owned()),
+            state.backups.setting.as_ref().map(|_| {
+                "backups are off: unless this is a drill, berth cluster set --backup-to resumes them".to_owned()
+            }),
+        ];
     warnings.into_iter().flatten().collect()
 }
 
@@ -132,6 +148,23 @@ mod tests {
 
     use super::*;
     use crate::model::to_json;
+
+    #[test]
+    fn a_restored_store_only_reads_the_repository_and_owns_none_of_its_snapshots() {
+        let key = backups::key("setting");
+        let mut backup = BTreeMap::from([(key.clone(), json!({ "cluster": "shop", "is_saving": true }).to_string())]);
+        for _ in 0..2 {
+            assert!(restore_warnings(&backup).concat().contains("backups are off"));
+            for write in writes_after_restore(&backup) {
+                if let Write::Set(set) = write {
+                    backup.insert(set.key, set.value);
+                }
+            }
+            let setting: backups::Setting = serde_json::from_str(&backup[&key]).unwrap();
+            assert!(!setting.is_saving && setting.cluster.is_empty());
+            assert_eq!(setting.ancestors, ["shop"]);
+        }
+    }
 
     #[test]
     fn the_restore_of_a_stack_warns_of_later_jobs() {

@@ -204,6 +204,10 @@ impl World {
     pub(in crate::services) fn use_backups(&mut self) {
         self.use_volumes();
         let state = Rc::clone(&self.keyspace.head);
+        // A restore of the store switches backups off.
+        if state.backups.saving().is_none() {
+            self.write_now(Write::set(key("setting"), json!(setting()).to_string()));
+        }
         for restore in state.restores.unfinished.values() {
             if self.now >= FAULTS_END_MS {
                 self.remove_if_gone(host_index(&restore.target));

@@ -98,6 +98,8 @@ async fn connect(
     let (id, mut warnings) = open_on_all_hosts(joined, state, &access, setting, may_create).await?;
     if setting.cluster.is_empty() {
         setting.cluster = random_id()?;
+    }
+    if state.backups.setting.is_none() {
         warnings
             .push("from now on, versions without backups cannot join this cluster or start on its hosts".to_owned());
     } else if !is_same_location {

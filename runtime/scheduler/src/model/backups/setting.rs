@@ -14,7 +14,7 @@ pub struct Setting {
     pub location: String,
     /// Starts with restic's ID of the repository, and also changes with the location: a copy may lack snapshots.
     pub repository: String,
-    /// The random ID that tags this cluster's snapshots.
+    /// The random ID that tags this cluster's snapshots. Empty from `berth restore` until a repository is set.
     pub cluster: String,
     /// The clusters that this one was recovered from. It restores their snapshots, and never deletes them.
     pub ancestors: Vec<String>,
@@ -34,7 +34,13 @@ impl Setting {
     pub fn recovered(&self, new_cluster: String) -> Self {
         Self {
             cluster: new_cluster,
-            ancestors: self.ancestors.iter().chain([&self.cluster]).cloned().collect(),
+            ancestors: self
+                .ancestors
+                .iter()
+                .chain([&self.cluster])
+                .filter(|id| !id.is_empty())
+                .cloned()
+                .collect(),
             is_saving: false,
             ..self.clone()
         }
