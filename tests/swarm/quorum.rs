@@ -68,6 +68,7 @@ fn survivors_keep_their_containers_and_lost_hosts_return() {
     }
     kill_at(&mut hosts, 0, "quorum-checked");
     hosts.start_host(0, "host0");
+    expect_error(&hosts, 0, "continues with host0, host3");
     hosts.run_berth(0, &RESTORE).ok();
     put_key(&hosts, 3, "key", "after");
     hosts.run_berth(0, &["hosts", "rm", "--force", "host2"]).ok();
@@ -147,4 +148,23 @@ fn two_commands_on_two_of_five_members_leave_one_cluster() {
     crate::wait_until_host_is_lost(&hosts, first, 2);
     assert_eq!(pid(&hosts, 1, "kept"), kept);
     assert!(containers_running_on(&hosts, 0).is_empty());
+}
+
+#[test]
+fn snapshots_of_the_restored_store_have_a_new_epoch() {
+    let mut site = crate::backups::Site::start(3);
+    site.berth("volume backup").ok();
+    (1..3).for_each(|index| power::kill_host(&mut site.hosts, index));
+    expect_error(&site.hosts, 0, "--yes");
+    kill_at(&mut site.hosts, 0, "quorum-recorded");
+    site.hosts.start_host(0, "host0");
+    put_key(&site.hosts, 0, "key", "after");
+    until("a backup", 4 * TIMEOUT, || {
+        (site.berth("volume backup").code == 0).then_some(())
+    });
+    assert!(
+        serde_json::json!(site.repository.snapshots())
+            .to_string()
+            .contains("epoch=")
+    );
 }

@@ -64,6 +64,7 @@ impl Repository {
             return Err(backups_off_error());
         }
         snapshot.cluster.clone_from(&self.setting.cluster);
+        snapshot.epoch = self.setting.epoch;
         let backup = Backup {
             sources,
             tags: snapshot.tags(),

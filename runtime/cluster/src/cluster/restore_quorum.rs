@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_scheduler::volumes::backups::start_epoch;
 use berth_scheduler::volumes::is_anonymous_volume;
 use berth_scheduler::{Feature, keys};
 use berth_sdk::{SdkError, SetOptions};
 use berth_volumes::pause::wait_at;
 use berth_wire::cluster::HostDocument;
-use berth_wire::transaction::{Transaction, Write};
+use berth_wire::transaction::Write;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -280,10 +281,15 @@ impl Cluster {
             .map_err(failed)?;
         wait_at("quorum-forced").await;
         let member = self.store_control.member_state().ok_or_else(no_member_error)?;
-        let transaction = record_recovery(&member, &joined.identity.id, intent.cluster);
-        retry(|| joined.store.client.transaction(&transaction))
-            .await
-            .map_err(failed)?;
+        let record = || async {
+            let view = joined.store.quorum_view().await?;
+            let mut transaction = start_epoch(&view, now());
+            transaction
+                .writes
+                .extend(record_recovery(&member, &joined.identity.id, intent.cluster));
+            joined.store.client.transaction(&transaction).await
+        };
+        retry(record).await.map_err(failed)?;
         wait_at("quorum-recorded").await;
         joined.use_members(Vec::new())?;
         Intent::remove(&self.dir)?;
@@ -324,7 +330,7 @@ async fn extend_leases(joined: &JoinedHost, hosts: &BTreeSet<String>) -> Result<
 }
 
 /// Records the recovery, and all other hosts as gateways, so that no host turns to an old member.
-fn record_recovery(member: &MemberState, own: &str, old_cluster: u64) -> Transaction {
+fn record_recovery(member: &MemberState, own: &str, old_cluster: u64) -> Vec<Write> {
     let mut recovery = Recovery::parse(member.recovery.as_deref());
     recovery.ancestors.insert(old_cluster);
     recovery.epoch = Epoch {
@@ -344,10 +350,7 @@ fn record_recovery(member: &MemberState, own: &str, old_cluster: u64) -> Transac
         keys::quorum_recovery(),
         serde_json::to_string(&recovery).unwrap_or_default(),
     ));
-    Transaction {
-        conditions: Vec::new(),
-        writes,
-    }
+    writes
 }
 
 #[cfg(test)]

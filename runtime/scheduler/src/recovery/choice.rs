@@ -1,6 +1,6 @@
 //! Chooses the snapshot to recover from.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use berth_wire::clock::render_zulu;
 
@@ -11,14 +11,20 @@ use crate::services::{ServiceError, error};
 ///
 /// # Errors
 /// If there is none, or several clusters have one. Not even a recovered cluster is preferred: it may be a drill's.
+/// Nor is a store that `restore-quorum` has created, if the old one has saved later: it may have been given up.
 pub fn choose_snapshot<'a>(snapshots: &'a [Snapshot], wanted: Option<&str>) -> Result<&'a Snapshot, ServiceError> {
     let all = || {
         snapshots
             .iter()
             .filter(|one| matches!(one.contents, Contents::Cluster { .. }))
     };
-    let mut clusters = BTreeSet::new();
-    let newest = Vec::from_iter(all().filter(|&one| clusters.insert(one.cluster.as_str())));
+    let (mut epochs, mut newest) = (BTreeMap::<&String, i64>::new(), Vec::new());
+    for one in all() {
+        if epochs.get(&one.cluster) < Some(&one.epoch) {
+            epochs.insert(&one.cluster, one.epoch);
+            newest.push(one);
+        }
+    }
     let matching = match wanted {
         Some(wanted) => all().filter(|one| one.id.starts_with(wanted)).collect(),
         None => newest.clone(),
@@ -26,7 +32,13 @@ pub fn choose_snapshot<'a>(snapshots: &'a [Snapshot], wanted: Option<&str>) -> R
     let list = |snapshots: &[&Snapshot]| {
         let lines = snapshots.iter().map(|one| {
             let time = render_zulu(one.time.saturating_mul(1_000_000_000), false);
-            format!("{} (by {} at {time})", one.short_id(), one.host_name)
+            let is_replaced = one.epoch < epochs[&one.cluster];
+            let note = if is_replaced {
+                ", of a store that restore-quorum has replaced"
+            } else {
+                ""
+            };
+            format!("{} (by {} at {time}{note})", one.short_id(), one.host_name)
         });
         Vec::from_iter(lines).join(", ")
     };

@@ -18,6 +18,8 @@ pub struct Setting {
     pub cluster: String,
     /// The clusters that this one was recovered from. It restores their snapshots, and never deletes them.
     pub ancestors: Vec<String>,
+    /// Rises with each `restore-quorum`, after which the replaced store may still save under the same ID.
+    pub epoch: i64,
     /// If false, nothing is written to the repository.
     pub is_saving: bool,
     /// When saving to this repository was switched on.

@@ -2,7 +2,7 @@
 //!
 //! | tag | meaning |
 //! |---|---|
-//! | `berth=1`, `cluster=ID`, `host=ID`, `pause-ms=N` | the format, the origin and the pause |
+//! | `berth=1`, `cluster=ID`, `epoch=N`, `host=ID`, `pause-ms=N` | the format, the origin and the pause |
 //! | `kind=volumes`, `cluster` or `images` | the contents |
 //! | `volume=NAME`, `copy=NAME/COPY[/RESTORED_FROM]` | each volume; the first is for people |
 //! | `image=ID` | each image that it has or, for a cluster, needs |
@@ -29,6 +29,8 @@ pub struct Snapshot {
     pub time: i64,
     /// The ID of the cluster that saved it.
     pub cluster: String,
+    /// That cluster's [`super::Setting::epoch`].
+    pub epoch: i64,
     /// The ID of the host that saved it.
     pub host: String,
     /// That host's name.
@@ -136,6 +138,7 @@ impl Snapshot {
             format!("cluster={}", self.cluster),
             format!("host={}", self.host),
         ];
+        tags.extend((self.epoch > 0).then(|| format!("epoch={}", self.epoch)));
         tags.extend(self.pause_ms.map(|pause| format!("pause-ms={pause}")));
         tags.extend(self.volumes().iter().flat_map(SavedVolume::tags));
         tags.extend(images.into_iter().flatten().map(|image| format!("image={image}")));
@@ -204,6 +207,7 @@ impl RepositoryEntry {
             id: self.id.clone(),
             time: self.time,
             cluster: self.cluster()?.to_owned(),
+            epoch: self.value("epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
             host: self.value("host")?.to_owned(),
             host_name: self.host_name.clone(),
             bytes: self.bytes,

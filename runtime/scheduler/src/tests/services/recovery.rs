@@ -186,3 +186,15 @@ fn a_stopped_recovery_starts_no_task_and_no_container() {
         assert_eq!(web.engines["new"].is_empty(), is_stopped);
     }
 }
+
+#[test]
+fn a_store_that_restore_quorum_has_replaced_is_never_the_default() {
+    let mut all = [("old", 0), ("new", 5)].map(|(id, epoch)| Snapshot {
+        epoch,
+        ..cluster_snapshot(id, "shop")
+    });
+    let message = choose_snapshot(&all, None).unwrap_err().message;
+    assert!(message.contains("has replaced), new (by"), "{message}");
+    all.reverse();
+    assert_eq!(choose_snapshot(&all, None).unwrap().id, "new");
+}

@@ -82,6 +82,20 @@ pub fn store_setting(
     Ok(writes.0)
 }
 
+/// Sets this store's snapshots apart from those of the store that it replaces. Empty without a setting.
+#[must_use]
+pub fn start_epoch(state: &State, now: i64) -> Transaction {
+    let mut writes = TransactionBuilder::default();
+    if let Some(old) = &state.backups.setting {
+        let new = Setting {
+            epoch: now.max(old.epoch + 1),
+            ..Setting::clone(old)
+        };
+        writes.replace(key("setting"), Some(old), Some(&new));
+    }
+    writes.0
+}
+
 /// Stores the result of a run, unless the setting has changed since it began.
 #[must_use]
 pub fn store_maintenance(before: &Stored<Maintenance>, after: &Maintenance) -> Transaction {

@@ -9,6 +9,8 @@ use crate::model::backups::{
 
 pub(super) const HOUR: i64 = 3_600;
 pub(super) const DAY: i64 = 24 * HOUR;
+/// A store with a later epoch that has saved nothing for so long was given up, and retention resumes.
+const SUCCESSOR_TIMEOUT: i64 = 7 * DAY;
 
 /// The IDs to forget. Only this cluster's own snapshots and receipts can be among them.
 #[must_use]
@@ -21,7 +23,16 @@ pub fn expired_snapshots(
     let complete = complete_snapshots(entries, now);
     let is_candidate = |snapshot: &&Snapshot| snapshot.cluster == setting.cluster && snapshot.time <= now;
     let own: Vec<&Snapshot> = complete.iter().filter(is_candidate).collect();
-    let Some(latest) = own.first().map(|snapshot| snapshot.time) else {
+    // A store that `restore-quorum` has replaced does not know what its successor needs.
+    let is_replaced = |latest: i64| {
+        own.iter()
+            .any(|one| one.epoch > setting.epoch && latest - one.time < SUCCESSOR_TIMEOUT)
+    };
+    let Some(latest) = own
+        .first()
+        .map(|snapshot| snapshot.time)
+        .filter(|time| !is_replaced(*time))
+    else {
         return Vec::new();
     };
     let mut kept = kept_by_copies(&own, setting.keep, backups, latest);
@@ -279,6 +290,18 @@ mod tests {
         assert!(repository.expired("0h,0d,0w", NOW).is_empty());
         let missing = missing_snapshots(&repository.0, &Setting::default(), &repository.1, NOW);
         assert_eq!(Vec::from_iter(missing), ["7", "900"]);
+    }
+
+    #[test]
+    fn a_replaced_store_deletes_nothing_while_its_successor_saves() {
+        for (age, count) in [(3, 0), (900, 4)] {
+            let mut repository = Repository::default();
+            for age in [age, 2, 1] {
+                repository.save("own", age, volumes(&["a"]));
+            }
+            repository.0[0].tags.push("epoch=5".to_owned());
+            assert_eq!(repository.expired("0h,0d,0w", NOW).len(), count);
+        }
     }
 
     #[test]

@@ -130,7 +130,7 @@ impl Entry {
             .map_or(regular, |time| regular.min(after(time, DEPLOY_DELAY_SECS)))
     }
 
-    /// Notes a deploy or a restore, without which a recovery would be outdated. A short-lived container is neither.
+    /// Notes a deploy, restore or new setting, without which a recovery is outdated. A short-lived container is none.
     fn note_cluster_change(&mut self, state: &State, now: i64) {
         let deploy = state.guards.get(&Feature::Services).map(|guard| guard.index);
         let restores = state.restores.all.values().map(|restore| restore.index);
@@ -140,6 +140,7 @@ impl Entry {
             .filter_map(|one| Some(one.request.as_ref()?.index));
         let has_changed = restores
             .chain(deploy)
+            .chain(state.backups.setting.as_ref().map(|setting| setting.index))
             .chain(created)
             .any(|index| index > self.attempt_index);
         self.changed_at = has_changed.then_some(self.changed_at.unwrap_or(now));
