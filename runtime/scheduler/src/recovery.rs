@@ -140,7 +140,7 @@ impl Recovery<'_> {
             state: old.clone(),
             writes: Vec::new(),
         };
-        volumes::record_as_lost(&mut draft, self);
+        let mut warnings = volumes::record_as_lost(&mut draft, self);
         draft.extend(writes_after_restore(documents));
         for key in BTreeSet::from_iter(documents.keys().filter_map(|key| host_document(key))) {
             draft.delete(key.to_owned());
@@ -153,7 +153,6 @@ impl Recovery<'_> {
         draft.set(backups::key("setting"), self.setting);
         let mut guards = TransactionBuilder::default();
         Feature::Backups.mark_used(&mut guards);
-        let mut warnings = Vec::new();
         for service in old.services.live() {
             let warning = losses::reason_to_stop(&old, service);
             let would_run = !service.is_leaving() && !services::stopping::has_run_ended(&old, service);

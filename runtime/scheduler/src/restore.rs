@@ -63,7 +63,14 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
         if container.order.is_some() {
             writes.delete(keys::container(id, "order"));
         }
-        if !container.is_accepted_by_host() && container.unevicted_instance().is_some() {
+        // A container that follows its restored volumes has nothing to return to.
+        let has_left = |host: &str| {
+            state
+                .releases_due(host)
+                .iter()
+                .any(|(_, one)| one.followers.contains(id))
+        };
+        if !container.is_accepted_by_host() && container.unevicted_instance().is_some_and(|old| !has_left(&old.host)) {
             let plan = container.aborted_plan("its move was aborted: the store was restored".to_owned());
             writes.revert_placement(id, container, &plan);
         }

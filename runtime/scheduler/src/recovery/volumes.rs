@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Draft, Recovery};
-use crate::model::backups::{BackupRecord, BackupSuccess, CLUSTER, record_key};
+use crate::model::backups::{BackupRecord, BackupSuccess, CLUSTER, Contents, record_key};
 use crate::model::{State, keys};
 use crate::volumes::orders::record_removal;
 use crate::volumes::{MovePhase, SlotVolumes};
 
-pub(super) fn record_as_lost(draft: &mut Draft, recovery: &Recovery<'_>) {
+/// Returns warnings.
+pub(super) fn record_as_lost(draft: &mut Draft, recovery: &Recovery<'_>) -> Vec<String> {
     let old = draft.state.clone();
     for host in old.hosts.keys() {
         let removal = record_removal(&draft.state, host);
         draft.extend(removal.unwrap_or_default().writes);
     }
-    let records = current_records(&old, recovery);
+    let mut records = known_records(&old, recovery);
+    let mut warnings = apply_snapshots(&mut records, &old, recovery);
     for copy in old.backups.records.keys().filter(|copy| !records.contains_key(*copy)) {
         draft.delete(record_key(copy));
     }
@@ -28,14 +30,42 @@ pub(super) fn record_as_lost(draft: &mut Draft, recovery: &Recovery<'_>) {
             draft.set(keys::document_key("slot-volumes", &record.host), &slots);
         }
     }
+    let chosen = recovery.snapshot;
+    let is_outdated = recovery.snapshots.iter().any(|one| {
+        matches!(one.contents, Contents::Cluster { .. }) && one.cluster == chosen.cluster && one.time > chosen.time
+    });
+    if is_outdated
+        && records
+            .values()
+            .filter_map(|one| one.last.as_ref())
+            .any(|last| last.time > chosen.time)
+    {
+        warnings.push(
+            "--lost gives volumes their newest data, which may not fit these older services: berth volume restore \
+             VOLUME --snapshot ID takes earlier data"
+                .to_owned(),
+        );
+    }
+    warnings
 }
 
-/// The records by copy ID, with what the repository has now. Each names the host on which slots expect the volume.
-fn current_records(old: &State, recovery: &Recovery<'_>) -> BTreeMap<String, BackupRecord> {
+/// The stored records by copy ID. Each names the host on which slots expect the volume.
+fn known_records(old: &State, recovery: &Recovery<'_>) -> BTreeMap<String, BackupRecord> {
     let mut records = BTreeMap::new();
-    for (copy, stored) in old.backups.records.iter().filter(|(copy, _)| *copy != CLUSTER) {
+    let exists = |last: &BackupSuccess| recovery.snapshots.iter().any(|one| one.id == last.snapshot);
+    for (copy, stored) in old
+        .backups
+        .records
+        .iter()
+        .filter(|(copy, _)| *copy != CLUSTER && !old.is_superseded(copy))
+    {
         let mut record = BackupRecord::clone(stored);
-        (record.last, record.failure) = (None, None);
+        record.failure = None;
+        // A restored copy without a snapshot of its own still has the one that it came from.
+        record.last = record.last.filter(exists).map(|last| BackupSuccess {
+            repository: recovery.setting.repository.clone(),
+            ..last
+        });
         if let Some(moving) = old.volume_moves.get(&record.host)
             && moving.phase >= MovePhase::Committed
             && moving.volumes.contains(&record.volume)
@@ -45,7 +75,12 @@ fn current_records(old: &State, recovery: &Recovery<'_>) -> BTreeMap<String, Bac
         }
         records.insert(copy.clone(), record);
     }
-    let mut replaced = BTreeSet::new();
+    records
+}
+
+/// Adds what the repository has now. Returns warnings of later namesakes, which may be empty after a mistake.
+fn apply_snapshots(records: &mut BTreeMap<String, BackupRecord>, old: &State, recovery: &Recovery<'_>) -> Vec<String> {
+    let (mut replaced, mut warnings) = (BTreeSet::new(), BTreeMap::new());
     for snapshot in recovery
         .snapshots
         .iter()
@@ -62,10 +97,25 @@ fn current_records(old: &State, recovery: &Recovery<'_>) -> BTreeMap<String, Bac
         // An earlier snapshot without a record is that of a volume that was removed.
         let is_later = snapshot.cluster == recovery.snapshot.cluster && snapshot.time >= recovery.snapshot.time;
         for volume in snapshot.volumes() {
-            if is_later && !records.contains_key(&volume.copy) && !replaced.contains(&volume.copy) {
+            if is_later
+                && !records.contains_key(&volume.copy)
+                && !replaced.contains(&volume.copy)
+                && !old.is_superseded(&volume.copy)
+            {
                 let namesakes = || records.iter().filter(|(_, record)| record.volume == volume.name);
                 let origin = namesakes().find(|(copy, _)| volume.restored_from.as_ref() == Some(*copy));
                 let earlier = origin.or_else(|| namesakes().find(|(_, record)| record.host == snapshot.host));
+                let is_known = |one: &BackupRecord| one.last.is_some() && one.since <= recovery.snapshot.time;
+                if volume.restored_from.is_none() && earlier.is_some_and(|(_, record)| is_known(record)) {
+                    let (name, host, id) = (&volume.name, &snapshot.host_name, snapshot.short_id());
+                    let warning = format!(
+                        "volume {name} of {host} was created again later. --lost restores the earlier one; for the \
+                         later one: berth volume restore {name} --snapshot {id}"
+                    );
+                    warnings.insert((name, host), warning);
+                    continue;
+                }
+                warnings.remove(&(&volume.name, &snapshot.host_name));
                 let earlier = earlier.map(|(copy, _)| copy.clone());
                 let record = earlier.as_ref().and_then(|copy| records.remove(copy));
                 let record = record.unwrap_or_else(|| BackupRecord {
@@ -83,15 +133,5 @@ fn current_records(old: &State, recovery: &Recovery<'_>) -> BTreeMap<String, Bac
             }
         }
     }
-    // A restored copy without a snapshot of its own still has the one that it came from.
-    let exists = |last: &BackupSuccess| recovery.snapshots.iter().any(|one| one.id == last.snapshot);
-    for (copy, record) in records.iter_mut().filter(|(_, record)| record.last.is_none()) {
-        record.last = old
-            .backups
-            .records
-            .get(copy)
-            .and_then(|stored| stored.last.clone())
-            .filter(exists);
-    }
-    records
+    warnings.into_values().collect()
 }

@@ -18,7 +18,7 @@ fn cluster_snapshot(id: &str, cluster: &str) -> Snapshot {
     }
 }
 
-fn volume_snapshot(time: i64, name: &str, copy: &str, restored_from: Option<&str>) -> Snapshot {
+pub(super) fn volume_snapshot(time: i64, name: &str, copy: &str, restored_from: Option<&str>) -> Snapshot {
     let volume = SavedVolume {
         name: name.to_owned(),
         copy: copy.to_owned(),
@@ -33,7 +33,7 @@ fn volume_snapshot(time: i64, name: &str, copy: &str, restored_from: Option<&str
 }
 
 /// Replaces the cluster with one that has only the host `new`, named as the old `a`.
-fn recover(web: &mut Web, snapshots: &[Snapshot]) -> RecoveryReport {
+pub(super) fn recover(web: &mut Web, snapshots: &[Snapshot]) -> RecoveryReport {
     recover_with(web, snapshots, false)
 }
 
@@ -197,4 +197,27 @@ fn a_store_that_restore_quorum_has_replaced_is_never_the_default() {
     assert!(message.contains("has replaced), new (by"), "{message}");
     all.reverse();
     assert_eq!(choose_snapshot(&all, None).unwrap().id, "new");
+}
+
+#[test]
+fn a_later_namesake_replaces_only_a_volume_without_a_snapshot() {
+    let snapshots = [
+        Snapshot {
+            time: 130,
+            ..cluster_snapshot("2", "old")
+        },
+        volume_snapshot(120, "data", "empty", None),
+        volume_snapshot(90, "data", "full", None),
+    ];
+    for (count, copy, warning) in [
+        (3, "full", "restore data --snapshot 120"),
+        (2, "empty", "their newest data"),
+    ] {
+        let mut web = Web::create(|_| {});
+        web.cluster
+            .put_json(&record_key("full"), &json!({ "volume": "data", "host": "b" }));
+        let warnings = recover(&mut web, &snapshots[..count]).warnings.concat();
+        assert!(warnings.contains(warning), "{warnings}");
+        assert!(web.cluster.state.backups.records.keys().eq([copy]));
+    }
 }

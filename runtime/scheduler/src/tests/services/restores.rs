@@ -3,6 +3,7 @@
 use berth_wire::transaction::Transaction;
 
 use super::lost_volumes::{abandon, remove_host};
+use super::recovery::{recover, volume_snapshot};
 use super::*;
 use crate::services::Job;
 use crate::volumes::backups::{BackupRecord, BackupSuccess, Contents, SavedVolume, Snapshot, record_key};
@@ -239,6 +240,31 @@ fn a_container_waits_for_a_target_that_is_lost_before_it_is_created_there() {
     site.web.cluster.revive("a");
     assert_eq!(site.finish(), [RestorePhase::Done]);
     assert_eq!(site.web.cluster.hosts_running("db"), ["a"]);
+}
+
+#[test]
+fn a_recovery_returns_neither_to_a_superseded_copy_nor_to_its_host() {
+    let mut site = Site::new(0);
+    site.create("b", "data", "b");
+    site.save("b", "data", "b", None);
+    let mut request = crate::tests::cluster::request_preferring_host("db", "b");
+    request.requirements.bound = Some("volume data".to_owned());
+    site.web.cluster.run_container(&request);
+    site.web.cluster.lose_hosts(&["b"]);
+    site.web.cluster.stalled.insert("c");
+    let plan = site.start(&named(Some("c")));
+    site.finish();
+    site.snapshots.insert(0, volume_snapshot(120, "data", "b", None));
+    let warnings = recover(&mut site.web, &site.snapshots).warnings.concat();
+    let state = &site.web.cluster.state;
+    assert!(
+        state
+            .backups
+            .records
+            .keys()
+            .eq([&plan.restores[0].volumes["data"].copy])
+    );
+    assert_eq!(state.containers.len(), 1, "{warnings}");
 }
 
 #[test]
