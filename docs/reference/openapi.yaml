@@ -1304,6 +1304,7 @@ paths:
                 properties:
                   obstacle: {type: [string, 'null'], description: Why it would be refused. The lists are then empty.}
                   survivors: {type: array, items: {type: string}}
+                  silent_secs: {type: integer, description: The host has reached no majority for at least so long.}
                   lost:
                     type: array
                     items:

@@ -7,6 +7,7 @@ use berth_sdk::EngineClient;
 use serde_json::json;
 
 use crate::args::Output;
+use crate::docker::output::format_age;
 use crate::exit::{Failure, Outcome, new_route_failure};
 use crate::terminal::{eprint_line, print_line, require_confirmation};
 
@@ -59,7 +60,11 @@ fn print_losses(plan: &QuorumPlan) {
             eprint_line("  its older berth would resume the old cluster: upgrade it before it returns");
         }
     }
-    eprint_line("the store loses the latest writes, if they have not reached this host");
+    let age = format_age(plan.silent_secs.try_into().unwrap_or(i64::MAX)).to_lowercase();
+    eprint_line(&format!(
+        "the store loses the latest writes: all since this host last reached a majority, which was {age} ago or, \
+         after a restart, earlier"
+    ));
     eprint_line(
         "if the lost hosts still run behind a broken link, containers run twice until it is repaired, even with \
          berth.single, and the store's writes there are lost too",

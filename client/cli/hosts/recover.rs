@@ -103,7 +103,7 @@ fn print_report(report: &RecoveryReport, token: &str) -> Result<(), Failure> {
             "  berth volume restore --lost    # the users of {volumes} wait for this"
         ));
     }
-    eprint_line("  berth rebalance                # until then, what has started stays on this host");
+    eprint_line("  berth rebalance --force        # until then, what has started stays on this host");
     eprint_line("backups are off. Unless this is a drill, run berth cluster set --backup-to with the same arguments");
     Ok(())
 }

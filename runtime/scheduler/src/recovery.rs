@@ -171,8 +171,7 @@ impl Recovery<'_> {
         draft.extend(guards.build().writes);
         if self.is_stopped {
             draft.stop_containers();
-            let commands = "berth -H cluster compose -p PROJECT start, or docker service update --force NAME";
-            warnings.push(format!("all services are stopped until {commands}"));
+            warnings.push(losses::all_stopped(&old));
         }
         warnings.extend(losses::describe(&old, &draft.state, self.host));
         if documents

@@ -42,6 +42,8 @@ pub struct QuorumPlan {
     pub survivors: BTreeSet<String>,
     /// The other hosts, by name.
     pub lost: Vec<LostHost>,
+    /// The time since this host last reached a majority, or else since its daemon started.
+    pub silent_secs: u64,
 }
 
 /// A host that does not respond, with what it last reported.
@@ -204,6 +206,7 @@ impl Cluster {
                 plan.lost.push(LostHost::new(host, &view));
             }
         }
+        plan.silent_secs = joined.heartbeat.renewed.borrow().elapsed().as_secs();
         plan.lost.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(plan)
     }

@@ -16,6 +16,9 @@ use crate::services::jobs::cron_of;
 use crate::services::stopping::has_run_ended;
 use crate::services::writers::written_sources;
 
+/// Every engine has this image.
+const BUILTIN_IMAGE_NAME: &str = "berth/hello:latest";
+
 fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
     let sorted = BTreeSet::from_iter(items.into_iter().map(|item| item.to_string()));
     (!sorted.is_empty()).then(|| Vec::from_iter(sorted).join(", "))
@@ -53,6 +56,16 @@ pub(super) fn reason_to_stop(old: &State, service: &Stored<Service>) -> Option<S
     Some(format!("service {name} is stopped, since {cause}: {command}"))
 }
 
+/// The warning for `--stopped`.
+pub(super) fn all_stopped(old: &State) -> String {
+    let projects = list(old.services.live().filter_map(|service| service.compose_project()));
+    let compose = projects.map(|names| format!(", and berth -H cluster compose -p PROJECT start one of {names}"));
+    format!(
+        "all services and containers count as stopped: docker service update --force NAME starts a service{}",
+        compose.unwrap_or_default()
+    )
+}
+
 /// Compares the snapshot's state with that of the new cluster, whose only host is `host`.
 pub(super) fn describe(old: &State, new: &State, host: &HostDocument) -> Vec<String> {
     let mut lines = unsaved_volumes(new);
@@ -77,7 +90,7 @@ pub(super) fn describe(old: &State, new: &State, host: &HostDocument) -> Vec<Str
     let saved = image_names(old);
     let unused = reported_names(old)
         .map(|(name, _)| name)
-        .filter(|name| !saved.contains_key(*name));
+        .filter(|name| !saved.contains_key(*name) && *name != BUILTIN_IMAGE_NAME);
     lines.extend(list(unused).map(|names| format!("images that the cluster did not run are not saved: {names}")));
     let people = list(old.grants.values().map(|grant| &grant.name));
     lines.extend(people.map(|names| format!("the grants of {names} are void: berth access grant creates new ones")));
