@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use berth_harness::{
-    CommandOutput, Project, RESTIC, Repository, import_small_postgres_image, query_postgres, query_postgres_at,
-    request_within, run,
+    CommandOutput, FileSystem, Project, RESTIC, Repository, import_small_postgres_image, query_postgres,
+    query_postgres_at, request_within, run,
 };
 use serde_json::{Value, json};
 
@@ -356,4 +356,22 @@ fn a_drill_survives_power_cuts_leaves_production_alone_and_can_itself_be_recover
         json!(["host1"])
     );
     check_recovered(&site, 2);
+}
+
+#[test]
+fn the_snapshot_of_the_store_does_not_fill_its_disk() {
+    berth_harness::need_root();
+    let site = Site::start_on(1, FileSystem::Ext4);
+    site.berth("volume backup").ok();
+    let filler = site.hosts.path(0, "data/filler");
+    let disk = nix::sys::statvfs::statvfs(&site.hosts.path(0, "data")).unwrap();
+    let bytes = (disk.blocks_available() - disk.blocks() / 12) * disk.block_size();
+    run(
+        Command::new("fallocate").arg(format!("-l{bytes}")).arg(&filler),
+        TIMEOUT,
+    )
+    .ok();
+    site.berth("volume backup").assert_fails("too little disk space");
+    fs::remove_file(filler).unwrap();
+    site.berth("volume backup").ok();
 }

@@ -35,6 +35,14 @@ pub(crate) fn image_file(id: &str) -> String {
     format!("{}.tar", id.replace(|ch: char| !ch.is_ascii_alphanumeric(), "-"))
 }
 
+async fn append(file: &mut File, data: &[u8]) -> io::Result<()> {
+    let disk = rustix::fs::fstatvfs(&*file)?;
+    if disk.f_bavail < (disk.f_blocks / RESERVED_DISK_DIVISOR).min(MAX_RESERVED_BYTES / disk.f_frsize.max(1)) {
+        return Err(io::Error::other("the saving host has too little disk space"));
+    }
+    file.write_all(data).await
+}
+
 struct ClusterSaver<'a> {
     agent: &'a AgentState,
     repository: &'a Repository,
@@ -107,7 +115,7 @@ impl ClusterSaver<'_> {
         let mut stream = self.agent.store.client.backup(false).await.map_err(io::Error::other)?;
         let mut file = File::create(path).await?;
         while let Some(chunk) = stream.next().await.map_err(io::Error::other)? {
-            file.write_all(&chunk).await?;
+            append(&mut file, &chunk).await?;
         }
         file.flush().await
     }
@@ -177,14 +185,7 @@ impl ClusterSaver<'_> {
         let mut size = 0;
         while let Some(frame) = archive.frame().await {
             let data = frame.map_err(failed)?.into_data().unwrap_or_default();
-            let disk = rustix::fs::fstatvfs(&file).map_err(|error| failed(error.into()))?;
-            if disk.f_bavail < (disk.f_blocks / RESERVED_DISK_DIVISOR).min(MAX_RESERVED_BYTES / disk.f_frsize.max(1)) {
-                let name = self.agent.identity.name();
-                return Err(ClusterError::unavailable(format!(
-                    "{name} has too little disk space to export it"
-                )));
-            }
-            file.write_all(&data).await.map_err(failed)?;
+            append(&mut file, &data).await.map_err(failed)?;
             size += data.len() as u64;
         }
         file.flush().await.map_err(failed)?;
