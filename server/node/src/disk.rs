@@ -149,6 +149,8 @@ impl Disk {
 
     /// Records that `--force-new-cluster` was applied, so that a leftover flag does not apply it again. Blocks.
     pub(crate) fn record_force_new_cluster(&self) -> Result<(), DiskError> {
+        // The hosts that the flag leaves behind do not follow, so their claims apply again.
+        files::remove_file(&self.data_dir.join(claim_marker::OVERRULING_MARKER))?;
         files::write_atomic(&self.data_dir.join(FORCE_NEW_CLUSTER_MARKER), b"")
     }
 

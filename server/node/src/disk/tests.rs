@@ -166,3 +166,13 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
         std::thread::sleep(Duration::from_millis(5));
     }
 }
+
+#[test]
+fn claims_apply_again_after_force_new_cluster() {
+    let dir = TempDataDir::new();
+    let opened = dir.open();
+    opened.disk.overrule_claims().unwrap();
+    assert!(opened.claim_marker.is_overruled());
+    opened.disk.record_force_new_cluster().unwrap();
+    assert!(!opened.claim_marker.is_overruled());
+}
