@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use berth_harness::{Hosts, until};
+use berth_harness::{Hosts, unmount_below, until};
+use nix::sys::signal::Signal;
 
 use crate::processes::kill_process;
 use crate::{TIMEOUT, run_shell_on_host};
@@ -28,6 +29,26 @@ pub(crate) fn kill_host(hosts: &mut Hosts, index: u8) {
             pids.is_empty().then_some(())
         });
     }
+}
+
+/// Kills a host of [`Hosts::start_on`], whose disk loses whatever was not synced.
+pub(crate) fn cut_power(hosts: &mut Hosts, host: u8) {
+    // The daemon must not live to see its disk fail.
+    hosts.process(host).signal(Signal::SIGSTOP);
+    hosts.disk(host).cut_power();
+    let cgroups = format!("/sys/fs/cgroup/{0} /sys/fs/cgroup/*/{0}", hosts.cgroup(host));
+    // With cgroup v1, a frozen process does not die.
+    let thaw = format!("for file in $(find {cgroups} -name freezer.state); do echo THAWED > $file || true; done");
+    run_shell_on_host(hosts, host, &thaw);
+    kill_host(hosts, host);
+    run_shell_on_host(
+        hosts,
+        host,
+        &format!("while find {cgroups} -type d -print -delete | grep .; do :; done"),
+    );
+    unmount_below(&hosts.path(host, "run"));
+    fs::remove_dir_all(hosts.path(host, "run")).unwrap();
+    hosts.disk(host).restore_power();
 }
 
 /// Starts a killed host without its former interfaces, routing rules and firewall.

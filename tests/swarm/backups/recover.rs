@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{BACKUP_TIMEOUT, Site};
 use crate::network::{assert_prints, expect_eq, expect_that, start_encrypted};
-use crate::power::{boot, kill_host};
+use crate::power::{boot, cut_power, kill_host};
 use crate::services::fixture::run_line;
 use crate::{TIMEOUT, cluster_docker_cli, containers_running_on, expect_recorded_as_running, host_list};
 
@@ -140,7 +140,9 @@ fn three_new_hosts_bring_a_project_back_by_following_the_page() {
     query_postgres(&site.hosts.lan, "insert into ledger select generate_series(1, 1000)");
     let migration = site.docker("service ps -q shop_migration");
     site.switch_on().ok();
+    site.berth("volume policy shop_data --force --max-pause 10m").ok();
     site.berth("volume backup").ok();
+    let snapshot = site.snapshot_ids("shop_data").remove(0);
     for index in 0..3 {
         site.hosts.lan.isolate(index);
         kill_host(&mut site.hosts, index);
@@ -178,9 +180,13 @@ fn three_new_hosts_bring_a_project_back_by_following_the_page() {
         cluster_docker(&site, 3, "service ps -q shop_migration").ok(),
         migration.ok()
     );
-    follow(&site, 5, stock_restic);
-    assert_ne!(follow(&site, 5, "find files/shop_data/_data -name pg_control").ok(), "");
+    follow(&site, 5, &stock_restic.replace(" ID ", &format!(" {snapshot} ")));
+    assert_ne!(
+        follow(&site, 5, "find files/shop_data/_data -name pg_control -size 8192c").ok(),
+        ""
+    );
     follow(&site, 3, switch_on);
+    follow(&site, 3, "berth volume backup; berth volume snapshots");
     assert_prints(&follow(&site, 3, check), 0, &["host5", "shop"]);
 }
 
@@ -209,6 +215,7 @@ fn fill_production(site: &Site) {
         "set /plain kept",
         "set /month kept --ttl 2600000",
         "set /leader old --ttl 3600",
+        "volume policy data later --force --max-pause 10m",
         "hosts label host0 disk=ssd",
     ] {
         site.berth(line).ok();
@@ -272,7 +279,7 @@ fn cut_the_power(site: &mut Site, line: &str, point: &str) {
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o700);
-    kill_host(&mut site.hosts, 1);
+    cut_power(&mut site.hosts, 1);
     client.wait(BACKUP_TIMEOUT);
     drop(pause);
     boot(&mut site.hosts, 1);
@@ -297,15 +304,18 @@ fn check_recovered(site: &Site, index: u8) {
 
 #[test]
 fn a_drill_survives_power_cuts_leaves_production_alone_and_can_itself_be_recovered() {
-    let mut site = Site::start(1);
+    berth_harness::need_root();
+    let mut site = Site::start_on(1, FileSystem::Ext4);
     fill_production(&site);
-    let snapshot = snapshots_with(&site, "store.backup").pop().unwrap();
+    let snapshot = site.snapshot_ids("(cluster)").remove(0);
     site.docker("volume create later").ok();
     for volume in ["data", "later"] {
         site.write(0, volume, "file", "late");
         site.back_up(volume);
     }
     add_machine(&mut site);
+    let log = site.hosts.path(1, "restic.log");
+    site.wrap_restic(1, &format!(r#"echo $1 >> {}; exec $RESTIC "$@""#, log.display()));
     fail_without_a_change(&site);
     let line = recover_line(&site, &format!("--drop-keys --snapshot {snapshot}"));
     for point in ["recover-downloaded", "recover-image-loaded", "recover-prepared"] {
@@ -332,9 +342,13 @@ fn a_drill_survives_power_cuts_leaves_production_alone_and_can_itself_be_recover
     assert_eq!(joined.code, 1, "{joined:?}");
     assert_eq!([0, 1].map(|index| host_list(&site.hosts, index).len()), [1, 1]);
     assert_eq!(containers_running_on(&site.hosts, 0).len(), 3);
+    let (calls, reading) = (
+        fs::read_to_string(log).unwrap(),
+        ["cat", "dump", "restore", "snapshots", "version"],
+    );
     assert!(
-        !json!(site.repository.snapshots()).to_string().contains("host1"),
-        "a drill saves nothing"
+        calls.lines().all(|call| reading.contains(&call)),
+        "a drill only reads: {calls}"
     );
 
     site.berth_on(1, &format!("cluster set --backup-to {}", site.repository.arguments()))

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
 
-use berth_harness::{FileSystem, PausePoint, unmount_below};
+use berth_harness::{FileSystem, PausePoint};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 
 use crate::backups::Site;
 use crate::network::{expect_eq, expect_that};
-use crate::power::{boot, kill_host};
+use crate::power::{boot, cut_power};
 use crate::processes::{SleepProcess, host_cgroup_patterns, kill_process, sleep_processes};
 use crate::volumes::volume_path;
-use crate::{expect_recorded_as_running, fetch_json_list, put_key, run_shell_on_host, schedule_only_on};
+use crate::{expect_recorded_as_running, fetch_json_list, put_key, schedule_only_on};
 
 pub(super) const SET: [&str; 2] = ["data", "wal"];
 /// A start on an empty or mixed set spoils both volumes for [`read_version`].
@@ -222,22 +222,7 @@ impl Testbed {
 
     fn cut_power(&mut self, host: u8) {
         let hosts = &mut self.site.hosts;
-        // The daemon must not live to see its disk fail.
-        hosts.process(host).signal(Signal::SIGSTOP);
-        hosts.disk(host).cut_power();
-        let cgroups = format!("/sys/fs/cgroup/{0} /sys/fs/cgroup/*/{0}", hosts.cgroup(host));
-        // With cgroup v1, a frozen process does not die.
-        let thaw = format!("for file in $(find {cgroups} -name freezer.state); do echo THAWED > $file || true; done");
-        run_shell_on_host(hosts, host, &thaw);
-        kill_host(hosts, host);
-        run_shell_on_host(
-            hosts,
-            host,
-            &format!("while find {cgroups} -type d -print -delete | grep .; do :; done"),
-        );
-        unmount_below(&hosts.path(host, "run"));
-        fs::remove_dir_all(hosts.path(host, "run")).unwrap();
-        hosts.disk(host).restore_power();
+        cut_power(hosts, host);
         fs::write(
             hosts.path(0, "boot_id"),
             fs::read("/proc/sys/kernel/random/uuid").unwrap(),
