@@ -137,10 +137,17 @@ fn two_commands_on_two_of_five_members_leave_one_cluster() {
     let mut command = hosts.command(first, "berth.sock", &RESTORE);
     let client = std::thread::spawn(move || berth_harness::run(&mut command, 4 * TIMEOUT));
     pause.wait_until_reached();
+    let mut command = hosts.command(first, "berth.sock", &RESTORE[..2]);
+    let repeated = std::thread::spawn(move || berth_harness::run(&mut command, 4 * TIMEOUT));
     let second = hosts.docker(1 - first)[0].run(&["swarm", "init", "--force-new-cluster"]);
     second.assert_fails("is restoring the quorum too");
     drop(pause);
     client.join().unwrap().ok();
+    let repeated = repeated.join().unwrap().stderr;
+    assert!(
+        repeated.contains("has quorum") || repeated.contains("a majority of the members"),
+        "{repeated}"
+    );
 
     put_key(&hosts, first, "key", "after");
     expect_key(&hosts, 1 - first, "key", "after");

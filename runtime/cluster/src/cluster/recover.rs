@@ -74,8 +74,8 @@ impl Cluster {
         if self.joined().is_some() {
             return self.unconfirmed_report(request).ok_or_else(|| {
                 ClusterError::Conflict(
-                    "this host is in a cluster already: run berth recover on a new machine. For single volumes, use \
-                     berth volume restore"
+                    "this host is in a cluster already. After a lost majority, use berth cluster restore-quorum, and \
+                     for lost volumes berth volume restore. berth recover needs a new machine"
                         .to_owned(),
                 )
             });

@@ -183,6 +183,8 @@ impl Cluster {
     }
 
     pub(crate) async fn plan_quorum(&self, joined: &JoinedHost) -> Result<QuorumPlan, ClusterError> {
+        // While an earlier command restarts the member, this host would seem to have no store.
+        let _guard = self.change_lock.lock().await;
         let (member, mut plan) = (
             self.store_control.member_state().unwrap_or_default(),
             QuorumPlan::default(),
