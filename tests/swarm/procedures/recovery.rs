@@ -1,4 +1,4 @@
-//! The procedures of `docs/operate/quorum.md` and `docs/operate/backup.md`.
+//! The procedures of `docs/operate/quorum.md` and `docs/reference/recovery.md`.
 
 use berth_harness::import_small_postgres_image;
 
