@@ -266,6 +266,10 @@ impl ClusterStartControl for ClusterStartGate {
         }))
     }
 
+    fn on_volume_removed(&self, name: &str) {
+        self.0.on_volume_removed(name);
+    }
+
     fn volume_veto(&self, name: &str, is_explicit: bool) -> Option<String> {
         self.0.volume_veto(name, is_explicit)
     }

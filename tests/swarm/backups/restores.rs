@@ -165,3 +165,40 @@ fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
     );
     site.docker("volume create spare").ok();
 }
+
+#[test]
+fn a_vanished_volume_is_not_replaced_by_an_empty_one() {
+    let mut site = Site::start(1);
+    site.berth("volume policy --force data idle removed --max-pause 10m")
+        .ok();
+    site.docker_on(0, &format!("run -d --name db --restart always -v data:/data {IDLE}"))
+        .ok();
+    site.docker("create --name old -v data:/a -v idle:/b -v removed:/c app true")
+        .ok();
+    site.write(0, "data", "file", "saved");
+    site.back_up("data");
+    for line in ["rm old", "volume rm removed", "volume create removed"] {
+        site.docker(line).ok();
+    }
+    site.hosts.power_off(0);
+    for name in ["data", "idle"] {
+        fs::remove_dir_all(site.hosts.path(0, &format!("data/engine/volumes/{name}"))).unwrap();
+    }
+    site.hosts.start_host(0, "host0");
+    site.hosts.lan.heal();
+    site.docker_on(0, "volume create idle")
+        .assert_fails("berth volume restore idle");
+    expect_that(
+        || site.docker_on(0, "start db").stderr,
+        |error| error.contains("berth volume restore data"),
+    );
+    expect_that(
+        || format!("{:?}", site.berth("volume snapshots")),
+        |report| report.contains("it has vanished from host0"),
+    );
+    site.berth("volume abandon idle").ok();
+    site.docker("volume create idle").ok();
+    restore(&site, "--lost");
+    site.docker_on(0, "start db").ok();
+    assert_eq!(site.docker_on(0, "exec db cat /data/file").ok(), "saved");
+}

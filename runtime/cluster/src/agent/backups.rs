@@ -2,5 +2,6 @@
 
 mod attempt;
 pub(crate) mod cluster;
+pub(crate) mod expected;
 pub(crate) mod repository;
 pub(crate) mod saver;

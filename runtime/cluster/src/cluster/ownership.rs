@@ -1,9 +1,10 @@
 //! Gives the engine the owners of its volumes, images and networks, inside a cluster and after leaving one.
 
 use berth_scheduler::services::ownership::Owned;
-use berth_scheduler::volumes::orders::check_creation;
+use berth_scheduler::volumes::orders::{check_creation, check_replacement};
 
 use super::{Cluster, JoinedHost};
+use crate::agent::backups::expected::ExpectedVolumes;
 use crate::agent::last_known::LastKnown;
 use crate::agent::old_images::is_for_container;
 use crate::agent::retained::Retained;
@@ -59,17 +60,30 @@ impl Cluster {
     pub fn volume_veto(&self, name: &str, is_explicit: bool) -> Option<String> {
         let joined = self.joined()?;
         let view = joined.store.snapshot();
+        let (host, has_vanished) = (&joined.identity.id, ExpectedVolumes::new(&self.dir).contains(name));
         if view.is_synced {
-            let error = check_creation(&view, &joined.identity.id, name, is_explicit).err()?;
+            let error = check_replacement(&view, host, name).err().filter(|_| has_vanished);
+            let error = error.or_else(|| check_creation(&view, host, name, is_explicit).err())?;
             // No event reports a directory that was deleted by hand.
             joined.agent.events.for_status.notify_one();
             return Some(error.message);
+        }
+        if has_vanished {
+            return Some(format!(
+                "volume {name} has vanished from this host: stop berth and put it back, or run berth volume restore \
+                 {name}"
+            ));
         }
         let service = LastKnown::read(&self.dir)?.volumes.remove(name)?;
         Some(format!(
             "volume {name} of service {service} has vanished from this host: stop berth and put it back, or wait for \
              quorum and run berth why {service}"
         ))
+    }
+
+    /// Records that a volume is gone on purpose. Blocks.
+    pub fn on_volume_removed(&self, name: &str) {
+        ExpectedVolumes::new(&self.dir).remove(name);
     }
 
     /// Whether a placed container may need the image with this ID here, as after a failover.

@@ -380,12 +380,20 @@ impl Volumes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             moved => moved.map_err(failed)?,
         }
-        by_name.remove(name);
+        self.free_name(by_name, name);
         drop(self.move_mirror(name, &path.join(mirrors::MIRRORS_DIR)));
         Ok(RemovedVolume {
             name: name.to_owned(),
             path,
         })
+    }
+
+    /// The cluster is notified under the lock, so that it never takes a removed volume for a vanished one.
+    fn free_name(&self, by_name: &mut BTreeMap<String, Volume>, name: &str) {
+        by_name.remove(name);
+        if let Some(gate) = &self.gate {
+            gate.on_volume_removed(name);
+        }
     }
 
     /// `..NUMBER` cannot clash with a temporary `.NAME` directory, because volume names never start with a dot.

@@ -42,6 +42,9 @@ pub trait ClusterStartControl: Debug + Send + Sync {
         None
     }
 
+    /// Notifies the cluster that a volume was removed or set aside. May block, and must not call the engine.
+    fn on_volume_removed(&self, _name: &str) {}
+
     /// The socket to mount in place of a bind's `source`, if that is the engine's and the container must see its
     /// project on all hosts. Blocks.
     fn project_socket(&self, _id: &str, _labels: &BTreeMap<String, String>, _source: &Path) -> Option<PathBuf> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use crate::model::backups::{BackupRecord, BackupSuccess};
 use crate::model::volumes::VolumeMove;
 use crate::model::{State, Stored, former_ids, insert_or_remove};
 
@@ -211,12 +212,26 @@ impl State {
                 .is_none_or(|new| self.reports_volume(&new.id, name) != Some(true))
     }
 
-    /// The lost or removed hosts whose volume of this name has a snapshot, and is neither restored nor abandoned.
+    /// Whether the copy does not return by itself: it has vanished, or its host was removed.
+    pub(crate) fn is_copy_gone(&self, record: &BackupRecord) -> bool {
+        record.has_vanished
+            || !self.hosts.contains_key(&record.host) && self.is_out_of_reach(&record.host, &record.volume)
+    }
+
+    /// The last snapshot of the volume of `host`, in whichever repository.
+    pub(crate) fn last_backup(&self, host: &str, name: &str) -> Option<&BackupSuccess> {
+        let records = self.backups.records.values();
+        records
+            .filter(|one| one.host == host && one.volume == name)
+            .find_map(|one| one.value.last.as_ref())
+    }
+
+    /// The hosts whose volume of this name has a snapshot, and has vanished or is out of reach.
     pub(crate) fn lost_with_backup(&self, name: &str) -> Vec<&str> {
         let records = self.backups.records.values();
         let saved = records.filter(|record| record.volume == name && record.last.is_some());
-        let hosts = saved.map(|record| record.value.host.as_str());
-        hosts.filter(|host| self.is_out_of_reach(host, name)).collect()
+        let lost = saved.filter(|record| record.has_vanished || self.is_out_of_reach(&record.host, name));
+        lost.map(|record| record.value.host.as_str()).collect()
     }
 
     /// Names the command that brings back the volume of `host`, if that has a snapshot.
@@ -226,8 +241,14 @@ impl State {
             let target = self.host_name(&restore.target);
             return Some(format!("volume {name} is being restored on {target}"));
         }
-        let mut records = self.backups.records_of(name);
-        let is_saved = records.any(|(_, record)| record.host == host && record.last.is_some());
-        is_saved.then(|| format!("berth volume restore {name} brings back its last snapshot"))
+        let (last, setting) = (self.last_backup(host, name)?, self.backups.setting.as_ref());
+        let condition = if setting.is_some_and(|setting| setting.repository != last.repository) {
+            ", once --backup-to names the earlier repository or a copy of it"
+        } else {
+            ""
+        };
+        Some(format!(
+            "berth volume restore {name} brings back its last snapshot{condition}"
+        ))
     }
 }

@@ -155,8 +155,8 @@ impl State {
         };
         let mut hosts: BTreeSet<&str> = self.slot_volumes.keys().map(String::as_str).filter(has_lost).collect();
         let records = self.backups.records.values().filter(|record| record.volume == name);
-        let recorded = records.map(|record| record.value.host.as_str());
-        hosts.extend(recorded.filter(|host| !self.hosts.contains_key(*host) && self.is_out_of_reach(host, name)));
+        let gone = records.filter(|record| self.is_copy_gone(record));
+        hosts.extend(gone.map(|record| record.value.host.as_str()));
         hosts.into_iter().collect()
     }
 

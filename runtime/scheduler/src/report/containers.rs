@@ -37,16 +37,11 @@ fn explain_selected(state: &State, is_selected: impl Fn(&str) -> bool) -> Vec<Pl
     let selected = state.containers.iter().filter(|(id, _)| is_selected(id));
     let rows = selected.map(|(id, container)| {
         let mut plan = container.clone_plan();
-        if let Some((host, request)) = container
-            .host()
-            .filter(|host| state.is_host_lost(host))
-            .zip(container.request.as_ref())
-        {
-            plan.reasons.extend(
-                request
-                    .named_volumes()
-                    .filter_map(|name| state.restore_advice(host, name)),
-            );
+        if let Some((host, request)) = container.host().zip(container.request.as_ref()) {
+            let names = request.named_volumes();
+            let lost = names.filter(|name| state.is_host_lost(host) || state.lost_with_backup(name).contains(&host));
+            plan.reasons
+                .extend(lost.filter_map(|name| state.restore_advice(host, name)));
         }
         PlacementRow {
             id: id.clone(),

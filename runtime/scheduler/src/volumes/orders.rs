@@ -96,7 +96,7 @@ fn check_not_restorable(state: &State, name: &str) -> Result<(), ServiceError> {
     let Some(id) = state.lost_with_backup(name).pop() else {
         return Ok(());
     };
-    if !state.hosts.contains_key(id) {
+    if state.hosts_that_lost(name).contains(&id) {
         return Err(error(409, state.describe_lost_copy(id, name)));
     }
     let (host, advice) = (state.host_name(id), state.restore_advice(id, name).unwrap_or_default());
@@ -114,6 +114,15 @@ pub fn forget_removed_volume(state: &State, host: &str, name: &str) -> Option<Tr
         .recorded_copy(host, name)
         .filter(|copy| copy.needs_order(state) && state.move_of_volume(name).is_none())?;
     abandon_on_host(state, host, &[name])
+}
+
+/// Checks that `host` may create a volume in place of one that has vanished there.
+///
+/// # Errors
+/// 409 if that has a snapshot, and is not abandoned.
+pub fn check_replacement(state: &State, host: &str, name: &str) -> Result<(), ServiceError> {
+    let last = state.last_backup(host, name);
+    last.map_or(Ok(()), |_| Err(error(409, state.describe_lost_copy(host, name))))
 }
 
 /// Checks that `host`, which lacks the volume, may create it. If slots would take it for their own, only an explicit

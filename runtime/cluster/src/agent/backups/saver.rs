@@ -14,6 +14,7 @@ use tokio::task::{self, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::attempt::Attempt;
+use super::expected::ExpectedVolumes;
 use crate::agent::AgentState;
 use crate::error::ClusterError;
 use crate::identity::machine::now;
@@ -44,7 +45,16 @@ impl Jobs {
         agent.store.require_synced()?;
         let view = agent.store.snapshot();
         let copies = list_copies(agent).await?;
-        for transaction in self.saver.observe(&view, agent.identity.as_agent(), copies, now()) {
+        let expected = ExpectedVolumes::new(&agent.identity.dir);
+        self.saver.expected = expected.list();
+        let transactions = self.saver.observe(&view, agent.identity.as_agent(), copies, now());
+        let names = self.saver.volumes_to_expect(&view, agent.identity.as_agent());
+        if names != self.saver.expected {
+            let engine = agent.local_engine().await;
+            // After a failure, the next call tries again.
+            drop(spawn_blocking(move || expected.set(&names, |name| engine.volume(name).is_some())).await);
+        }
+        for transaction in transactions {
             if agent.store.write(&transaction).await != CommitOutcome::Applied {
                 break;
             }

@@ -84,6 +84,9 @@ pub struct BackupRecord {
     pub host_name: String,
     /// When it was first due, or first due again after an exemption.
     pub since: i64,
+    /// Whether its host lacks it, although no client has removed it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_vanished: bool,
     /// Why it is not saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exemption: Option<Exemption>,

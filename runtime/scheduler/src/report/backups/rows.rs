@@ -189,7 +189,7 @@ fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
             return format!("{host} is lost{remedy}");
         } else if !state.is_host_ready(&record.host) {
             return format!("berth is stopped on {host}");
-        } else if copy.is_some_and(|copy| copy.is_lost(state, &record.host, name)) {
+        } else if record.has_vanished || copy.is_some_and(|copy| copy.is_lost(state, &record.host, name)) {
             return format!("it has vanished from {host}{remedy}");
         }
     }

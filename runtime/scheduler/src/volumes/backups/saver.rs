@@ -150,6 +150,8 @@ impl Entry {
 /// What a host knows of its own backups. Times are Unix seconds.
 #[derive(Debug, Default)]
 pub struct Saver {
+    /// The last [`Self::volumes_to_expect`], without those removed since. The caller reads it after the volumes.
+    pub expected: BTreeSet<String>,
     /// By volume name.
     entries: BTreeMap<String, Entry>,
     running: Vec<SaveJob>,

@@ -58,6 +58,21 @@ impl Saver {
         }
     }
 
+    /// The volumes that no empty one may replace if they vanish. The host keeps their names on its disk.
+    #[must_use]
+    pub fn volumes_to_expect(&self, state: &State, agent: Agent<'_>) -> BTreeSet<String> {
+        let records = self.entries.values().map(|entry| &entry.record);
+        let saved = records.filter(|one| one.last.is_some() && one.exemption.is_none() && one.volume != CLUSTER);
+        let vanished = self.expected.iter().filter(|name| {
+            self.misses(name) && (state.last_backup(agent.host, name).is_some() || !agent.sees_own_lease(state))
+        });
+        saved.map(|record| &record.volume).chain(vanished).cloned().collect()
+    }
+
+    fn misses(&self, name: &str) -> bool {
+        self.expected.contains(name) && !self.entries.contains_key(name)
+    }
+
     /// Continues the stored record, which may be another host's. None is begun while backups are off.
     fn new_entry(&self, state: &State, local: &LocalCopy, now: i64) -> Option<Entry> {
         let stored = state.backups.records.get(&local.volume.copy);
@@ -86,17 +101,25 @@ impl Saver {
                     && state.reports_volume(&other.host, &other.volume) == Some(true)
             });
             if !is_taken && stored.is_none_or(|stored| **stored != *record) {
-                changes.push((&local.volume.copy, stored, Some(record)));
+                changes.push((&local.volume.copy, stored, Some(record.clone())));
             }
         }
-        let obsolete = records
-            .iter()
-            .filter(|(copy, record)| self.is_obsolete(state, agent.host, copy, record));
-        changes.extend(obsolete.map(|(copy, stored)| (copy, Some(stored), None)));
+        for (copy, stored) in records {
+            let is_own = stored.host == agent.host && !state.is_replaced(agent.host, &stored.volume);
+            if is_own && stored.last.is_some() && self.misses(&stored.volume) {
+                let record = BackupRecord {
+                    has_vanished: true,
+                    ..BackupRecord::clone(stored)
+                };
+                changes.extend((!stored.has_vanished).then_some((copy, Some(stored), Some(record))));
+            } else if self.is_obsolete(state, agent.host, copy, stored) {
+                changes.push((copy, Some(stored), None));
+            }
+        }
         let transactions = changes.chunks(MAX_RECORDS_PER_WRITE).map(|chunk| {
             let mut writes = agent.new_transaction();
             for (copy, stored, record) in chunk {
-                writes.replace(record_key(copy), *stored, *record);
+                writes.replace(record_key(copy), *stored, record.as_ref());
             }
             writes.build()
         });
@@ -119,11 +142,11 @@ impl Saver {
             state.reports_volume(other, name) == Some(true)
                 && state.backups.records_of(name).all(|(_, record)| record.host != *other)
         };
-        let has_vanished = record.last.is_some() && state.recorded_copy(host, name).is_some();
+        let has_slots = record.last.is_some() && state.recorded_copy(host, name).is_some();
         let has_moved = state.old_copy_on(host, name).is_some() && state.hosts.keys().any(is_heir);
         let is_still_listed = state.reports_volume(host, name) == Some(true);
         let is_in_transit = state.move_of_volume(name).is_some() || state.restore_of_volume(name).is_some();
-        !is_in_transit && (own.is_some() || !(has_vanished || has_moved || is_still_listed))
+        !is_in_transit && (own.is_some() || !(has_slots || has_moved || is_still_listed))
     }
 }
 
@@ -159,7 +182,7 @@ impl Entry {
         if exemption.is_some() {
             record.failure = None;
         }
-        record.exemption = exemption;
+        (record.exemption, record.has_vanished) = (exemption, false);
         record.volume.clone_from(&local.volume.name);
         host.clone_into(&mut record.host);
         state.host_name(host).clone_into(&mut record.host_name);

@@ -438,3 +438,27 @@ fn only_the_previous_success_in_the_same_repository_is_a_parent() {
         }
     }
 }
+
+#[test]
+fn vanished_volume_keeps_its_record_until_it_returns_or_is_abandoned() {
+    let expected = |host: &Host| {
+        host.saver
+            .volumes_to_expect(&host.state, Agent { host: "a", lease: "1" })
+    };
+    let mut host = Host::with(&[("back", ""), ("gone", ""), ("removed", "")]);
+    assert_eq!(expected(&host), names(""));
+    host.run_at(3_600);
+    assert_eq!(expected(&host), names("back gone removed"));
+    host.copies.clear();
+    host.saver.expected = names("back gone");
+    assert_eq!([host.observe(), host.observe()], [3, 0]);
+    assert_eq!(
+        [host.recorded(), expected(&host)],
+        [names("back gone"), names("back gone")]
+    );
+    assert!(crate::volumes::orders::check_creation(&host.state, "b", "gone", true).is_err());
+    host.commit(&crate::volumes::orders::abandon_volume(&host.state, "gone", None).unwrap());
+    host.add("back", "");
+    host.observe();
+    assert!(expected(&host) == names("back") && host.state.hosts_that_lost("back").is_empty());
+}
