@@ -90,15 +90,22 @@ pub fn is_abandoned_by_removal(state: &State, name: &str) -> bool {
     used.is_empty() && !state.lost_with_backup(name).is_empty()
 }
 
-/// Fails if a new volume would stand in for one that is being restored, or is lost and has a snapshot.
+/// Fails if a new volume would stand in for one that is being restored, or is lost and has a snapshot. On a silent
+/// host, that is only one that the cluster uses: each host's own socket may have its own volume of a name.
 fn check_not_restorable(state: &State, name: &str) -> Result<(), ServiceError> {
     check_not_restoring(state, name)?;
-    let Some(id) = state.lost_with_backup(name).pop() else {
-        return Ok(());
-    };
-    if state.hosts_that_lost(name).contains(&id) {
+    let lost = state.lost_with_backup(name);
+    if let Some(id) = lost.iter().find(|id| state.hosts_that_lost(name).contains(*id)) {
         return Err(error(409, state.describe_lost_copy(id, name)));
     }
+    let is_used_on = |host: &str| {
+        let placed = state.containers.values().filter(|one| one.host() == Some(host));
+        let mut requests = placed.filter_map(|one| one.request.as_deref());
+        state.recorded_copy(host, name).is_some() || requests.any(|one| one.named_volumes().any(|used| used == name))
+    };
+    let Some(id) = lost.into_iter().find(|id| is_used_on(id)) else {
+        return Ok(());
+    };
     let (host, advice) = (state.host_name(id), state.restore_advice(id, name).unwrap_or_default());
     let message = format!(
         "volume {name} is on {host}, which does not respond: {advice}; berth hosts rm --force --abandon-volume {name} \

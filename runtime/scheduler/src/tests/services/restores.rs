@@ -481,3 +481,12 @@ fn a_set_is_restored_whole_unless_the_order_says_alone() {
         );
     }
 }
+
+#[test]
+fn a_silent_host_reserves_only_the_names_that_the_cluster_uses() {
+    let mut site = Site::new(1);
+    site.create("a", "cache", "f");
+    site.web.cluster.lose_hosts(&["a"]);
+    let is_free = |name| check_creation(&site.web.cluster.state, "b", name, false).is_ok();
+    assert_eq!(["cache", "data"].map(is_free), [true, false]);
+}
