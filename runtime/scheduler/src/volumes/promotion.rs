@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::cluster::Availability;
 use serde::{Deserialize, Serialize};
 
@@ -158,7 +159,7 @@ impl<'a> Copies<'a> {
             .collect())
     }
 
-    /// The old copies that are no older than `time`, and the silent hosts that may have any copy.
+    /// The old copies and snapshots that are newer than `time`, and the silent hosts that may have any copy.
     fn doubts(&self, time: i64) -> Vec<String> {
         let (state, volume, mut doubts) = (self.state, self.volume, Vec::new());
         let is_other_copy = |name: &String| name != self.old_copy && original_name(name) == Some(volume);
@@ -167,6 +168,18 @@ impl<'a> Copies<'a> {
                 .iter()
                 .filter(|(name, other)| is_other_copy(name) && **other >= time);
             doubts.extend(newer.map(|(name, _)| format!("{name} on {} is a newer old copy", state.host_name(host))));
+        }
+        for host in state.lost_with_backup(volume) {
+            if state
+                .last_backup(host, volume)
+                .is_some_and(|last| last.time >= time / NANOS_PER_SECOND)
+            {
+                let (advice, host) = (
+                    state.restore_advice(host, volume).unwrap_or_default(),
+                    state.host_name(host),
+                );
+                doubts.push(format!("{host} has saved newer data: {advice}"));
+            }
         }
         for host in self.silent_hosts() {
             let status = state.status.get(host).filter(|_| !state.restored.contains_key(host));

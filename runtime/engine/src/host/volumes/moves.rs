@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::{Lineage, METADATA_FILE, RemovedVolume, Volume, Volumes};
+use crate::model::clock;
 use crate::model::error::Failure;
 
 const OLD_COPY_INFIX: &str = ".moved-";
@@ -178,11 +179,20 @@ impl Volumes {
     /// Gives an old copy its original name and labels with one rename, and returns that name. Fails if it is taken.
     pub(crate) fn promote(&self, old_copy: &str, is_forced: bool) -> Result<String, Failure> {
         let mut by_name = self.lock_volume_map();
-        let volume = self.check_promotable(old_copy, is_forced)?;
+        let mut volume = self.check_promotable(old_copy, is_forced)?;
         let (name, directory) = (volume.name.clone(), self.root.join(old_copy));
-        let rename = || {
+        let mut rename = || {
             if by_name.contains_key(&name) {
                 return Err(io::Error::other(format!("this host has a volume {name}")));
+            }
+            match write_new_lineage(&directory, &volume) {
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    tracing::warn!(
+                        volume = name,
+                        "the disk is full, so a promoted volume keeps its copy ID"
+                    );
+                }
+                result => volume = result?,
             }
             // The mark goes first: under the original name, an incoming one would get the volume discarded.
             while let Some(mark) = MoveMark::read(&directory)? {
@@ -224,6 +234,24 @@ fn read_original(root: &Path, old_copy: &str, is_forced: bool) -> io::Result<Vol
         ));
     }
     Ok(volume)
+}
+
+/// A promoted copy diverges from the one that has moved on with its ID, so the two must not share their backups.
+fn write_new_lineage(directory: &Path, old: &Volume) -> io::Result<Volume> {
+    let mut new = Volume {
+        created: clock::now(),
+        lineage: Lineage::default(),
+        ..old.clone()
+    };
+    (new.lineage.copy_id, new.created) = (Some(new.copy_id()), old.created);
+    let path = directory.join(METADATA_FILE).with_extension("new");
+    let mut file = File::create(&path)?;
+    let written = file
+        .write_all(&serde_json::to_vec(&new)?)
+        .and_then(|()| file.sync_all());
+    written.inspect_err(|_| drop(fs::remove_file(&path)))?;
+    fs::rename(path, directory.join(METADATA_FILE))?;
+    Ok(new)
 }
 
 fn is_move_id(id: &str) -> bool {
@@ -346,7 +374,7 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let volumes = Volumes::open(root.path()).unwrap();
             let labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
-            let (original, _) = volumes.create("data", (&labels, &NONE), false).unwrap();
+            let (mut original, _) = volumes.create("data", (&labels, &NONE), false).unwrap();
             fs::write(volumes.data_dir("data").join("file"), "12345").unwrap();
             volumes.mark_outgoing("data", mark(is_incoming)).unwrap();
             let name = volumes.set_aside("data", &mark(is_incoming)).unwrap();
@@ -360,6 +388,9 @@ mod tests {
             volumes.release("shell");
 
             volumes.promote(&name, is_incoming).unwrap();
+            let promoted = volumes.get("data").unwrap();
+            assert_ne!(promoted.copy_id(), original.copy_id());
+            original.lineage = promoted.lineage;
             assert_eq!((volumes.list(), volumes.size("data")), (vec![original], 5));
             assert_eq!(Volumes::open(root.path()).unwrap().list(), volumes.list());
         }

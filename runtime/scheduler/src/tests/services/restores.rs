@@ -10,6 +10,7 @@ use crate::volumes::backups::{BackupRecord, BackupSuccess, Contents, SavedVolume
 use crate::volumes::commands::drain_with_volumes;
 use crate::volumes::old_copy_name;
 use crate::volumes::orders::{check_creation, check_not_lost};
+use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::restores::plan::{RestoreOrder, RestorePlan, plan_restores};
 use crate::volumes::restores::restorer::{self, Download, LocalRestores, RestoreStep};
 use crate::volumes::restores::{RestorePhase, cancel_restore, start_restore};
@@ -489,4 +490,24 @@ fn a_silent_host_reserves_only_the_names_that_the_cluster_uses() {
     site.web.cluster.lose_hosts(&["a"]);
     let is_free = |name| check_creation(&site.web.cluster.state, "b", name, false).is_ok();
     assert_eq!(["cache", "data"].map(is_free), [true, false]);
+}
+
+#[test]
+fn a_promotion_names_a_newer_snapshot() {
+    let (mut site, old) = (Site::new(1), old_copy_name("data", "0123456789ab"));
+    remove_host(&mut site.web, "a");
+    let promote = |time: i64| {
+        let listings = Listings::from([
+            ("b".to_owned(), [(old.clone(), time)].into()),
+            ("c".to_owned(), [].into()),
+        ]);
+        plan_promotion(&site.web.cluster.state, &listings, &old, PromoteOptions::default())
+    };
+    assert!(
+        promote(0)
+            .unwrap_err()
+            .message
+            .contains("a has saved newer data: berth volume restore data")
+    );
+    promote(i64::MAX).unwrap();
 }
