@@ -202,8 +202,9 @@ pub enum Failure {
     #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
     VolumeMoving { name: String, is_incoming: bool },
     #[error(
-        "volume {name} has moved to another host; berth volume promote {old_copy} returns to its old copy, and \
-         berth volume create {name} makes an empty one"
+        "volume {name} has moved to another host, or was removed after a restore; berth volume promote {old_copy} \
+         returns to its old copy, berth volume rm {old_copy} deletes that, and berth volume create {name} makes an \
+         empty one"
     )]
     VolumeMoved { name: String, old_copy: String },
     #[error("{0}")]

@@ -141,6 +141,18 @@ impl<'a> Entry<'a> {
                     forecast
                         .problems
                         .extend(Some(reason).filter(|reason| !reason.is_empty()));
+                    for name in obstacles
+                        .iter()
+                        .filter(|one| one.kind == ObstacleKind::Volume)
+                        .map(|one| &one.subject)
+                    {
+                        let mut silent = state.lost_with_backup(name);
+                        silent.retain(|host| !state.hosts_that_lost(name).contains(host));
+                        forecast.problems.extend(silent.iter().filter_map(|host| {
+                            let advice = state.restore_advice(host, name)?;
+                            Some(format!("without {}, {advice}", state.host_name(host)))
+                        }));
+                    }
                     forecast.obstacles.extend(obstacles);
                 }
             }
