@@ -56,7 +56,7 @@ impl Downloader {
         if !self.restore.skips_space_check {
             check_space(&disk, self.restore.total_bytes).map_err(|error| {
                 io::Error::other(format!(
-                    "{error}; if the files are sparse, --skip-space-check tries anyway"
+                    "{error}; if the files are sparse or only part of a set, --skip-space-check tries anyway"
                 ))
             })?;
         }

@@ -385,7 +385,13 @@ fn the_snapshot_of_a_recreated_volume_does_not_hide_the_earlier_ones() {
     site.create("a", "data", "e");
     assert_eq!(site.default_snapshot(), "1");
     site.save("a", "data", "e", None);
-    assert!(site.default_snapshot().contains("snapshots of 2 separate copies"));
+    let error = site.default_snapshot();
+    assert!(
+        error.contains("snapshots of 2 separate copies") && error.ends_with("an earlier one on a"),
+        "{error}"
+    );
+    site.snapshots[0].time = 30 * 86_400;
+    assert_eq!(site.default_snapshot(), "2");
 }
 
 #[test]
@@ -510,4 +516,56 @@ fn a_promotion_names_a_newer_snapshot() {
             .contains("a has saved newer data: berth volume restore data")
     );
     promote(i64::MAX).unwrap();
+}
+
+#[test]
+fn a_lost_volume_never_gets_the_data_of_a_removed_namesake() {
+    let mut site = Site::new(1);
+    site.create("a", "data", "e");
+    remove_host(&mut site.web, "a");
+    let plan = site.plan(&RestoreOrder::default()).unwrap();
+    assert!(
+        plan.restores.is_empty() && plan.errors[0].contains("--snapshot; 1 of"),
+        "{plan:?}"
+    );
+    site.save("a", "data", "e", None);
+    site.save("a", "data", "f", None);
+    assert_eq!(site.default_snapshot(), "2");
+}
+
+#[test]
+fn an_undone_restore_is_no_rival_of_the_promoted_copy() {
+    let mut site = Site::new(1);
+    site.start(&named(None));
+    site.finish();
+    site.create("a", "data", "e");
+    site.save("a", "data", "e", None);
+    assert_eq!(site.default_snapshot(), "2");
+}
+
+#[test]
+fn each_lost_volume_of_a_set_gets_its_own_latest_state() {
+    for (name, expected) in [("data", ["2", "3"]), ("logs", ["3", "2"])] {
+        let mut site = Site::new(1);
+        site.web.update(|spec| spec.task.volumes.extend(["logs".to_owned()]));
+        site.create("a", "logs", "f");
+        let data = site.snapshots[0].volumes()[0].clone();
+        for _ in 0..2 {
+            site.save("a", "logs", "f", None);
+            site.snapshots[0].contents = Contents::Volumes(vec![data.clone(), site.snapshots[0].volumes()[0].clone()]);
+        }
+        site.start(&RestoreOrder {
+            volume: Some(name.to_owned()),
+            snapshot: Some("2".to_owned()),
+            is_alone: true,
+            ..RestoreOrder::default()
+        });
+        assert_eq!(site.finish(), [RestorePhase::Done]);
+        site.web.cluster.lose_hosts(&["a"]);
+        let plan = site.plan(&RestoreOrder::default()).unwrap();
+        assert_eq!(
+            Vec::from_iter(plan.restores[0].volumes.values().map(|one| one.snapshot.as_str())),
+            expected
+        );
+    }
 }

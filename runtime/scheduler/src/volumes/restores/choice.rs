@@ -1,5 +1,6 @@
 //! Finds the copy that a restore replaces, and the snapshot that it takes. Where that is ambiguous, the user chooses.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::clock::{NANOS_PER_SECOND, render};
@@ -7,6 +8,12 @@ use berth_wire::clock::{NANOS_PER_SECOND, render};
 use crate::model::State;
 use crate::model::backups::{SavedVolume, Snapshot};
 use crate::services::{ServiceError, error};
+use crate::volumes::original_name;
+
+/// For this long after a volume's last snapshot, its successor may be an empty one that has followed a mistake.
+const MISTAKE_SECS: i64 = 7 * 86_400;
+/// Keeps an error readable. `berth volume snapshots` lists the others.
+const MAX_CHOICES: usize = 4;
 
 /// A host that has a current copy of a volume, or has lost one.
 #[derive(Debug, Clone, Copy)]
@@ -18,7 +25,7 @@ pub(super) struct Holder<'a> {
     pub(super) is_lost: bool,
 }
 
-/// The holders of a volume, those whose copy slots have used first.
+/// The holders of a volume, those whose copy slots have used first, and then those saved last.
 pub(super) fn holders<'a>(state: &'a State, name: &str) -> Vec<Holder<'a>> {
     let lost = state.hosts_that_lost(name);
     let hosts = state.hosts.keys().map(String::as_str);
@@ -43,10 +50,14 @@ pub(super) fn holders<'a>(state: &'a State, name: &str) -> Vec<Holder<'a>> {
         is_lost: state.is_host_lost(host) || lost.contains(&host),
     });
     let mut holders: Vec<_> = holders.collect();
-    holders.sort_by_key(|holder| {
-        state
+    holders.sort_by_cached_key(|holder| {
+        let is_unused = state
             .recorded_copy(holder.host, name)
-            .is_none_or(|copy| copy.users.is_empty())
+            .is_none_or(|copy| copy.users.is_empty());
+        (
+            is_unused,
+            Reverse(state.last_backup(holder.host, name).map(|last| last.time)),
+        )
     });
     holders
 }
@@ -89,8 +100,10 @@ impl<'a> History<'a> {
         let saved = snapshots
             .iter()
             .filter_map(|one| Some(Version::of(one, one.volume(name)?)));
-        let restored = state.restores.volumes().filter(|(other, _)| *other == name);
-        let origins = restored.filter_map(|(_, volume)| {
+        let origins = state.restores.all.values().filter_map(|restore| {
+            let volume = restore.value.volumes.get(name)?;
+            // A restore fails if its target is removed, even after the copy was recorded there.
+            (restore.is_committed() || state.backups.records.contains_key(&volume.copy)).then_some(())?;
             let snapshot = snapshots.iter().find(|one| one.id == volume.snapshot)?;
             let saved = snapshot.volume(&volume.saved_name)?;
             Some(Version {
@@ -191,34 +204,62 @@ impl<'a> History<'a> {
         heads
     }
 
-    /// The snapshot that a restore of the holder's copy takes by default.
-    pub(super) fn latest(&self, holder: Option<Holder<'a>>) -> Result<Version<'a>, ServiceError> {
-        let (name, heads) = (&self.name, self.heads(holder));
-        if let Some(holder) = holder
-            && let Some(own) = heads.iter().find(|one| one.copy == holder.copy)
-        {
-            // Any other copy may be an empty one that has followed a removal by mistake.
-            let was_restored = own.saved.restored_from.is_some() || own.saved.copy != own.copy;
-            if was_restored || holder.is_lost && heads[0].copy == own.copy {
-                return Ok(*own);
+    /// The newest snapshot of the holder's own data: of its copy, or of one that was restored in place of that.
+    pub(super) fn own(&self, holder: Option<Holder<'a>>) -> Option<Version<'a>> {
+        let mut lineage = BTreeSet::from([holder?.copy]);
+        for one in self.versions.iter().rev() {
+            if one
+                .saved
+                .restored_from
+                .as_deref()
+                .is_some_and(|origin| lineage.contains(origin))
+            {
+                lineage.insert(one.copy);
             }
         }
-        let message = match heads[..] {
-            [only] => return Ok(only),
-            [] if self.versions.is_empty() => format!("{name} has no snapshot"),
-            [] => format!("{name} has only snapshots of other or superseded copies: choose with --snapshot"),
-            _ => {
-                let hosts = Vec::from_iter(heads.iter().map(|one| one.snapshot.host_name.as_str())).join(", ");
-                let (count, newest) = (
-                    heads.len(),
-                    Vec::from_iter(heads.iter().map(|one| one.describe())).join(", "),
-                );
-                format!(
-                    "{name} has snapshots of {count} separate copies ({hosts}): choose with --snapshot; their \
-                     newest are {newest}"
-                )
-            }
+        let (heads, copy) = (self.heads(holder), holder?.copy);
+        let own = heads.iter().find(|one| one.copy == copy);
+        own.or_else(|| heads.iter().find(|one| lineage.contains(one.copy)))
+            .copied()
+    }
+
+    /// The newest snapshot of a volume of this name that was removed shortly before `own` was taken, unless the
+    /// operator has chosen the holder's copy by a restore or promotion.
+    pub(super) fn recently_removed(&self, holder: Option<Holder<'a>>, own: Version<'a>) -> Option<Version<'a>> {
+        let status = self.state.status.get(holder?.host);
+        let mut listed = status.into_iter().flat_map(|status| &status.inventory.volumes);
+        let was_chosen = own.saved.restored_from.is_some()
+            || own.saved.copy != own.copy
+            || listed.any(|other| original_name(other) == Some(self.name.as_str()));
+        let since = own.snapshot.time.saturating_sub(MISTAKE_SECS);
+        let mut heads = self.heads(holder).into_iter();
+        heads.find(|one| !was_chosen && one.copy != own.copy && one.snapshot.time > since)
+    }
+
+    /// The snapshot that a restore of the holder's copy takes by default. A lost copy gets only its own data.
+    pub(super) fn latest(&self, holder: Option<Holder<'a>>) -> Result<Version<'a>, ServiceError> {
+        let (name, heads, own) = (&self.name, self.heads(holder), self.own(holder));
+        let is_lost = holder.is_some_and(|holder| holder.is_lost);
+        let cause = match (own, &heads[..]) {
+            (Some(own), _) if is_lost || self.recently_removed(holder, own).is_none() => return Ok(own),
+            (None, [only]) if !is_lost => return Ok(*only),
+            (_, []) if self.versions.is_empty() => return Err(error(409, format!("{name} has no snapshot"))),
+            (_, [] | [_]) => "only snapshots of other or superseded copies".to_owned(),
+            (_, several) => format!("snapshots of {} separate copies", several.len()),
         };
-        Err(error(409, message))
+        let choices = heads.iter().map(|one| {
+            let is_own = own.is_some_and(|own| own.copy == one.copy);
+            let kind = if is_own { "the current" } else { "an earlier" };
+            format!(
+                "; {} is the newest of {kind} one on {}",
+                one.describe(),
+                one.snapshot.host_name
+            )
+        });
+        let choices = Vec::from_iter(choices.take(MAX_CHOICES)).concat();
+        Err(error(
+            409,
+            format!("{name} has {cause}: choose with --snapshot{choices}"),
+        ))
     }
 }

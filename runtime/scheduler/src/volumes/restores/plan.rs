@@ -63,6 +63,7 @@ pub fn plan_restores(
         snapshots,
         to,
         is_alone: order.is_alone,
+        chosen: order.snapshot.as_deref(),
         ledger: ResourceLedger::from_state(state),
         plan: RestorePlan {
             id: format!("{seed:.8}"),
@@ -96,6 +97,8 @@ struct Planner<'a> {
     snapshots: &'a [Snapshot],
     to: Option<&'a str>,
     is_alone: bool,
+    /// The beginning of the ID of the snapshot that the user has chosen.
+    chosen: Option<&'a str>,
     ledger: ResourceLedger<'a>,
     plan: RestorePlan,
 }
@@ -114,7 +117,14 @@ impl<'a> Planner<'a> {
     fn add_named(&mut self, name: &str, order: &RestoreOrder) -> Result<(), ServiceError> {
         check_not_moving(self.state, order.new_name.as_deref().unwrap_or(name))?;
         let history = self.history(name);
-        let chosen = order.snapshot.as_ref().map(|id| history.find(id)).transpose()?;
+        // Compose puts the project's name in front of the one in its file.
+        let (suffix, mut saved) = (format!("_{name}"), self.snapshots.iter().flat_map(Snapshot::volumes));
+        if history.versions.is_empty()
+            && let Some(other) = saved.find(|one| one.name.ends_with(&suffix))
+        {
+            return Err(error(409, format!("{name} has no snapshot, but {} has", other.name)));
+        }
+        let chosen = self.chosen.map(|id| history.find(id)).transpose()?;
         let to = self.to;
         let holder = || history.choose_holder(chosen, to);
         let version = chosen.map_or_else(|| history.latest(holder()?), Ok)?;
@@ -194,6 +204,15 @@ impl<'a> Planner<'a> {
             draft.notes.insert(format!(
                 "the snapshot is of another copy of {name} than the current one"
             ));
+        } else if let Some(other) = self.history(name).recently_removed(holder, version) {
+            draft
+                .notes
+                .insert(format!("a separate copy of {name} has snapshot {}", other.describe()));
+        }
+        if holder.is_some_and(|holder| holder.is_lost) && !self.state.is_host_lost(source) {
+            draft
+                .notes
+                .insert("afterwards, start the containers that could not start without it".to_owned());
         }
         self.include_snapshot(&mut draft, name, version);
         if draft.versions.len() > 1 && !self.state.is_host_lost(draft.source) {
@@ -207,9 +226,10 @@ impl<'a> Planner<'a> {
         self.add(draft)
     }
 
-    /// Adds a volume and those that were saved with it, unless they have gone to another host since.
+    /// Adds a volume and those that were saved with it, unless they have gone their own way since.
     fn include_snapshot(&self, draft: &mut Draft<'a>, name: &str, version: Version<'a>) {
         draft.versions.insert(name.to_owned(), version);
+        let is_current = self.state.backups.records.contains_key(version.copy);
         let others = version.snapshot.volumes().iter();
         for saved in others.filter(|saved| version.saved.name == name && saved.name != name) {
             let (other, history) = (&saved.name, self.history(&saved.name));
@@ -218,6 +238,9 @@ impl<'a> Planner<'a> {
                 draft.source = only.host;
             }
             let holder = history.holder_on(draft.source);
+            if draft.versions.contains_key(other) {
+                continue;
+            }
             if self.is_alone {
                 draft.notes.insert(format!(
                     "{other} was saved with {name}, and may not match it afterwards"
@@ -225,21 +248,25 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let is_planned = |one: &VolumeRestore| one.source == draft.source && one.volumes.contains_key(other);
-            // A volume that has left the set has later snapshots, which the loss of its host is no reason to ignore.
-            let has_left = holder.is_some_and(|holder| holder.is_lost)
-                && history
-                    .latest(holder)
-                    .is_ok_and(|latest| latest.snapshot.volume(name).is_none());
+            let (own, is_lost) = (history.own(holder), holder.is_some_and(|holder| holder.is_lost));
+            let latest = own.filter(|own| own.snapshot.id == version.snapshot.id);
+            // Only the choice of this snapshot takes a volume back behind its own latest state.
+            let has_left = if self.chosen.is_some_and(|id| version.snapshot.id.starts_with(id)) {
+                is_lost && own.is_some_and(|own| own.snapshot.volume(name).is_none())
+            } else {
+                // The volumes that were removed together with the named one return with it.
+                latest.is_none() && (own.is_some() || is_lost || is_current)
+            };
             if holder.is_none() && !history.holders.is_empty() || has_left || self.plan.restores.iter().any(is_planned)
             {
-                draft
-                    .notes
-                    .insert(format!("{other} is in the same snapshot, but has left the set since"));
+                let id = version.snapshot.short_id();
+                draft.notes.insert(format!(
+                    "{other} is not taken from {id}: it was moved, replaced or saved since"
+                ));
             } else {
                 draft
                     .versions
-                    .entry(other.clone())
-                    .or_insert(Version::of(version.snapshot, saved));
+                    .insert(other.clone(), latest.unwrap_or(Version::of(version.snapshot, saved)));
             }
         }
     }
@@ -260,9 +287,8 @@ impl<'a> Planner<'a> {
                 );
                 return Err(error(409, message));
             }
-            if let Some(newest) = history.heads(holder).first() {
-                // The user can choose only one snapshot, so an ambiguous second one must not fail the plan.
-                self.include_snapshot(draft, &name, history.latest(holder).unwrap_or(*newest));
+            if let Some(own) = history.own(holder) {
+                self.include_snapshot(draft, &name, own);
             } else {
                 draft.notes.insert(format!(
                     "its users also need {name}, which has no snapshot: containers get an empty one, and services wait \
@@ -323,7 +349,11 @@ impl<'a> Planner<'a> {
                 .map(|hosts| HostCheck::OneOf(String::new(), hosts)),
         );
         let selected = users.select_host(ledger, filter, preferences);
-        selected.map_err(|reason| error(409, format!("{reason}; --to HOST restores it there anyway")))
+        selected.map_err(|reason| {
+            let advice = "--to HOST restores it there anyway, in place of any volume of that name; --as NAME replaces \
+                          nothing; berth volume abandon gives up a lost one";
+            error(409, format!("{reason}; {advice}"))
+        })
     }
 
     fn add(&mut self, mut draft: Draft<'a>) -> Result<(), ServiceError> {
@@ -385,7 +415,11 @@ impl<'a> Planner<'a> {
 /// Says what becomes of the old data and its users. Fails if one that runs could not run again.
 fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -> Result<Vec<String>, ServiceError> {
     let (source, mut notes) = (state.host_name(&restore.source), Vec::new());
-    if restore.is_source_lost {
+    if restore.is_source_lost && !state.hosts.contains_key(&restore.source) {
+        notes.push(format!(
+            "{source} is not in this cluster. If it still runs, it keeps using its own data"
+        ));
+    } else if restore.is_source_lost {
         notes.push(format!(
             "{source} is lost. Keep it off: until it reaches the cluster, it may serve its old data"
         ));
@@ -401,7 +435,7 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
             .keys()
             .filter(|host| state.reports_volume(host, name) == Some(true))
         {
-            let (host, old) = (state.host_name(host), old_copy_name(name, &restore.id));
+            let (host, old) = (state.host_name(host), old_copy_name(name, "ID"));
             notes.push(format!("the data that {host} has now stays there as {old}"));
         }
     }
