@@ -4,8 +4,11 @@ use std::fs;
 
 use super::{BACKUP_TIMEOUT, Site};
 use crate::network::{expect_eq, expect_that};
+use crate::services::fixture::run_line;
 use crate::volumes::{expect_old_copy, volume_names};
-use crate::{expect_berth_why_contains, expect_recorded_as_running, expect_voters, schedule_only_on};
+use crate::{
+    cluster_docker_cli, expect_berth_why_contains, expect_recorded_as_running, expect_voters, schedule_only_on,
+};
 
 const IDLE: &str = "--stop-signal KILL app sleep 10000";
 
@@ -37,6 +40,7 @@ fn restore(site: &Site, arguments: &str) -> String {
 #[test]
 fn a_set_is_replaced_whole_and_each_user_returns_to_its_state() {
     let site = Site::start(1);
+    site.berth("volume policy --force data logs --max-pause 10m").ok();
     site.docker("volume create --label team=shop data").ok();
     site.docker(&format!(
         "service create -d --no-resolve-image --name db --mount src=data,dst=/data {IDLE}"
@@ -108,6 +112,7 @@ fn a_set_is_replaced_whole_and_each_user_returns_to_its_state() {
 #[test]
 fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
     let mut site = Site::start(3);
+    site.berth("volume policy --force data --max-pause 10m").ok();
     let states = "db:running idle:created placed:running";
     schedule_only_on(&site.hosts, 1, || {
         let placed = site.docker(&format!("run -d --name placed -v data:/data {IDLE}"));
@@ -148,7 +153,18 @@ fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
     );
 
     site.berth("volume restore data --as spare --to host1").ok();
+    site.docker_on(1, "commit -m unique idle only-here").ok();
+    let own = run_line(
+        &cluster_docker_cli(&site.hosts, 1),
+        "run -d --name own -v data:/data only-here sleep 10000",
+    );
+    expect_recorded_as_running(&site.hosts, own.ok());
     expect_voters(&site.hosts, 3);
+    site.berth("volume backup (cluster)").ok();
+    for index in [0, 2] {
+        site.docker_on(index, "image inspect only-here")
+            .assert_fails("No such image");
+    }
     site.hosts.power_off(1);
     expect_berth_why_contains(&site.hosts, 0, "db", "berth volume restore data");
     site.berth("hosts rm --force host1").ok();
@@ -158,7 +174,7 @@ fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
         .assert_fails("berth volume restore spare");
     site.docker("volume rm spare").ok();
     restore(&site, "--lost --to host0");
-    expect_states(&site, 0, states);
+    expect_states(&site, 0, "db:running idle:created own:running placed:running");
     assert_eq!(
         (site.read(0, "data", "file"), volume_names(&site.hosts, 0).len()),
         ("saved".to_owned(), 1)

@@ -1,6 +1,7 @@
 //! Copies images between hosts by digest. No registry credentials need to be stored, because the host that
 //! received the create request has already pulled the image with the client's credentials.
 
+mod saved;
 mod search;
 mod sharing;
 
@@ -72,7 +73,8 @@ async fn fetch(agent: &AgentState, image: &Image, container: &Container) -> Resu
 }
 
 /// Fetches a missing image from any of `holders` and the hosts that report it, else from `fallback`, else by an
-/// anonymous registry pull. A host that is busy sending it is waited for, and so is one that is about to get it.
+/// anonymous registry pull, else from the backups. A host that is busy sending it is waited for, and so is one that is
+/// about to get it.
 pub(super) async fn fetch_from(
     agent: &AgentState,
     image: &Image,
@@ -90,6 +92,7 @@ pub(super) async fn fetch_from(
     };
     let deadline = Instant::now() + DETOUR_TIMEOUT;
     let (mut may_pull, mut has_waited) = (!image.digest.is_empty(), false);
+    let mut may_restore = agent.store.snapshot().backups.setting.is_some();
     while !exists_locally(agent, &image.id).await? {
         old_images::record_copy(agent, &image.id).await;
         let (source, has_detour) = {
@@ -111,6 +114,10 @@ pub(super) async fn fetch_from(
             None if std::mem::take(&mut has_waited) => {
                 search.sources = Sources::default();
                 continue;
+            }
+            None if std::mem::take(&mut may_restore) => {
+                let loaded = Box::pin(agent.fetching.saved.load(agent, &image.id)).await;
+                loaded.map_err(|error| ClusterError::unavailable(format!("{last_error}; backups: {error}")))
             }
             None => {
                 return Err(ClusterError::unavailable(format!(
@@ -236,6 +243,7 @@ pub(crate) struct ImageFetches {
     pub(crate) failures: watch::Sender<BTreeMap<String, (Instant, String)>>,
     /// The fetches of other hosts from this one.
     pub(crate) uploads: Uploads,
+    saved: saved::SavedImages,
 }
 
 impl ImageFetches {
