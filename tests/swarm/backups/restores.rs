@@ -126,6 +126,14 @@ fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
     });
     site.write(1, "data", "file", "saved");
     site.back_up("data");
+    site.docker(&format!("create --name mixed -v data:/data -v /more {IDLE}"))
+        .ok();
+    let plan = || site.berth("volume restore data --to host2").stderr;
+    expect_that(plan, |error| {
+        error.contains("/more of container mixed is an anonymous volume")
+    });
+    site.docker("rm -v mixed").ok();
+    expect_that(plan, |plan| !plan.contains("mixed"));
     restore(&site, "data --to host2");
     expect_states(&site, 2, states);
     expect_states(&site, 1, "");

@@ -449,6 +449,16 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
             }
             notes.push(format!("{user} does not follow: create it again"));
         }
+        for volume in users.anonymous_volumes(&restore.source) {
+            let loss = format!("{volume} is an anonymous volume, and stays on {source}");
+            if !restore.is_source_lost {
+                return Err(error(
+                    409,
+                    format!("{loss}: omit --to, and then use berth drain --volumes"),
+                ));
+            }
+            notes.push(format!("{loss}: the container gets an empty one"));
+        }
         let placed = Vec::from_iter(users.placed().map(|member| member.observed.name.as_str())).join(", ");
         notes.extend(
             (!placed.is_empty()).then(|| format!("created again, without files outside named volumes: {placed}")),

@@ -14,6 +14,7 @@ use crate::services::constraints::query::hosts_for_all;
 use crate::services::constraints::{meets_constraints, task_volumes};
 use crate::services::jobs::cron_of;
 use crate::services::{Service, Task, TaskRef};
+use crate::volumes::is_anonymous_volume;
 use crate::volumes::users::users_of;
 
 /// All that uses some volumes on one host.
@@ -126,6 +127,19 @@ impl<'a> Users<'a> {
     /// The placed containers that follow the volumes.
     pub(super) fn placed(&self) -> impl Iterator<Item = &GroupMember<'a>> {
         self.groups.iter().flat_map(|group| &group.members)
+    }
+
+    /// The anonymous volumes that the placed containers have on `host`, each as `PATH of container NAME`.
+    pub(super) fn anonymous_volumes(&self, host: &str) -> Vec<String> {
+        let mut found = Vec::new();
+        for member in self.placed() {
+            let listed = self.state.containers_listed_on(host).filter(|one| one.id == member.id);
+            let mounts = listed
+                .flat_map(|one| &one.mounts)
+                .filter(|mount| is_anonymous_volume(&mount.name));
+            found.extend(mounts.map(|mount| format!("{} of container {}", mount.destination, member.observed.name)));
+        }
+        found
     }
 
     /// The one-time jobs among the users or in their stacks that may have run after `time`, in Unix seconds.
