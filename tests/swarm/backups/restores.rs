@@ -36,6 +36,19 @@ fn restore(site: &Site, arguments: &str) -> String {
     site.berth(&format!("volume restore --yes {arguments}")).ok().to_owned()
 }
 
+fn check_users_by_path(site: &Site, order: &str) {
+    let path = site.docker("volume inspect -f {{.Mountpoint}} data").ok().to_owned();
+    site.docker(&format!("volume create -o o=bind -o type=none -o device={path} alias"))
+        .ok();
+    for source in [path.as_str(), "alias"] {
+        site.docker_on(0, &format!("run -d --name direct -v {source}:/data {IDLE}"))
+            .ok();
+        site.berth(&format!("volume restore --yes {order}"))
+            .assert_fails("direct reaches volume data by its path");
+        site.docker_on(0, "rm -f direct").ok();
+    }
+}
+
 /// <https://github.com/Dokploy/dokploy/issues/3995>, <https://github.com/infiniflow/ragflow/issues/18354>
 #[test]
 fn a_set_is_replaced_whole_and_each_user_returns_to_its_state() {
@@ -86,6 +99,7 @@ fn a_set_is_replaced_whole_and_each_user_returns_to_its_state() {
         ["saved", "later"]
     );
 
+    check_users_by_path(&site, &order);
     let output = restore(&site, &order);
     expect_states(&site, 0, states);
     assert_eq!(

@@ -130,6 +130,12 @@ pub fn container_images(state: &State, restore: &VolumeRestore) -> Vec<Image> {
     members.flat_map(|member| member.request.images()).cloned().collect()
 }
 
+/// Whether a container in this state of Docker's has its volumes mounted, or is about to.
+#[must_use]
+pub fn is_active(state: &str) -> bool {
+    matches!(state, "running" | "restarting" | "paused")
+}
+
 pub(crate) fn update(writes: &mut TransactionBuilder, old: &Stored<VolumeRestore>, new: &VolumeRestore) {
     writes.replace(keys::volume_restore(&old.id), Some(old), Some(new));
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::volumes::restores::restorer::Download;
-use berth_scheduler::volumes::restores::{RestoredVolume, VolumeRestore, container_images};
+use berth_scheduler::volumes::restores::{RestoredVolume, VolumeRestore, container_images, is_active};
 use berth_volumes::restic::{Progress, Restic};
 use berth_volumes::{VolumeSettings, check_space, pause};
 use tokio::sync::watch;
@@ -114,6 +114,35 @@ impl Downloader {
         Ok(())
     }
 
+    /// A container that reaches a volume by its path would keep writing to the old copy.
+    async fn check_paths(&self, host: &str) -> io::Result<()> {
+        let engine = self.agent.engines.for_host(host);
+        let volumes = engine.volumes().await.map_err(io::Error::other)?;
+        let containers = engine.containers().await.map_err(io::Error::other)?;
+        let replaced = Vec::from_iter(
+            volumes
+                .iter()
+                .filter(|one| self.restore.volumes.contains_key(&one.name)),
+        );
+        for container in containers.iter().filter(|one| is_active(&one.state)) {
+            for mount in &container.mounts {
+                let path = match volumes.iter().find(|one| one.name == mount.name) {
+                    Some(alias) => alias.options.as_ref().and_then(|options| options.get("device")),
+                    None => Some(&mount.source),
+                };
+                let is_inside = |directory: &str| path.is_some_and(|path| Path::new(path).starts_with(directory));
+                if let Some(volume) = replaced.iter().find(|one| is_inside(&one.mountpoint)) {
+                    let name = container.names.first().unwrap_or(&container.id).trim_start_matches('/');
+                    return Err(io::Error::other(format!(
+                        "container {name} reaches volume {} by its path: stop it first",
+                        volume.name
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if something that runs now could not run after the restore. Lost data is restored in any case.
     async fn check_users(&self) -> io::Result<()> {
         let (agent, restore) = (&*self.agent, &*self.restore);
@@ -135,7 +164,9 @@ impl Downloader {
                 )));
             }
         }
+        self.check_paths(&restore.target).await?;
         if restore.changes_host() && !restore.is_source_lost {
+            self.check_paths(&restore.source).await?;
             let needed = container_images(&agent.store.snapshot(), restore);
             for image in needed {
                 images::fetch_from(agent, &image, &[restore.source.as_str()], None)

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use berth_scheduler::State;
 use berth_scheduler::volumes::mover::Mark;
+use berth_scheduler::volumes::restores::is_active;
 use berth_scheduler::volumes::restores::restorer::{
     Download, LocalRestores, RestoreStep, RunningUser, is_involved, plan_steps,
 };
@@ -118,7 +119,7 @@ impl Restorer {
             .await
             .map_err(io::Error::other)?
         {
-            if matches!(one.state.as_str(), "running" | "restarting" | "paused") {
+            if is_active(&one.state) {
                 let volumes = one.mounts.into_iter().map(|mount| mount.name).collect();
                 local.running.insert(
                     one.id,

@@ -46,7 +46,7 @@ impl<'a> Users<'a> {
         let mounts = |one: &&ContainerSummary| one.mounts.iter().any(|mount| volumes.contains(&mount.name));
         for one in state.containers_listed_on(host).filter(mounts) {
             let name = one.names.first().unwrap_or(&one.id).trim_start_matches('/');
-            let runs = matches!(one.state.as_str(), "running" | "restarting" | "paused");
+            let runs = super::is_active(&one.state);
             running.extend(runs.then_some(name));
             match state.services.tasks.get(&one.id) {
                 Some(task) if task.slot == 0 && runs => staying.push((format!("the global task {name}"), true)),
