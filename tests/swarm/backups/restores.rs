@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use berth_harness::{Hosts, Repository};
+
 use super::{BACKUP_TIMEOUT, Site};
 use crate::network::{expect_eq, expect_that};
 use crate::services::fixture::run_line;
@@ -239,4 +241,21 @@ fn a_vanished_volume_is_not_replaced_by_an_empty_one() {
     restore(&site, "--lost");
     site.docker_on(0, "start db").ok();
     assert_eq!(site.docker_on(0, "exec db cat /data/file").ok(), "saved");
+}
+
+#[test]
+fn a_restore_takes_the_space_of_the_mirror() {
+    let hosts = Hosts::start_with_disks(&crate::berth(), 1);
+    hosts.join_all();
+    hosts.set_free_space(0, 512);
+    let site = Site::new(hosts, Repository::empty());
+    site.switch_on().ok();
+    site.docker("volume create data").ok();
+    site.berth("volume policy data --max-pause 10m").ok();
+    site.write(0, "data", "file", &"x".repeat(32 << 20));
+    site.back_up("data");
+    // A restore keeps 64 MiB free.
+    site.hosts.set_free_space(0, 88);
+    restore(&site, "data");
+    assert_eq!(site.read(0, "data", "file").len(), 32 << 20);
 }

@@ -13,7 +13,7 @@ use berth_scheduler::volumes::restores::{RestoredVolume, VolumeRestore, containe
 use berth_volumes::restic::{Progress, Restic};
 use berth_volumes::{VolumeSettings, check_space, pause};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::dry_run::check_tasks;
 use super::run_blocking;
@@ -22,6 +22,8 @@ use crate::local_engine::LocalEngine;
 
 /// How often the progress is reported and the space is checked. Each report is a write that every host receives.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Mirrors are deleted in the background. The download fails once that has freed nothing for this long.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A longer `volume.json` counts as damaged.
 const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 /// From this size on, another run of restic is worth finding out beforehand that the owners would be wrong.
@@ -54,7 +56,7 @@ impl Downloader {
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         let disk = File::open(&directory)?;
         if !self.restore.skips_space_check {
-            check_space(&disk, self.restore.total_bytes).map_err(|error| {
+            self.find_space(&disk).await.map_err(|error| {
                 io::Error::other(format!(
                     "{error}; if the files are sparse or only part of a set, --skip-space-check tries anyway"
                 ))
@@ -88,6 +90,25 @@ impl Downloader {
         .await?;
         pause::wait_at("restore-verified").await;
         self.check_users().await
+    }
+
+    /// Takes the space of the volumes' mirrors if it is needed. The commit would delete them anyway.
+    async fn find_space(&self, disk: &File) -> io::Result<()> {
+        let (restore, mirrors) = (&self.restore, self.engine.mirrors_dir());
+        let has_mirror = restore.volumes.keys().any(|name| mirrors.join(name).exists());
+        let (mut most_free, mut progress) = (0, Instant::now());
+        while has_mirror && check_space(disk, restore.total_bytes).is_err() && progress.elapsed() < DELETION_TIMEOUT {
+            let engine = Arc::clone(&self.engine);
+            let mut others = BTreeSet::from_iter(engine.volumes().into_iter().map(|volume| volume.name));
+            others.retain(|name| !restore.volumes.contains_key(name));
+            tokio::task::spawn_blocking(move || engine.retain_mirrors(&others)).await?;
+            sleep(PROGRESS_INTERVAL).await;
+            let free = rustix::fs::fstatvfs(disk)?.f_bavail;
+            if free > most_free {
+                (most_free, progress) = (free, Instant::now());
+            }
+        }
+        check_space(disk, restore.total_bytes)
     }
 
     async fn fetch(&self, restic: &Restic, directory: &Path, disk: &File) -> io::Result<()> {
