@@ -194,11 +194,12 @@ impl Router {
         let (host, volume) = holders.swap_remove(0);
         if volume.is_null() {
             let view = self.store.view.borrow();
-            let advice = view.restore_advice(&host, name).map(|advice| format!("; {advice}"));
-            let (host, advice) = (view.host_name(&host), advice.unwrap_or_default());
+            // A host that is not removed stops the users of a restored volume when it returns.
+            let (advice, host) = (view.restore_advice(&host, name), view.host_name(&host));
+            let advice = advice.unwrap_or_else(|| format!("berth hosts rm {host}"));
             return Err(ClusterError::unavailable(format!(
-                "volume {name} is on {host}, which does not respond. If that host and its disk are gone for good: berth \
-                 hosts rm {host}{advice}"
+                "volume {name} is on {host}, which does not respond. If that host and its disk are gone for good: \
+                 {advice}"
             )));
         }
         Ok(host)

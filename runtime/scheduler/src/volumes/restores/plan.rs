@@ -320,7 +320,7 @@ impl<'a> Planner<'a> {
             }
             if let Err(reason) = users.select_host(ledger, HostCheck::OneOf("--to".to_owned(), vec![to]), Vec::new()) {
                 draft.notes.insert(format!(
-                    "{host} does not fit its users, so change them afterwards: {reason}"
+                    "{host} does not fit its users, which may wait there (see berth why): {reason}"
                 ));
             }
             return Ok(to);
@@ -417,7 +417,7 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
     let (source, mut notes) = (state.host_name(&restore.source), Vec::new());
     if restore.is_source_lost && !state.hosts.contains_key(&restore.source) {
         notes.push(format!(
-            "{source} is not in this cluster. If it still runs, it keeps using its own data"
+            "{source} is not in this cluster, which cannot stop its containers: keep it off, unless this is a drill"
         ));
     } else if restore.is_source_lost {
         notes.push(format!(
