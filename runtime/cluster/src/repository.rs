@@ -100,7 +100,7 @@ impl Repository {
         }
         let entries: Vec<RepositoryEntry> = entries.into_iter().filter_map(convert).collect();
         run.note_missing(backups::missing_snapshots(&entries, &self.setting, state, now()));
-        if run.damage.is_none() {
+        if run.newly_missing.is_none() {
             let expired = backups::expired_snapshots(&entries, &self.setting, state, now());
             self.restic.forget(&expired).await?;
             self.restic.prune().await?;

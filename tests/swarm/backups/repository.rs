@@ -104,6 +104,7 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     wait_for_status(&site, "the repository is damaged", true);
     assert!(site.snapshot_ids("data").contains(&old), "nothing is deleted");
     fs::remove_file(damaged).unwrap();
+    assert_fails(&site.berth("volume backup (cluster)"), "may be unreadable");
 
     site.wrap_restic(0, LEAVE_STALE_LOCK);
     site.berth("cluster set --backup-keep 0h,0d,0w").ok();

@@ -71,6 +71,12 @@ impl BackupState {
         self.setting.as_deref().filter(|setting| setting.is_saving)
     }
 
+    /// Whether the last check has found damage. New snapshots may then refer to lost data.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.maintenance.as_ref().is_some_and(|one| one.damage.is_some())
+    }
+
     /// Whether maintenance has found that this snapshot is gone.
     pub(crate) fn is_missing(&self, last: &BackupSuccess) -> bool {
         let maintenance = self.maintenance.as_ref();

@@ -181,8 +181,16 @@ fn repository_problems(state: &State, setting: &Setting, now: i64) -> impl Itera
         None => (now.abs_diff(start) > MAX_MAINTENANCE_AGE_SECS)
             .then(|| ProblemKind::Maintenance.of("the maintenance of the backups is overdue", "")),
     };
-    let damage = maintenance.and_then(|one| one.damage.as_deref());
-    let damage = damage.map(|cause| ProblemKind::Damage.of("the backups have failed their check", cause));
+    let deletion = maintenance
+        .and_then(|one| one.newly_missing.as_ref())
+        .map(|id| format!("something other than Berth has deleted snapshots or changed them, such as {id}"));
+    let damage = maintenance
+        .and_then(|one| one.damage.clone())
+        .or(deletion)
+        .map(|cause| {
+            let cause = format!("{cause}; berth cluster set --backup-keep {} checks again", setting.keep);
+            ProblemKind::Damage.of("the backups have failed their check", &cause)
+        });
     damage.into_iter().chain(failure)
 }
 

@@ -103,6 +103,10 @@ impl Attempt {
         } else {
             (self.save_volumes(agent, &repository).await?, None)
         };
+        let is_damaged = agent.store.snapshot().backups.is_damaged();
+        let doubt =
+            "the snapshot may be unreadable, since the repository had failed its check: see berth volume snapshots";
+        let warning = warning.or(is_damaged.then(|| doubt.to_owned()));
         Ok(BackupSuccess {
             snapshot: snapshot.id,
             repository: repository.setting.repository,

@@ -111,7 +111,7 @@ pub struct BackupSuccess {
     /// For how long writers were held; `None` in live mode and for the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u64>,
-    /// Which images a snapshot of the cluster lacks.
+    /// Which images a snapshot of the cluster lacks, or that the repository was damaged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

@@ -118,4 +118,6 @@ pub struct Maintenance {
     pub damage: Option<String>,
     /// The short IDs of the records' last snapshots that the repository lacked.
     pub missing: BTreeSet<String>,
+    /// One of them that the last run was the first to miss.
+    pub newly_missing: Option<String>,
 }

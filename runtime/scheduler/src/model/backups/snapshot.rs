@@ -186,6 +186,10 @@ impl RepositoryEntry {
         self.value("cluster")
     }
 
+    pub(crate) fn is_changed(&self) -> bool {
+        self.id != self.original
+    }
+
     /// For a receipt, the original ID of its snapshot.
     pub(crate) fn confirms(&self) -> Option<&str> {
         self.value(RECEIPT)
@@ -220,10 +224,15 @@ impl RepositoryEntry {
 /// The snapshots of all clusters that have a receipt, newest first. Those from the future come last.
 #[must_use]
 pub fn complete_snapshots(entries: &[RepositoryEntry], now: i64) -> Vec<Snapshot> {
-    let confirmed: BTreeSet<&str> = entries.iter().filter_map(RepositoryEntry::confirms).collect();
+    // `restic copy` changes both. `restic repair --forget` cuts the files of the snapshot alone, and adds no tag.
+    let confirmed = BTreeSet::from_iter(
+        entries
+            .iter()
+            .filter_map(|entry| Some((entry.confirms()?, entry.is_changed()))),
+    );
     let mut complete: Vec<_> = entries
         .iter()
-        .filter(|entry| confirmed.contains(entry.original.as_str()))
+        .filter(|entry| confirmed.contains(&(entry.original.as_str(), entry.is_changed())))
         .collect();
     complete.sort_by_key(|entry| (entry.time <= now + MAX_CLOCK_SKEW, entry.time, entry.started));
     complete

@@ -42,7 +42,7 @@ pub enum RowState {
     Off,
     /// Its host runs and has written no record, so it may be new or long overdue.
     Unknown,
-    /// The last attempt has failed, or its snapshot lacks images.
+    /// The last attempt has failed, its snapshot may be incomplete, or the copy is lost without one.
     Failed,
     /// Two intervals have passed without a success.
     Overdue,

@@ -68,7 +68,7 @@ pub fn store_setting(
     let same = old.filter(|old| old.repository == new.repository);
     new.since = same.filter(|old| old.is_saving).map_or(now, |old| old.since);
     let maintenance = match same.and(backups.maintenance.as_deref()).cloned() {
-        Some(last) if applies_keep || last.error.is_some() || last.damage.is_some() => Maintenance { due: now, ..last },
+        Some(last) if applies_keep || last.has_problem() => Maintenance { due: now, ..last },
         Some(last) => last,
         None => Maintenance {
             due: now + DAY,
@@ -120,15 +120,14 @@ impl Maintenance {
         self.damage = damage;
     }
 
-    /// A snapshot counts as damage when it is first missed. That of a lost volume must not prevent pruning for good.
+    /// A snapshot is a problem when it is first missed. That of a lost volume must not prevent pruning for good.
     pub fn note_missing(&mut self, missing: BTreeSet<String>) {
-        if let Some(id) = missing.difference(&self.missing).next() {
-            self.damage = Some(format!(
-                "something other than Berth has deleted snapshots or their receipts, such as {id}: check for the \
-                 bucket's lifecycle rules and for jobs that run restic forget"
-            ));
-        }
+        self.newly_missing = missing.difference(&self.missing).next().cloned();
         self.missing = missing;
+    }
+
+    fn has_problem(&self) -> bool {
+        self.error.is_some() || self.damage.is_some() || self.newly_missing.is_some()
     }
 
     /// Records the end of a run. One that keeps failing is not repeated hourly, since each reads much data.
@@ -162,12 +161,12 @@ mod tests {
     }
 
     #[test]
-    fn missing_snapshot_is_damage_for_one_run() {
+    fn missing_snapshot_is_a_problem_for_one_run() {
         let mut maintenance = Maintenance::default();
         for is_first in [true, false] {
             maintenance.note_check(None);
             maintenance.note_missing(["4f2a91c0".to_owned()].into());
-            assert_eq!(maintenance.damage.is_some(), is_first);
+            assert_eq!(maintenance.has_problem(), is_first);
         }
     }
 

@@ -58,7 +58,7 @@ pub fn expired_snapshots(
         let is_unneeded = match by_id.get(entry.id.as_str()) {
             Some(Contents::Images(images)) => is_settled(entry.time) && !images.iter().any(|id| needed.contains(id)),
             Some(_) => !kept.contains(entry.id.as_str()),
-            None => is_settled(entry.time) && entry.snapshot().is_some(),
+            None => is_settled(entry.time) && entry.snapshot().is_some() && !entry.is_changed(),
         };
         is_unneeded && is_own(entry) && !recorded.contains(entry.original.as_str())
     });
@@ -244,7 +244,10 @@ mod tests {
         let mut repository = Repository::default();
         repository.save("own", 1, volumes(&["a"]));
         repository.save("own", 100, volumes(&["a"]));
-        repository.0[0].id = "copied".to_owned();
+        repository.save("own", 200, volumes(&["a"]));
+        for (index, id) in [(0, "copied"), (1, "copied receipt"), (4, "repaired without a tag")] {
+            repository.0[index].id = id.to_owned();
+        }
         repository.0[2].tags.push("repaired".to_owned());
         let offered: Vec<String> = complete_snapshots(&repository.0, NOW)
             .into_iter()

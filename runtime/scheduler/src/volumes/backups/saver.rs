@@ -205,7 +205,9 @@ impl Saver {
             (entry.attempt_index, entry.changed_at) = (state.index, None);
             job.is_retry |= entry.record.failure.is_some();
             let exists = |last: &BackupSuccess| last.repository == job.repository && !state.backups.is_missing(last);
-            if let Some(previous) = entry.previous.take().filter(exists) {
+            if let Some(previous) = entry.previous.take().filter(exists)
+                && !state.backups.is_damaged()
+            {
                 job.parent = Some(previous.snapshot);
             }
             job.volumes.push(entry.local.volume.clone());
