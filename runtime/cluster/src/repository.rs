@@ -34,8 +34,8 @@ pub(crate) struct Repository {
 
 impl Repository {
     /// Fails if the repository cannot be opened, or another one has taken its location.
-    pub(crate) async fn probe(&self) -> Result<(), ClusterError> {
-        let id = self.restic.id().await?;
+    pub(crate) async fn probe(&self, progress: &Arc<Progress>) -> Result<(), ClusterError> {
+        let id = self.restic.id_once_unlocked(progress).await?;
         if self.setting.repository.starts_with(&id) {
             return Ok(());
         }

@@ -111,6 +111,17 @@ impl Restic {
         }
     }
 
+    /// Like [`Self::writable_id`], and waits for maintenance as a backup does.
+    ///
+    /// # Errors
+    /// Also if the repository stays locked.
+    pub async fn id_once_unlocked(&self, progress: &Arc<Progress>) -> Result<String, ResticError> {
+        let output = self
+            .run_with_lock(self.prepare(&["cat", "config"]), BACKUP_LOCK_TIMEOUT, progress)
+            .await?;
+        Ok(parse::<Config>(&output)?.id)
+    }
+
     /// Creates the repository.
     ///
     /// # Errors

@@ -103,7 +103,7 @@ fn manual_backup_is_newer_than_its_request_and_reports_failures() {
 
     site.wrap_restic(
         0,
-        r#"case "$*" in *version*) exec $RESTIC "$@";; esac; echo 'Fatal: out of order' >&2; exit 1"#,
+        r#"case "$*" in *version*|*--no-lock*) exec $RESTIC "$@";; esac; echo 'Fatal: out of order' >&2; exit 1"#,
     );
     site.berth("volume backup data").assert_fails("out of order");
     // A retry that continued towards a freeze would hang here.

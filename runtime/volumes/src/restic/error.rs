@@ -25,7 +25,7 @@ pub enum ResticError {
     #[error("wrong key: the repository was created with another one")]
     WrongKey,
     /// Another process holds a conflicting lock.
-    #[error("the repository is busy: {0}")]
+    #[error("the repository is busy: {0}; the lock of a dead host expires after 30 minutes")]
     Locked(String),
     /// restic made no progress, and was ended.
     #[error("the repository is unreachable, full or unreadable, or rejects the credentials: {0}")]

@@ -171,7 +171,7 @@ impl Attempt {
         limit: Duration,
     ) -> Result<Snapshot, ClusterError> {
         if self.job.is_retry {
-            repository.probe().await?;
+            repository.probe(&self.upload).await?;
         }
         let (attempt, local, host) = (Arc::clone(self), Arc::clone(engine), draft.host_name.clone());
         let taken = spawn_blocking(move || attempt.take_mirrors(&*local, &host, limit)).await;
