@@ -82,6 +82,11 @@ fn missing_backups_show_in_the_exit_code_and_in_notices() {
         fs::read_to_string(&notices).ok()?.contains(notice).then_some(())
     });
     expect(&site, 1, &["is overdue: host1 is lost; berth volume restore data"]);
+    let repeated = site.switch_on();
+    assert!(
+        repeated.code == 0 && repeated.stderr.contains("host1 is down"),
+        "{repeated:?}"
+    );
     site.berth("volume policy data --mode off").ok();
     expect(
         &site,

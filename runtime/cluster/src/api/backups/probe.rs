@@ -93,6 +93,9 @@ pub(super) async fn open_on_all_hosts(
             ));
         }
     }
+    for host in state.hosts.values().filter(|host| !is_asked(joined, state, &host.id)) {
+        warnings.push(format!("{} is down, and has not tried the repository", host.name));
+    }
     let mut results = ask_hosts(joined, state, &probe).await;
     if let Some(marker) = probe.marker.take() {
         drop(timeout(DIRECTORY_TIMEOUT, fs::remove_file(marker)).await);
@@ -133,9 +136,14 @@ async fn create_marker(directory: &Path) -> Result<(PathBuf, u64), ClusterError>
     created.map_err(|error| ClusterError::Conflict(format!("cannot write to {}: {error}", directory.display())))
 }
 
+/// Only the first setting needs every host: restoring the volumes of a lost one may take new credentials.
+fn is_asked(joined: &JoinedHost, state: &State, host: &str) -> bool {
+    state.backups.setting.is_none() || state.is_host_ready(host) || host == joined.identity.id
+}
+
 async fn ask_hosts(joined: &JoinedHost, state: &State, probe: &Probe) -> Results {
     let mut calls = JoinSet::new();
-    for host in state.hosts.values() {
+    for host in state.hosts.values().filter(|host| is_asked(joined, state, &host.id)) {
         let (engines, host, body) = (Arc::clone(&joined.engines), Arc::clone(host), json!(probe));
         calls.spawn(async move {
             let response = engines
@@ -144,7 +152,7 @@ async fn ask_hosts(joined: &JoinedHost, state: &State, probe: &Probe) -> Results
             let result: Result<String, ResticError> = match response.and_then(BufferedResponse::error_for_status) {
                 Ok(response) => response.json().unwrap_or_else(|error| Err(error.into())),
                 Err(error) => Err(ResticError::Invalid(format!(
-                    "{error}; every host must be up, or be removed"
+                    "{error}; the first setting needs every host, and later ones each that is ready"
                 ))),
             };
             (host.name.clone(), result)

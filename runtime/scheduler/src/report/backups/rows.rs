@@ -147,12 +147,14 @@ fn judge(state: &State, mut record: BackupRecord, is_stored: bool, now: i64) -> 
     let due_since = std::mem::take(&mut record.since).max(setting.map_or(0, |setting| setting.since));
     let is_recent = record.last.is_some() && !record.is_overdue(policy, now);
     record.since = due_since;
+    let is_lost = record.volume != CLUSTER && (record.has_vanished || state.is_host_lost(&record.host));
     let verdict = match (record.is_overdue(policy, now), failure(&record)) {
         _ if why_off(state).is_some() => RowState::Off,
         (true, _) if !is_stored && record.volume != CLUSTER && state.is_host_ready(&record.host) => RowState::Unknown,
         (true, _) => RowState::Overdue,
         (false, Some(_)) => RowState::Failed,
         (false, None) if is_recent => RowState::Ok,
+        (false, None) if is_lost && record.last.is_none() => RowState::Failed,
         (false, None) => RowState::Pending,
     };
     Some(BackupRow {
@@ -174,23 +176,22 @@ fn failure(record: &BackupRecord) -> Option<&String> {
 
 fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
     let (host, name) = (&record.host_name, &record.volume);
-    let remedy = if record.last.is_some() {
-        format!("; berth volume restore {name} brings back its last snapshot")
-    } else {
-        String::new()
+    let remedy = || {
+        let advice = state.restore_advice(&record.host, name);
+        advice.map(|advice| format!("; {advice}")).unwrap_or_default()
     };
     // Another host takes over the cluster's snapshot.
     if name != CLUSTER {
         let copy = state.recorded_copy(&record.host, name);
         if !state.hosts.contains_key(&record.host) {
             let abandon = state.abandon_command(&record.host, name);
-            return format!("{host} has left the cluster{remedy}; {abandon} gives it up");
+            return format!("{host} has left the cluster{}; {abandon} gives it up", remedy());
         } else if state.is_host_lost(&record.host) {
-            return format!("{host} is lost{remedy}");
+            return format!("{host} is lost{}", remedy());
         } else if !state.is_host_ready(&record.host) {
             return format!("berth is stopped on {host}");
         } else if record.has_vanished || copy.is_some_and(|copy| copy.is_lost(state, &record.host, name)) {
-            return format!("it has vanished from {host}{remedy}");
+            return format!("it has vanished from {host}{}", remedy());
         }
     }
     match (verdict, failure(record)) {

@@ -104,6 +104,8 @@ fn old_snapshot_or_one_in_another_repository_is_not_ok() {
     set(&mut cluster, |setting| setting.repository.push('2'));
     assert_eq!(states(&cluster, 0), ["pending", "pending"]);
     assert_eq!(report(&cluster, 0).rows[0].last_success, None);
+    cluster.lose_hosts(&["b"]);
+    assert_eq!(states(&cluster, 0), ["failed", "pending"]);
 }
 
 #[test]
