@@ -73,15 +73,6 @@ impl Site {
         self.berth(&format!("cluster set --backup-to {}", self.repository.arguments()))
     }
 
-    /// Resumes the backups with the stored key, which the old CA key has sealed.
-    fn rotate_ca(&self) {
-        self.berth("cluster rotate-ca").assert_fails("--backup-to off");
-        self.berth("cluster set --backup-to off").ok();
-        self.berth("cluster rotate-ca").ok();
-        self.berth(&format!("cluster set --backup-to {}", self.repository.location()))
-            .ok();
-    }
-
     fn command(&self, index: u8, line: &str) -> Command {
         let mut command = self
             .hosts

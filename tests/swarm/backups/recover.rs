@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use berth_harness::{
-    CommandOutput, FileSystem, Project, RESTIC, Repository, import_small_postgres_image, query_postgres,
+    CommandOutput, FileSystem, Hosts, Project, RESTIC, Repository, import_small_postgres_image, query_postgres,
     query_postgres_at, request_within, run,
 };
 use serde_json::{Value, json};
@@ -232,7 +232,6 @@ fn fill_production(site: &Site) {
     }
     site.write(0, "data", "file", "early");
     site.berth("volume backup").ok();
-    site.rotate_ca();
     for line in ["user add root:secret", "auth enable", "volume backup"] {
         site.berth(line).ok();
     }
@@ -305,7 +304,13 @@ fn check_recovered(site: &Site, index: u8) {
 #[test]
 fn a_drill_survives_power_cuts_leaves_production_alone_and_can_itself_be_recovered() {
     berth_harness::need_root();
-    let mut site = Site::start_on(1, FileSystem::Ext4);
+    let mut site = Site::new(
+        Hosts::start_on(&crate::berth(), 1, FileSystem::Ext4, 4_096),
+        Repository::empty(),
+    );
+    site.hosts.join_all();
+    site.berth("cluster rotate-ca").ok();
+    site.switch_on().ok();
     fill_production(&site);
     let snapshot = site.snapshot_ids("(cluster)").remove(0);
     site.docker("volume create later").ok();

@@ -82,7 +82,6 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     site.docker("volume create data").ok();
     site.write(0, "data", "file", "old");
     let old = site.back_up("data");
-    site.rotate_ca();
     site.write(0, "data", "file", "new");
     let new = site.back_up("data");
 
@@ -139,4 +138,25 @@ fn snapshots_that_others_delete_are_missed_and_taken_again() {
     wait_for_status(&site, "has deleted snapshots", true);
     wait_for_status(&site, "no longer in the repository", false);
     assert_eq!(site.snapshot_ids("data").len(), 1);
+}
+
+#[test]
+fn a_new_ca_key_is_not_saved_where_removed_hosts_can_read_it() {
+    need_root();
+    let site = Site::start(1);
+    site.docker("volume create data").ok();
+    let snapshot = site.back_up("data");
+    site.berth("cluster rotate-ca").assert_fails("--backup-to off");
+    site.berth("cluster set --backup-to off").ok();
+    site.berth("cluster rotate-ca").ok();
+    assert!(
+        site.snapshot_ids("data").contains(&snapshot),
+        "the sealed key still opens"
+    );
+    site.switch_on().assert_fails("a new repository");
+    let directory = site.repository.directory().with_file_name("second");
+    let line = format!("cluster set --backup-to {}", directory.display());
+    site.berth(&line).assert_fails("a new --backup-key");
+    site.berth(&format!("{line} --backup-key {}.key", directory.display()))
+        .ok();
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::volumes::backups::retire_repository;
 use berth_scheduler::{Feature, keys};
 use berth_sdk::{DeleteOptions, SetOptions};
 use berth_wire::cluster::HostDocument;
@@ -35,13 +36,6 @@ impl Cluster {
         let state = retry(|| joined.store.quorum_view())
             .await
             .map_err(|error| store_error(&error))?;
-        if state.backups.saving().is_some() {
-            return Err(ClusterError::bad_request(
-                "nothing was changed: the next backup would give the new CA key to any removed host, which knows the \
-                 repository's key. First run berth cluster set --backup-to off. After the rotation, revoke the old \
-                 credentials, and set a new repository with a new --backup-key",
-            ));
-        }
         if let Some(old) = state
             .hosts
             .values()
@@ -51,6 +45,9 @@ impl Cluster {
                 "nothing was changed: first upgrade or remove {}, whose berth cannot replace the authority",
                 old.name
             )));
+        }
+        if state.backups.setting.is_some() {
+            joined.store.commit_guarded(&retire_repository).await?;
         }
         self.rotate(&joined).await.map_err(|error| {
             ClusterError::unavailable(format!(

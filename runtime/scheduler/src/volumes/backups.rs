@@ -8,5 +8,7 @@ pub mod saver;
 
 pub use crate::model::backups::*;
 pub use forget::{ForgetOrder, snapshots_to_forget};
-pub use maintenance::{SettingChange, SettingOutcome, start_epoch, store_maintenance, store_setting};
+pub use maintenance::{
+    SettingChange, SettingOutcome, retire_repository, start_epoch, store_maintenance, store_setting,
+};
 pub use retention::{expired_snapshots, missing_snapshots};

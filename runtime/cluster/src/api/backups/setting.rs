@@ -91,11 +91,22 @@ async fn connect(
     setting: &mut Setting,
 ) -> Result<Vec<String>, ClusterError> {
     Feature::Backups.check(state, "a backup repository")?;
+    let must_differ = setting.is_retired && setting.is_saving;
+    if must_differ {
+        let old = open_access(&joined.secret_keys, &setting.sealed).await;
+        if setting.location == access.location || old.is_ok_and(|old| old.key == access.key) {
+            return Err(retired_error());
+        }
+        setting.is_retired = false;
+    }
     setting.sealed = seal_access(&joined.secret_keys.current().await?, &access)?;
     let is_same_location = setting.location == access.location;
     // The repository in use is more likely unmounted than gone.
     let may_create = setting.is_saving && !(is_same_location && state.backups.saving().is_some());
     let (id, mut warnings) = open_on_all_hosts(joined, state, &access, setting, may_create).await?;
+    if must_differ && setting.repository.starts_with(&id) {
+        return Err(retired_error());
+    }
     if setting.cluster.is_empty() {
         setting.cluster = random_id()?;
     }
@@ -113,4 +124,12 @@ async fn connect(
     }
     setting.location = access.location;
     Ok(warnings)
+}
+
+fn retired_error() -> ClusterError {
+    ClusterError::Conflict(
+        "after rotate-ca, backups need a new repository and a new --backup-key, since removed hosts know the old \
+         ones. Restore lost volumes first, and revoke the old credentials"
+            .to_owned(),
+    )
 }

@@ -22,6 +22,8 @@ pub struct Setting {
     pub epoch: i64,
     /// If false, nothing is written to the repository.
     pub is_saving: bool,
+    /// Whether `rotate-ca` has run since it was set. Saving then needs another repository and key.
+    pub is_retired: bool,
     /// When saving to this repository was switched on.
     pub since: i64,
     /// Which snapshots stay.

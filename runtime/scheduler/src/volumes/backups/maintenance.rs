@@ -82,6 +82,32 @@ pub fn store_setting(
     Ok(writes.0)
 }
 
+/// Ends the saving to this repository for good, before the CA is replaced.
+///
+/// # Errors
+/// 400 while backups are on, since they must not stop unnoticed.
+pub fn retire_repository(state: &State) -> Result<Transaction, NetworkRejection> {
+    if state.backups.saving().is_some() {
+        let message = "nothing was changed: the next backup would give the new CA key to any removed host, which \
+                       knows the repository's key. First run berth cluster set --backup-to off. After the rotation, \
+                       backups need a new repository with a new --backup-key"
+            .to_owned();
+        return Err(NetworkRejection { status: 400, message });
+    }
+    let mut writes = TransactionBuilder::default();
+    if let Some(old) = &state.backups.setting {
+        writes.replace(
+            key("setting"),
+            Some(old),
+            Some(&Setting {
+                is_retired: true,
+                ..Setting::clone(old)
+            }),
+        );
+    }
+    Ok(writes.0)
+}
+
 /// Sets this store's snapshots apart from those of the store that it replaces. Empty without a setting.
 #[must_use]
 pub fn start_epoch(state: &State, now: i64) -> Transaction {
