@@ -361,20 +361,20 @@ fn a_drill_survives_power_cuts_leaves_production_alone_and_can_itself_be_recover
     site.berth_on(1, "volume backup").ok();
     let ambiguous = site.berth_on(2, &recover_line(&site, ""));
     ambiguous.assert_fails("has 2 clusters");
-    let newest = ambiguous
-        .stderr
-        .split_once(" (by host1")
-        .unwrap()
-        .0
-        .rsplit(' ')
-        .next()
-        .unwrap();
+    ambiguous.assert_fails("volumes: 2, such as data later");
+    let (before, _) = ambiguous.stderr.split_once(" (by host1").unwrap();
+    let newest = before.rsplit(' ').next().unwrap();
     let report = site.berth_on(2, &recover_line(&site, &format!("--snapshot {newest} -o json")));
     assert_eq!(
         serde_json::from_str::<Value>(report.ok()).unwrap()["old_hosts"],
         json!(["host1"])
     );
     check_recovered(&site, 2);
+
+    add_machine(&mut site);
+    site.berth_on(3, "cluster init").ok();
+    let set_up_again = site.berth_on(3, &format!("cluster set --backup-to {}", site.repository.arguments()));
+    assert_prints(&set_up_again, 0, &["snapshots of another cluster"]);
 }
 
 #[test]

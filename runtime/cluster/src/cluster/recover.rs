@@ -75,7 +75,7 @@ impl Cluster {
             return self.unconfirmed_report(request).ok_or_else(|| {
                 ClusterError::Conflict(
                     "this host is in a cluster already. After a lost majority, use berth cluster restore-quorum, and \
-                     for lost volumes berth volume restore. berth recover needs a new machine"
+                     for lost volumes berth volume restore. berth recover needs a new machine, or berth leave first"
                         .to_owned(),
                 )
             });

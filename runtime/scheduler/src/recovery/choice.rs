@@ -1,11 +1,27 @@
 //! Chooses the snapshot to recover from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::clock::render_zulu;
 
 use crate::model::backups::{Contents, Snapshot};
 use crate::services::{ServiceError, error};
+
+/// Enough to recognize a cluster by.
+const MAX_NAMED_VOLUMES: usize = 3;
+
+fn describe_volumes(snapshots: &[Snapshot], cluster: &str) -> String {
+    let volumes = snapshots
+        .iter()
+        .filter(|one| one.cluster == cluster)
+        .flat_map(Snapshot::volumes);
+    let names: BTreeSet<&str> = volumes.map(|one| one.name.as_str()).collect();
+    if names.is_empty() {
+        return "no volumes".to_owned();
+    }
+    let first = Vec::from_iter(names.iter().copied().take(MAX_NAMED_VOLUMES)).join(" ");
+    format!("volumes: {}, such as {first}", names.len())
+}
 
 /// The cluster snapshot whose ID begins with `wanted`, or else the newest. `snapshots` are newest first.
 ///
@@ -29,8 +45,8 @@ pub fn choose_snapshot<'a>(snapshots: &'a [Snapshot], wanted: Option<&str>) -> R
         Some(wanted) => all().filter(|one| one.id.starts_with(wanted)).collect(),
         None => newest.clone(),
     };
-    let list = |snapshots: &[&Snapshot]| {
-        let lines = snapshots.iter().map(|one| {
+    let list = |choices: &[&Snapshot]| {
+        let lines = choices.iter().map(|one| {
             let time = render_zulu(one.time.saturating_mul(1_000_000_000), false);
             let is_replaced = one.epoch < epochs[&one.cluster];
             let note = if is_replaced {
@@ -38,7 +54,8 @@ pub fn choose_snapshot<'a>(snapshots: &'a [Snapshot], wanted: Option<&str>) -> R
             } else {
                 ""
             };
-            format!("{} (by {} at {time}{note})", one.short_id(), one.host_name)
+            let volumes = describe_volumes(snapshots, &one.cluster);
+            format!("{} (by {} at {time}, {volumes}{note})", one.short_id(), one.host_name)
         });
         Vec::from_iter(lines).join(", ")
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use berth_scheduler::volumes::backups::{Setting, SettingChange, SettingOutcome, store_setting};
 use berth_scheduler::{Feature, State};
-use berth_volumes::restic::Access;
+use berth_volumes::restic::{Access, Restic};
 
 use super::probe::open_on_all_hosts;
 use crate::api::access_change::read_after_upgrades;
@@ -14,7 +14,7 @@ use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
 use crate::identity::machine::now;
 use crate::identity::random_id;
-use crate::repository::{backups_off_error, open_access, seal_access};
+use crate::repository::{all_snapshots, backups_off_error, open_access, seal_access};
 
 pub(super) async fn change(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     // The parser's own message could quote a credential.
@@ -113,6 +113,14 @@ async fn connect(
     if state.backups.setting.is_none() {
         warnings
             .push("from now on, versions without backups cannot join this cluster or start on its hosts".to_owned());
+        let restic = Restic::new(access.clone(), joined.identity.dir.data_dir())?;
+        if all_snapshots(&restic).await.is_ok_and(|all| !all.is_empty()) {
+            warnings.push(
+                "the repository has snapshots of another cluster, which this one neither offers nor deletes. To bring \
+                 that cluster back, run berth recover on a host that is in no cluster"
+                    .to_owned(),
+            );
+        }
     } else if !is_same_location {
         let old = &setting.location;
         warnings.push(format!(
