@@ -1305,6 +1305,7 @@ paths:
                   obstacle: {type: [string, 'null'], description: Why it would be refused. The lists are then empty.}
                   survivors: {type: array, items: {type: string}}
                   silent_secs: {type: integer, description: The host has reached no majority for at least so long.}
+                  last_backup: {type: [integer, 'null'], description: The Unix time of the latest one that it knows.}
                   lost:
                     type: array
                     items:

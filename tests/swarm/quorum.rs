@@ -162,7 +162,7 @@ fn snapshots_of_the_restored_store_have_a_new_epoch() {
     let mut site = crate::backups::Site::start(3);
     site.berth("volume backup").ok();
     (1..3).for_each(|index| power::kill_host(&mut site.hosts, index));
-    expect_error(&site.hosts, 0, "--yes");
+    expect_error(&site.hosts, 0, "this host knows no backup after");
     kill_at(&mut site.hosts, 0, "quorum-recorded");
     site.hosts.start_host(0, "host0");
     put_key(&site.hosts, 0, "key", "after");

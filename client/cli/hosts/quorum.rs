@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_cluster::QuorumPlan;
 use berth_sdk::EngineClient;
+use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use serde_json::json;
 
 use crate::args::Output;
@@ -29,6 +30,9 @@ pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: O
         Output::Json => serde_json::to_string(&plan)?,
     })?;
     let lost: Vec<&str> = plan.lost.iter().map(|host| host.name.as_str()).collect();
+    if plan.last_backup.is_some() && plan.lost.iter().any(|host| !host.volumes.is_empty()) {
+        eprint_line("berth volume restore --lost brings back the last snapshots of the lost hosts' volumes");
+    }
     if !lost.is_empty() {
         eprint_line(&format!(
             "only if the lost hosts are gone for good: berth hosts rm --force {}",
@@ -65,6 +69,13 @@ fn print_losses(plan: &QuorumPlan) {
         "the store loses the latest writes: all since this host last reached a majority, which was {age} ago or, \
          after a restart, earlier"
     ));
+    if let Some(time) = plan.last_backup {
+        let time = render_zulu(time.saturating_mul(NANOS_PER_SECOND), false);
+        eprint_line(&format!(
+            "this host knows no backup after {time}. If it has missed some, use berth recover instead: a volume that \
+             was restored elsewhere since would return to its old data"
+        ));
+    }
     eprint_line(
         "if the lost hosts still run behind a broken link, containers run twice until it is repaired, even with \
          berth.single, and the store's writes there are lost too",

@@ -44,6 +44,8 @@ pub struct QuorumPlan {
     pub lost: Vec<LostHost>,
     /// The time since this host last reached a majority, or else since its daemon started.
     pub silent_secs: u64,
+    /// The latest backup that this host's store records, in Unix seconds. It dates the store across restarts.
+    pub last_backup: Option<i64>,
 }
 
 /// A host that does not respond, with what it last reported.
@@ -209,6 +211,12 @@ impl Cluster {
             }
         }
         plan.silent_secs = joined.heartbeat.renewed.borrow().elapsed().as_secs();
+        plan.last_backup = view
+            .backups
+            .records
+            .values()
+            .filter_map(|one| Some(one.last.as_ref()?.time))
+            .max();
         plan.lost.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(plan)
     }
