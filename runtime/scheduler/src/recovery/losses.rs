@@ -139,7 +139,7 @@ fn placed_containers(new: &State) -> Vec<String> {
     }
     let lines = [
         (
-            "that were stopped, had no restart policy or depended on their host do not return",
+            "that are stopped (also by --stopped), lack a restart policy or depend on their host do not return",
             lost,
         ),
         ("without a restart policy return stopped", stopped),

@@ -6,6 +6,7 @@ use berth_wire::docker::{ContainerSummary, is_anonymous_volume};
 use serde::{Deserialize, Serialize};
 
 use super::rows::records;
+use crate::containers::group::colocation_groups;
 use crate::model::State;
 use crate::model::volumes::original_name;
 use crate::services::TaskSpec;
@@ -38,7 +39,7 @@ pub enum DataKind {
     Anonymous,
     /// A named volume.
     Volume,
-    /// A container that the cluster has not placed.
+    /// A container that the cluster has not placed, or that cannot leave its host.
     Container,
 }
 
@@ -96,6 +97,20 @@ pub(super) fn list(state: &State) -> Vec<Exclusion> {
         all.extend(old.map(|name| DataKind::Volume.of(name, state.host_name(host), "it is an old copy")));
         for container in state.containers_remaining_on(host) {
             all.extend(of_container(state, host, container).into_iter().flatten());
+        }
+    }
+    for group in colocation_groups(state.containers.iter()) {
+        if let Some(pin) = group.reason_to_stay_after_restore().filter(|_| group.fails_over()) {
+            let (host, reason) = (
+                state.host_name(group.current_host()),
+                format!("berth recover omits it: {pin}"),
+            );
+            all.extend(
+                group
+                    .members
+                    .iter()
+                    .map(|one| DataKind::Container.of(one.container.name(), host, &reason)),
+            );
         }
     }
     all.into_iter().collect()

@@ -221,3 +221,25 @@ fn a_later_namesake_replaces_only_a_volume_without_a_snapshot() {
         assert!(web.cluster.state.backups.records.keys().eq([copy]));
     }
 }
+
+#[test]
+fn a_container_that_is_tied_to_its_host_is_named_before_the_loss() {
+    let mut web = Web::create(|_| {});
+    let mut request = request_with("clock", |_| {});
+    request.requirements.bound = Some("bind mount /srv/zone".to_owned());
+    web.cluster.run_container(&request);
+    let state = &web.cluster.state;
+    let report = crate::report::backups::BackupReport::new(state, 0, true).with_excluded(state);
+    assert!(
+        report
+            .excluded
+            .iter()
+            .any(|one| one.name == "clock" && one.reason.contains("/srv/zone"))
+    );
+    assert!(
+        recover(&mut web, &[])
+            .warnings
+            .concat()
+            .contains("do not return: clock")
+    );
+}
