@@ -569,3 +569,18 @@ fn each_lost_volume_of_a_set_gets_its_own_latest_state() {
         );
     }
 }
+
+#[test]
+fn the_lost_volumes_of_a_plain_project_stay_together() {
+    let mut site = Site::new(0);
+    for (name, copy) in [("shop_db", "a1"), ("shop_media", "a2"), ("wiki_db", "a3")] {
+        site.create("a", name, copy);
+        site.save("a", name, copy, None);
+    }
+    remove_host(&mut site.web, "a");
+    let plan = site.plan(&RestoreOrder::default()).unwrap();
+    assert_eq!(
+        Vec::from_iter(plan.restores.iter().map(|one| one.target.as_str())),
+        ["b", "b", "c"]
+    );
+}

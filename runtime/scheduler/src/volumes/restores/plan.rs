@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::choice::{History, Holder, Version, holders};
 use super::target::Users;
-use super::{RestoredVolume, VolumeRestore, check_form, check_restore};
+use super::{RestorePhase, RestoredVolume, VolumeRestore, check_form, check_restore};
 use crate::containers::host_selection::HostCheck;
 use crate::model::State;
 use crate::model::backups::{CLUSTER, Snapshot};
@@ -334,7 +334,11 @@ impl<'a> Planner<'a> {
         let filter = HostCheck::NoneOf("has no volume of that name".to_owned(), taken);
         let origins = draft.versions.values().map(|one| one.snapshot.host.as_str());
         let origins = origins.filter(|_| draft.source.is_empty()).collect();
-        let mut preferences = vec![HostCheck::DiskSpace, HostCheck::OneOf(String::new(), origins)];
+        let mut preferences = vec![
+            self.prefer_project_host(draft, users),
+            HostCheck::DiskSpace,
+            HostCheck::OneOf(String::new(), origins),
+        ];
         let mut by_load: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
         for host in state.hosts.keys() {
             let incoming = others.iter().filter(|one| one.target == *host);
@@ -354,6 +358,26 @@ impl<'a> Planner<'a> {
                           nothing; berth volume abandon gives up a lost one";
             error(409, format!("{reason}; {advice}"))
         })
+    }
+
+    /// A Compose project that is no stack needs its volumes on one host. Only their names show the project.
+    fn prefer_project_host(&self, draft: &Draft<'a>, users: &Users<'a>) -> HostCheck<'a> {
+        let projects = BTreeSet::from_iter(draft.versions.keys().filter_map(|name| Some(name.split_once('_')?.0)));
+        let is_related = |name: &String| {
+            name.split_once('_')
+                .is_some_and(|(project, _)| projects.contains(project))
+        };
+        let earlier = self.state.restores.all.values().map(|stored| &*stored.value);
+        let related = earlier.chain(&self.plan.restores).filter(|one| {
+            one.source == draft.source
+                && one.changes_host()
+                && one.phase != RestorePhase::Failed
+                && one.volumes.keys().any(is_related)
+        });
+        let targets = BTreeSet::from_iter(related.map(|one| one.target.as_str()));
+        let hosts = self.state.hosts.keys().map(String::as_str);
+        let hosts = hosts.filter(|host| users.replicas.is_empty() && targets.contains(host));
+        HostCheck::OneOf(String::new(), hosts.collect())
     }
 
     fn add(&mut self, mut draft: Draft<'a>) -> Result<(), ServiceError> {
@@ -447,7 +471,10 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
                     format!("{user} cannot leave {source}: stop it, or omit --to"),
                 ));
             }
-            notes.push(format!("{user} does not follow: create it again"));
+            notes.push(format!(
+                "{user} does not follow: create it again on {}",
+                state.host_name(&restore.target)
+            ));
         }
         for volume in users.anonymous_volumes(&restore.source) {
             let loss = format!("{volume} is an anonymous volume, and stays on {source}");

@@ -20,7 +20,7 @@ use crate::volumes::users::users_of;
 /// All that uses some volumes on one host.
 pub(super) struct Users<'a> {
     state: &'a State,
-    replicas: Vec<(&'a Service, Task)>,
+    pub(super) replicas: Vec<(&'a Service, Task)>,
     /// The placed containers that can follow the volumes.
     groups: Vec<ColocationGroup<'a>>,
     /// The users that cannot, each with whether it runs.
