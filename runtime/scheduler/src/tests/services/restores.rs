@@ -1,12 +1,13 @@
 //! Restores with the real plan, scheduler and restorer, on disks that act instantly.
 
 use berth_wire::transaction::Transaction;
+use serde_json::json;
 
 use super::lost_volumes::{abandon, remove_host};
 use super::recovery::{recover, volume_snapshot};
 use super::*;
 use crate::services::Job;
-use crate::volumes::backups::{BackupRecord, BackupSuccess, Contents, SavedVolume, Snapshot, record_key};
+use crate::volumes::backups::{BackupRecord, BackupSuccess, Contents, SavedVolume, Setting, Snapshot, record_key};
 use crate::volumes::commands::drain_with_volumes;
 use crate::volumes::old_copy_name;
 use crate::volumes::orders::{check_creation, check_not_lost};
@@ -455,6 +456,8 @@ fn a_job_that_ran_after_the_snapshot_is_named() {
 fn a_lost_volume_without_a_snapshot_is_an_error_if_a_replica_waits() {
     let mut site = Site::new(1);
     site.create("a", "unused", "f");
+    let unsaved = json!({ "volume": "unused", "host": "a" });
+    site.web.cluster.put_json(&record_key("f"), &unsaved);
     site.snapshots.clear();
     remove_host(&mut site.web, "a");
     let RestorePlan { errors, notes, .. } = site.plan(&RestoreOrder::default()).unwrap();
@@ -583,4 +586,25 @@ fn the_lost_volumes_of_a_plain_project_stay_together() {
         Vec::from_iter(plan.restores.iter().map(|one| one.target.as_str())),
         ["b", "b", "c"]
     );
+}
+
+#[test]
+fn a_lost_volume_whose_snapshot_is_in_an_earlier_repository_is_an_error() {
+    let mut site = Site::new(0);
+    site.create("a", "data", "f");
+    remove_host(&mut site.web, "a");
+    let setting = Setting {
+        repository: "new".to_owned(),
+        ..Setting::default()
+    };
+    site.web
+        .cluster
+        .put_json(&crate::volumes::backups::key("setting"), &setting);
+    for message in [
+        site.default_snapshot(),
+        site.plan(&RestoreOrder::default()).unwrap().errors.concat(),
+        check_not_lost(&site.web.cluster.state, "data").unwrap_err().message,
+    ] {
+        assert!(message.contains("the earlier repository"), "{message}");
+    }
 }

@@ -124,6 +124,20 @@ impl<'a> History<'a> {
         self.holders.iter().copied().find(|holder| holder.host == host)
     }
 
+    /// A remark for when the repository lacks a snapshot because it was changed; otherwise empty.
+    pub(super) fn why_none(&self) -> &'static str {
+        let current = self.state.backups.setting.as_ref().map(|setting| &setting.repository);
+        let mut saved = self
+            .holders
+            .iter()
+            .filter_map(|holder| self.state.last_backup(holder.host, &self.name));
+        if saved.any(|last| current.is_some_and(|current| *current != last.repository)) {
+            " (the earlier repository has one: berth cluster set --backup-to returns to that)"
+        } else {
+            ""
+        }
+    }
+
     /// The snapshot whose ID begins with `prefix`.
     pub(super) fn find(&self, prefix: &str) -> Result<Version<'a>, ServiceError> {
         let name = &self.name;
@@ -243,7 +257,9 @@ impl<'a> History<'a> {
         let cause = match (own, &heads[..]) {
             (Some(own), _) if is_lost || self.recently_removed(holder, own).is_none() => return Ok(own),
             (None, [only]) if !is_lost => return Ok(*only),
-            (_, []) if self.versions.is_empty() => return Err(error(409, format!("{name} has no snapshot"))),
+            (_, []) if self.versions.is_empty() => {
+                return Err(error(409, format!("{name} has no snapshot{}", self.why_none())));
+            }
             (_, [] | [_]) => "only snapshots of other or superseded copies".to_owned(),
             (_, several) => format!("snapshots of {} separate copies", several.len()),
         };

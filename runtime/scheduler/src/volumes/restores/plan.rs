@@ -173,13 +173,16 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A lost volume without a snapshot is an error only if a replica waits for it.
+    /// A lost volume without a snapshot is an error only if it had one, or a replica or placed container waits.
     fn leave_lost(&mut self, name: &str, host: &str) {
         let state = self.state;
-        let line = format!(
-            "{name} of {} has no current snapshot, and stays lost",
-            state.host_name(host)
+        let (holder, last) = (state.host_name(host), state.last_backup(host, name));
+        let (cause, users) = (
+            self.history(name).why_none(),
+            Users::find(state, host, &[name.to_owned()].into()),
         );
+        let line = format!("{name} of {holder} has no current snapshot{cause}, and stays lost");
+        let is_needed = last.is_some() || users.placed().next().is_some();
         match state
             .recorded_copy(host, name)
             .filter(|copy| copy.has_replica() && copy.has_live_user(state))
@@ -190,6 +193,7 @@ impl<'a> Planner<'a> {
                     .errors
                     .push(format!("{line}: {command} lets {users} start without it"));
             }
+            None if is_needed => self.plan.errors.push(line),
             None => self.plan.notes.push(line),
         }
     }
@@ -441,7 +445,7 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
     let (source, mut notes) = (state.host_name(&restore.source), Vec::new());
     if restore.is_source_lost && !state.hosts.contains_key(&restore.source) {
         notes.push(format!(
-            "{source} is not in this cluster, which cannot stop its containers: keep it off, unless this is a drill"
+            "the cluster cannot stop the containers of the former {source}: keep that off, unless this is a drill"
         ));
     } else if restore.is_source_lost {
         notes.push(format!(
