@@ -51,6 +51,17 @@ fn check_users_by_path(site: &Site, order: &str) {
     }
 }
 
+fn check_anonymous_volume_pins(site: &Site) {
+    site.docker(&format!("create --name mixed -v data:/data -v /more {IDLE}"))
+        .ok();
+    let plan = || site.berth("volume restore data --to host2").stderr;
+    expect_that(plan, |error| {
+        error.contains("/more of container mixed is an anonymous volume")
+    });
+    site.docker("rm -v mixed").ok();
+    expect_that(plan, |plan| !plan.contains("mixed"));
+}
+
 /// <https://github.com/Dokploy/dokploy/issues/3995>, <https://github.com/infiniflow/ragflow/issues/18354>
 #[test]
 fn a_set_is_replaced_whole_and_each_user_returns_to_its_state() {
@@ -142,14 +153,7 @@ fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
     });
     site.write(1, "data", "file", "saved");
     site.back_up("data");
-    site.docker(&format!("create --name mixed -v data:/data -v /more {IDLE}"))
-        .ok();
-    let plan = || site.berth("volume restore data --to host2").stderr;
-    expect_that(plan, |error| {
-        error.contains("/more of container mixed is an anonymous volume")
-    });
-    site.docker("rm -v mixed").ok();
-    expect_that(plan, |plan| !plan.contains("mixed"));
+    check_anonymous_volume_pins(&site);
     restore(&site, "data --to host2");
     expect_states(&site, 2, states);
     expect_states(&site, 1, "");
