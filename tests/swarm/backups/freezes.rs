@@ -65,6 +65,17 @@ fn nothing_writes_during_a_pause_and_commands_keep_their_effect() {
     let script = "while :; do echo >> /data/log; sleep 0.2; done";
     site.docker_on(0, &format!("run -d --name heir --volumes-from db app sh -c '{script}'"))
         .ok();
+    let path = volume_path(&site.hosts, 0, "data");
+    site.docker_on(
+        0,
+        &format!(
+            "volume create -o o=bind -o type=none -o device={} alias",
+            path.display()
+        ),
+    )
+    .ok();
+    site.docker_on(0, &format!("run -d --name alias -v alias:/data app sh -c '{script}'"))
+        .ok();
     site.docker_on(0, "create --name late -v data:/data app sh -c 'echo > /data/started'")
         .ok();
     site.docker_on(0, "run -d --name other app sleep 1000").ok();
@@ -99,7 +110,7 @@ fn nothing_writes_during_a_pause_and_commands_keep_their_effect() {
 
     let held = freeze(&site);
     site.docker_on(0, "stop -t 1000 db").ok();
-    site.docker_on(0, "rm -f db heir late").ok();
+    site.docker_on(0, "rm -f db heir alias late").ok();
     finish(held, 0);
 
     let held = freeze(&site);

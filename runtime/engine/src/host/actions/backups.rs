@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use berth_exec::keeper::time_since_boot;
 use berth_plan::{MountSource, UserMount};
+use berth_wire::binds::bound_directory;
 use berth_wire::failure::chain;
 
 use super::Actions;
@@ -54,7 +55,7 @@ impl Actions {
     /// Waits for any freeze of the container's volumes, and keeps new ones away. Blocks.
     pub(crate) fn exclude_freezes(&self, container: &Container) -> VolumesGuard<'_> {
         let volumes = container.spec.mounts.iter().filter_map(|mount| self.volume_of(mount));
-        self.shared.freezes.lock_shared(volumes.map(str::to_owned).collect())
+        self.shared.freezes.lock_shared(volumes.collect())
     }
 
     /// Blocks until the writers are frozen. `list` gives all containers, and is called once no writer can start.
@@ -74,7 +75,8 @@ impl Actions {
         );
         thread::Builder::new().name("freeze".to_owned()).spawn(move || {
             let locked = actions.shared.freezes.lock_exclusive(volumes.clone(), LOCK_TIMEOUT);
-            let busy = || io::Error::other("a container's start or a copy into a container keeps the volume busy");
+            let busy =
+                || io::Error::other("another pause, a container's start or a copy into one keeps the volume busy");
             let result = locked.ok_or_else(busy).and_then(|mut guard| {
                 let mut writers = list()?;
                 writers.retain(|container| actions.writes_to(container, &volumes));
@@ -134,19 +136,28 @@ impl Actions {
         let writable = container.spec.mounts.iter().filter(|mount| !mount.flags.read_only);
         writable
             .filter_map(|mount| self.volume_of(mount))
-            .any(|name| volumes.contains(name))
+            .any(|name| volumes.contains(&name))
     }
 
-    /// A bind of a path in a volume's directory counts too.
-    fn volume_of<'a>(&self, mount: &'a UserMount) -> Option<&'a str> {
+    /// A bind of a path in a volume's directory counts too, also through the options of another volume.
+    fn volume_of(&self, mount: &UserMount) -> Option<String> {
+        let volumes = &self.shared.volumes;
+        let owner = |path: &Path| {
+            Some(
+                path.strip_prefix(volumes.root())
+                    .ok()?
+                    .iter()
+                    .next()?
+                    .to_str()?
+                    .to_owned(),
+            )
+        };
         match &mount.source {
-            MountSource::Volume(volume) => Some(volume.name.as_str()),
-            MountSource::Host { path, .. } => path
-                .strip_prefix(self.shared.volumes.root())
-                .ok()?
-                .iter()
-                .next()?
-                .to_str(),
+            MountSource::Volume(volume) => volumes
+                .get(&volume.name)
+                .and_then(|alias| owner(Path::new(bound_directory(&alias.options)?)))
+                .or_else(|| Some(volume.name.clone())),
+            MountSource::Host { path, .. } => owner(path),
             MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
         }
     }
