@@ -138,10 +138,19 @@ pub fn check_replacement(state: &State, host: &str, name: &str) -> Result<(), Se
 /// # Errors
 /// 409 otherwise.
 pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) -> Result<(), ServiceError> {
-    // Another replica or a global task gets a copy of its own: the scheduler places none whose data is lost.
-    let mut tasks = state.services.tasks_on(host);
+    // A further replica or a global task gets a copy of its own: the scheduler places none whose data is lost.
+    let has_slots = || {
+        state
+            .slot_volumes
+            .values()
+            .any(|record| record.volumes.contains_key(name))
+    };
+    let mut tasks = state
+        .services
+        .tasks_on(host)
+        .filter(|one| !one.task.is_retired() && !one.has_ended());
     let is_for_task =
-        tasks.any(|one| !one.task.is_retired() && !one.has_ended() && task_volumes(state, one.task).contains(name));
+        tasks.any(|one| task_volumes(state, one.task).contains(name) && (one.task.slot == 0 || has_slots()));
     let mut restores = state.restores.unfinished.values();
     if !is_for_task || restores.any(|one| one.target == host && one.volumes.contains_key(name)) {
         check_not_restorable(state, name)?;

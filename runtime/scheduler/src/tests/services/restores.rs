@@ -608,3 +608,14 @@ fn a_lost_volume_whose_snapshot_is_in_an_earlier_repository_is_an_error() {
         assert!(message.contains("the earlier repository"), "{message}");
     }
 }
+
+#[test]
+fn a_first_replica_gets_no_empty_volume_in_place_of_a_vanished_one() {
+    let mut site = Site::new(1);
+    let record = json!({ "volume": "data", "host": "b", "last": {}, "has_vanished": true });
+    site.web.cluster.put_json(&record_key("f"), &record);
+    let mut state = site.web.cluster.state.clone();
+    state.slot_volumes.clear();
+    let error = check_creation(&state, "a", "data", false).unwrap_err();
+    assert!(error.message.contains("has vanished from b"), "{error:?}");
+}
