@@ -619,3 +619,14 @@ fn a_first_replica_gets_no_empty_volume_in_place_of_a_vanished_one() {
     let error = check_creation(&state, "a", "data", false).unwrap_err();
     assert!(error.message.contains("has vanished from b"), "{error:?}");
 }
+
+#[test]
+fn a_restore_does_not_split_the_volumes_of_a_replica_whose_host_may_return() {
+    let mut site = Site::new(1);
+    site.web.update(|spec| spec.task.volumes.extend(["cache".to_owned()]));
+    site.create("a", "cache", "f");
+    site.web.cluster.lose_hosts(&["a"]);
+    assert!(site.default_snapshot().contains("--abandon-volume cache a"));
+    remove_host(&mut site.web, "a");
+    assert_eq!(site.default_snapshot(), "1");
+}

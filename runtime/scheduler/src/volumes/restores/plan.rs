@@ -293,6 +293,18 @@ impl<'a> Planner<'a> {
             }
             if let Some(own) = history.own(holder) {
                 self.include_snapshot(draft, &name, own);
+            } else if state.hosts.contains_key(draft.source)
+                && state
+                    .recorded_copy(draft.source, &name)
+                    .is_some_and(VolumeCopy::has_replica)
+            {
+                // If the host returned, no host would have all volumes of the replica.
+                let host = state.host_name(draft.source);
+                let message = format!(
+                    "its service also needs {name}, which has no snapshot: wait for {host}, or first run berth hosts \
+                     rm --force --abandon-volume {name} {host}"
+                );
+                return Err(error(409, message));
             } else {
                 draft.notes.insert(format!(
                     "its users also need {name}, which has no snapshot: containers get an empty one, and services wait \
