@@ -630,3 +630,16 @@ fn a_restore_does_not_split_the_volumes_of_a_replica_whose_host_may_return() {
     remove_host(&mut site.web, "a");
     assert_eq!(site.default_snapshot(), "1");
 }
+
+#[test]
+fn small_lost_volumes_spread_by_their_number() {
+    let mut site = Site::new(0);
+    for (name, bytes) in [("a1", 500 << 20), ("a2", 1), ("a3", 1), ("a4", 1)] {
+        site.create("a", name, name);
+        site.save("a", name, name, None);
+        site.snapshots[0].bytes = bytes;
+    }
+    remove_host(&mut site.web, "a");
+    let plan = site.plan(&RestoreOrder::default()).unwrap();
+    assert_eq!(plan.restores.iter().filter(|one| one.target == "b").count(), 2);
+}

@@ -15,6 +15,9 @@ use crate::services::{ServiceError, error};
 use crate::volumes::commands::check_not_moving;
 use crate::volumes::{VolumeCopy, old_copy_name};
 
+/// What its users add to the weight of a restore, so that small volumes spread by their number.
+const BYTES_PER_RESTORE: u64 = 10 << 30;
+
 /// The arguments of `berth volume restore`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -359,7 +362,7 @@ impl<'a> Planner<'a> {
         for host in state.hosts.keys() {
             let incoming = others.iter().filter(|one| one.target == *host);
             by_load
-                .entry(incoming.map(|one| one.total_bytes + 1).sum())
+                .entry(incoming.map(|one| one.total_bytes + BYTES_PER_RESTORE).sum())
                 .or_default()
                 .push(host);
         }
