@@ -234,12 +234,24 @@ impl State {
         lost.map(|record| record.value.host.as_str()).collect()
     }
 
+    /// Says that a restore waits for its lost target, and how to end that.
+    pub(crate) fn describe_stall(&self, restore: &VolumeRestore) -> Option<String> {
+        let host = self.host_name(&restore.target);
+        (restore.is_committed() && restore.phase < RestorePhase::Done && self.is_host_lost(&restore.target))
+            .then(|| format!("{host} does not respond (if it is gone for good: berth hosts rm --force {host})"))
+    }
+
+    pub(crate) fn describe_restoring(&self, restore: &VolumeRestore, name: &str) -> String {
+        let stall = self.describe_stall(restore).map(|stall| format!(", and {stall}"));
+        let (target, stall) = (self.host_name(&restore.target), stall.unwrap_or_default());
+        format!("volume {name} is being restored on {target}{stall}")
+    }
+
     /// Names the command that brings back the volume of `host`, if that has a snapshot.
     #[must_use]
     pub fn restore_advice(&self, host: &str, name: &str) -> Option<String> {
         if let Some(restore) = self.restore_of_volume(name).filter(|restore| restore.source == host) {
-            let target = self.host_name(&restore.target);
-            return Some(format!("volume {name} is being restored on {target}"));
+            return Some(self.describe_restoring(restore, name));
         }
         let (last, setting) = (self.last_backup(host, name)?, self.backups.setting.as_ref());
         let condition = if setting.is_some_and(|setting| setting.repository != last.repository) {

@@ -225,6 +225,9 @@ impl State {
     /// Says what has become of a lost copy, and which commands help.
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
+        if let Some(restore) = self.restore_of_volume(name).filter(|restore| restore.source == host) {
+            return self.describe_restoring(restore, name);
+        }
         let holder = self.host_name(host);
         let (cause, remedy) = if self.old_copy_on(host, name).is_some() {
             (

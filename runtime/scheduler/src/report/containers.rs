@@ -39,7 +39,11 @@ fn explain_selected(state: &State, is_selected: impl Fn(&str) -> bool) -> Vec<Pl
         let mut plan = container.clone_plan();
         if let Some((host, request)) = container.host().zip(container.request.as_ref()) {
             let names = request.named_volumes();
-            let lost = names.filter(|name| state.is_host_lost(host) || state.lost_with_backup(name).contains(&host));
+            let lost = names.filter(|name| {
+                state.is_host_lost(host)
+                    || state.restore_of_volume(name).is_some_and(|one| one.source == host)
+                    || state.lost_with_backup(name).contains(&host)
+            });
             plan.reasons
                 .extend(lost.filter_map(|name| state.restore_advice(host, name)));
         }

@@ -65,8 +65,7 @@ pub fn check_not_moving(state: &State, volume: &str) -> Result<(), ServiceError>
 
 pub(super) fn check_not_restoring(state: &State, volume: &str) -> Result<(), ServiceError> {
     state.restore_of_volume(volume).map_or(Ok(()), |restore| {
-        let host = state.host_name(&restore.target);
-        Err(error(409, format!("volume {volume} is being restored on {host}")))
+        Err(error(409, state.describe_restoring(restore, volume)))
     })
 }
 

@@ -59,19 +59,13 @@ pub fn restore_progress(state: &State, restore: &VolumeRestore) -> RestoreProgre
         old_copies.extend(hosts.map(|host| (old.clone(), state.host_name(host).to_owned())));
     }
     let host = state.host_name(&restore.target).to_owned();
-    let is_stalled =
-        restore.is_committed() && restore.phase < RestorePhase::Done && state.is_host_lost(&restore.target);
     RestoreProgress {
         id: restore.id.clone(),
         volumes: restore.volumes.keys().cloned().collect(),
         phase: restore.phase,
         copied_bytes: restore.copied_bytes,
         total_bytes: restore.total_bytes,
-        error: if is_stalled {
-            format!("{host} does not respond (if it is gone for good: berth hosts rm --force {host})")
-        } else {
-            restore.error.clone()
-        },
+        error: state.describe_stall(restore).unwrap_or_else(|| restore.error.clone()),
         host,
         old_copies,
     }

@@ -190,6 +190,11 @@ fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
             return format!("{host} is lost{}", remedy());
         } else if !state.is_host_ready(&record.host) {
             return format!("berth is stopped on {host}");
+        } else if let Some(restore) = state
+            .restore_of_volume(name)
+            .filter(|one| one.source == record.host && one.is_committed())
+        {
+            return state.describe_restoring(restore, name);
         } else if record.has_vanished || copy.is_some_and(|copy| copy.is_lost(state, &record.host, name)) {
             return format!("it has vanished from {host}{}", remedy());
         }

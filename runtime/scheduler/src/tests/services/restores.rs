@@ -282,6 +282,10 @@ fn a_new_replica_waits_for_a_volume_whose_target_was_removed_after_the_commit() 
         site.execute("b", restore.id, RestoreStep::SetAside(["data".to_owned()].into()));
         site.report("b");
         site.web.cluster.lose_hosts(&[to]);
+        assert!(
+            site.default_snapshot()
+                .contains(&format!("berth hosts rm --force {to}"))
+        );
         let records = crate::volumes::orders::record_removal(&site.web.cluster.state, to).unwrap();
         assert!(site.web.cluster.write(&records));
         remove_host(&mut site.web, to);
