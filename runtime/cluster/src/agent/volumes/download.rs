@@ -28,6 +28,8 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 /// From this size on, another run of restic is worth finding out beforehand that the owners would be wrong.
 const LARGE_DOWNLOAD_BYTES: u64 = 4 << 30;
+/// restic's exit code does not distinguish a damaged snapshot from other failures.
+const CHECK_ADVICE: &str = "to check the repository, run berth cluster set --backup-keep with its current value";
 
 /// One download. Dropping its future ends restic.
 pub(super) struct Downloader {
@@ -124,7 +126,7 @@ impl Downloader {
             let mut running = Box::pin(restic.restore(&id, "", &names, &target, &progress));
             loop {
                 if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut running).await {
-                    result.map_err(io::Error::other)?;
+                    result.map_err(|error| io::Error::other(format!("{error}; {CHECK_ADVICE}")))?;
                     break;
                 }
                 check_space(disk, 0)?;
