@@ -216,7 +216,8 @@ impl Attempt {
             );
             ClusterError::Conflict(if is_too_long && settings.len() > 1 {
                 format!(
-                    "{message} (the lowest limit of these volumes applies: {})",
+                    "{message} (the lowest limit of these volumes applies: {}; --mode live takes one without a \
+                     database out of the pause)",
                     self.names()
                 )
             } else {
