@@ -259,7 +259,7 @@ impl State {
             |id: &str| self.reports_volume(id, name) == Some(true) && self.recorded_copy(id, name).is_none();
         let (promotion, abandon) = (self.describe_promotions(host, name), self.abandon_command(host, name));
         let spares = others()
-            .filter(|other| has_spare(&other.id))
+            .filter(|other| other.id != host && has_spare(&other.id))
             .map(|other| other.name.as_str());
         match spares.min_by_key(|other| *other != holder) {
             None => format!(

@@ -10,7 +10,7 @@ use crate::services::Job;
 use crate::volumes::backups::{BackupRecord, BackupSuccess, Contents, SavedVolume, Setting, Snapshot, record_key};
 use crate::volumes::commands::drain_with_volumes;
 use crate::volumes::old_copy_name;
-use crate::volumes::orders::{check_creation, check_not_lost};
+use crate::volumes::orders::{check_creation, check_not_lost, check_replacement};
 use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::restores::plan::{RestoreOrder, RestorePlan, plan_restores};
 use crate::volumes::restores::restorer::{self, Download, LocalRestores, RestoreStep};
@@ -646,4 +646,17 @@ fn small_lost_volumes_spread_by_their_number() {
     remove_host(&mut site.web, "a");
     let plan = site.plan(&RestoreOrder::default()).unwrap();
     assert_eq!(plan.restores.iter().filter(|one| one.target == "b").count(), 2);
+}
+
+#[test]
+fn a_vanished_volume_that_is_still_listed_is_no_spare_for_itself() {
+    let mut site = Site::new(0);
+    site.create("a", "files", "f");
+    let error = check_replacement(&site.web.cluster.state, "a", "files").unwrap_err();
+    assert!(
+        error
+            .message
+            .contains("has vanished from a: berth volume restore files"),
+        "{error:?}"
+    );
 }
