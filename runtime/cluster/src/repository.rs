@@ -52,6 +52,25 @@ impl Repository {
         Ok(snapshots)
     }
 
+    /// Like [`Self::snapshots`], but fails if any is unreadable, since that may be the newest.
+    pub(crate) async fn snapshots_without_gap(&self) -> Result<Vec<Snapshot>, ClusterError> {
+        let (entries, warning) = match self.restic.list().await? {
+            // Another host may just have been writing or deleting it.
+            (_, Some(_)) => self.restic.list().await?,
+            complete @ (_, None) => complete,
+        };
+        if let Some(warning) = warning {
+            return Err(ClusterError::Conflict(format!(
+                "a snapshot is unreadable, and may be the newest: {warning}; choose one with --snapshot, or move that \
+                 file out of the repository's directory snapshots"
+            )));
+        }
+        let entries: Vec<RepositoryEntry> = entries.into_iter().filter_map(convert).collect();
+        let mut snapshots = backups::complete_snapshots(&entries, now());
+        snapshots.retain(|snapshot| self.setting.includes(&snapshot.cluster));
+        Ok(snapshots)
+    }
+
     /// Stores a snapshot and its receipt. Returns it with its ID, cluster and size.
     pub(crate) async fn save(
         &self,

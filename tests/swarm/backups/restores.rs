@@ -242,6 +242,11 @@ fn a_vanished_volume_is_not_replaced_by_an_empty_one() {
     );
     site.berth("volume abandon idle").ok();
     site.docker("volume create idle").ok();
+    let damaged = site.repository.directory().join("snapshots").join("a".repeat(64));
+    fs::write(&damaged, [0_u8; 100]).unwrap();
+    site.berth("volume restore --yes --lost")
+        .assert_fails("a snapshot is unreadable");
+    fs::remove_file(damaged).unwrap();
     restore(&site, "--lost");
     site.docker_on(0, "start db").ok();
     assert_eq!(site.docker_on(0, "exec db cat /data/file").ok(), "saved");

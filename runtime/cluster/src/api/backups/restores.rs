@@ -34,7 +34,12 @@ async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
             .host
             .id;
     }
-    let snapshots = joined.agent.repository().await?.snapshots().await?;
+    let repository = joined.agent.repository().await?;
+    let snapshots = if order.snapshot.is_some() {
+        repository.snapshots().await?
+    } else {
+        repository.snapshots_without_gap().await?
+    };
     let (view, seed) = (joined.store.snapshot(), random_id()?);
     let planned = tokio::task::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
     json_response(&planned.map_err(|error| ClusterError::internal("planning a restore", &error))??)

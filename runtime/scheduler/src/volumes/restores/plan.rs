@@ -185,6 +185,13 @@ impl<'a> Planner<'a> {
             Users::find(state, host, &[name.to_owned()].into()),
         );
         let line = format!("{name} of {holder} has no current snapshot{cause}, and stays lost");
+        let line = match self.history(name).versions.first() {
+            Some(other) => format!(
+                "{line} (--snapshot takes one of another copy, such as {})",
+                other.describe()
+            ),
+            None => line,
+        };
         let is_needed = last.is_some() || users.placed().next().is_some();
         match state
             .recorded_copy(host, name)
