@@ -133,12 +133,17 @@ impl Repository {
 /// # Errors
 /// If the repository cannot be read.
 pub async fn all_snapshots(restic: &Restic) -> Result<Vec<Snapshot>, ClusterError> {
+    Ok(readable_snapshots(restic).await?.0)
+}
+
+/// Like [`all_snapshots`], with restic's warning if it has skipped one.
+pub(crate) async fn readable_snapshots(restic: &Restic) -> Result<(Vec<Snapshot>, Option<String>), ClusterError> {
     let (entries, warning) = restic.list().await?;
-    if let Some(warning) = warning {
+    if let Some(warning) = &warning {
         tracing::warn!("the list of snapshots may be incomplete: {warning}");
     }
     let entries: Vec<RepositoryEntry> = entries.into_iter().filter_map(convert).collect();
-    Ok(backups::complete_snapshots(&entries, now()))
+    Ok((backups::complete_snapshots(&entries, now()), warning))
 }
 
 pub(crate) fn backups_off_error() -> ClusterError {

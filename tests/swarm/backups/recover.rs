@@ -257,6 +257,8 @@ fn fail_without_a_change(site: &Site) {
     damage.args(["-c", "cp -r $0 $1; find $1/data -type f -exec shred -xn1 {} +"]);
     run(damage.arg(site.repository.directory()).arg(&copy), TIMEOUT).ok();
     recover(copy.to_str().unwrap(), &key).assert_fails("takes the one before");
+    fs::write(copy.join("snapshots").join("a".repeat(64)), [0_u8; 100]).unwrap();
+    recover(copy.to_str().unwrap(), &key).assert_fails("takes the newest readable one");
     assert_untouched(site);
 }
 

@@ -31,7 +31,7 @@ use crate::identity::{Identity, random_id};
 use crate::membership::protection::Protection;
 use crate::membership::roles::StoreRole;
 use crate::membership::store_flags;
-use crate::repository::{all_snapshots, seal_access};
+use crate::repository::{readable_snapshots, seal_access};
 use crate::secrets::KeyRing;
 
 /// Holds the report until a client has shown it, so that an interrupted command can be repeated.
@@ -119,10 +119,20 @@ impl Cluster {
         let listener = bind_cluster_port(&own).await?;
         self.begin_step("reading the repository");
         let restic = Restic::new(request.access.clone(), &self.settings.data_dir)?;
+        let (snapshots, omission) = readable_snapshots(&restic).await?;
+        if let Some(omission) = omission.filter(|_| request.snapshot.is_none()) {
+            let advice = choose_snapshot(&snapshots, None).map_or_else(
+                |error| error.message,
+                |one| format!("--snapshot {} takes the newest readable one", one.short_id()),
+            );
+            return Err(ClusterError::unavailable(format!(
+                "a snapshot is unreadable, and may be the newest: {omission}; {advice}"
+            )));
+        }
         let preparation = Preparation {
             cluster: self,
             request,
-            snapshots: all_snapshots(&restic).await?,
+            snapshots,
             restic,
             scratch: ScratchDir::create(self.dir.recovery())?,
         };
