@@ -97,6 +97,9 @@ fn print_report(report: &RecoveryReport, token: &str) -> Result<(), Failure> {
     }
     eprint_line("to add the other hosts, run there:");
     print_line(&format!("berth join {token}"))?;
+    if !volumes.is_empty() {
+        eprint_line("an old host that has survived keeps its newer volumes if it joins now, after berth leave --force");
+    }
     eprint_line("then, here:");
     if !volumes.is_empty() {
         eprint_line(&format!(

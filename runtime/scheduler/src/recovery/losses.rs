@@ -109,7 +109,8 @@ fn unsaved_volumes(new: &State) -> Vec<String> {
             if !is_settled {
                 let (holder, command) = (&slots.host_name, new.abandon_command(host, name));
                 lines.push(format!(
-                    "volume {name} of {holder} has no snapshot: {command} lets services start without it"
+                    "volume {name} of {holder} has no snapshot of its own. berth volume snapshots {name} lists those \
+                     of other copies; {command} lets services start without it"
                 ));
             }
         }
