@@ -158,6 +158,8 @@ pub struct Saver {
     requests: requests::Requests,
     /// Whether backups were on at the last observation.
     was_saving: bool,
+    /// Whether maintenance was due or running then.
+    was_maintaining: bool,
     /// How many seconds this host's schedule is behind that of the first host.
     offset: i64,
 }
@@ -230,7 +232,12 @@ impl Saver {
                 continue;
             };
             *previous = result.as_ref().ok().cloned();
-            let attempts = record.failure.take().map_or(0, |earlier| earlier.attempts) + 1;
+            // The count passes the cluster's jobs to the next member, which would cancel the maintenance.
+            let counts = name != CLUSTER || !self.was_maintaining;
+            let attempts = record
+                .failure
+                .take()
+                .map_or(1, |earlier| earlier.attempts + u32::from(counts));
             match result.clone() {
                 Ok(success) => record.last = Some(success),
                 Err(failure) => record.failure = Some(BackupFailure { attempts, ..failure }),

@@ -48,6 +48,7 @@ impl Saver {
             }
         }
         self.was_saving = state.backups.saving().is_some();
+        self.was_maintaining = state.backups.maintenance.as_ref().is_some_and(|one| one.is_due(now));
         let earlier_hosts = state.hosts.keys().filter(|id| id.as_str() < agent.host);
         self.offset = earlier_hosts.map(|_| HOST_OFFSET_SECS).sum();
         self.reject_impossible_requests();

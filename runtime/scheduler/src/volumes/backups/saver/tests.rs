@@ -38,6 +38,19 @@ impl Host {
         host
     }
 
+    /// Makes both hosts members, so that this one saves the cluster.
+    fn member() -> Self {
+        let mut host = Self::with(&[]);
+        for id in ["a", "b"] {
+            host.set(
+                &format!("hosts/{id}"),
+                &json!({ "id": id, "name": id, "is_member": true }),
+            );
+        }
+        host.observe();
+        host
+    }
+
     fn add(&mut self, name: &str, users: &str) {
         self.copies.push(LocalCopy {
             volume: SavedVolume {
@@ -394,13 +407,7 @@ fn restored_copy_is_saved_as_soon_as_a_new_one() {
 
 #[test]
 fn another_member_saves_the_cluster_after_two_failures() {
-    let mut host = Host::with(&[]);
-    for id in ["a", "b"] {
-        host.set(
-            &format!("hosts/{id}"),
-            &json!({ "id": id, "name": id, "is_member": true }),
-        );
-    }
+    let mut host = Host::member();
     for (holder, attempts, next) in [
         ("a", 1, "a"),
         ("a", 2, "b"),
@@ -461,4 +468,18 @@ fn vanished_volume_keeps_its_record_until_it_returns_or_is_abandoned() {
     host.add("back", "");
     host.observe();
     assert!(expected(&host) == names("back") && host.state.hosts_that_lost("back").is_empty());
+}
+
+#[test]
+fn member_keeps_its_turn_until_its_maintenance_ends() {
+    let mut host = Host::member();
+    for (due, next) in [(0, "a"), (0, "a"), (0, "a"), (86_400, "b")] {
+        host.set("backups/maintenance", &json!({ "due": due }));
+        host.now += 1_000;
+        host.observe();
+        let job = host.start().unwrap();
+        host.saver.finish(&job, &Err(BackupFailure::default()));
+        host.observe();
+        assert_eq!(cluster_job_host(&host.state), Some(next));
+    }
 }
