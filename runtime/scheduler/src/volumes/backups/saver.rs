@@ -30,6 +30,8 @@ const RETRY_AFTER_PAUSE_SECS: (i64, i64) = (300, 6 * 3_600);
 const DEPLOY_DELAY_SECS: i64 = 60;
 /// The schedules of two hosts are this far apart, so that the replicas of a database do not pause together.
 const HOST_OFFSET_SECS: i64 = 15;
+/// Schedules are this far ahead of round times, at which cron jobs begin to rewrite their files.
+const CLOCK_LEAD_SECS: i64 = 473;
 /// Maintenance needs the repository to itself. Backups yield to it for so long, each by at most half its interval.
 const MAX_YIELD_SECS: i64 = 3_600;
 
@@ -112,19 +114,19 @@ impl Entry {
             let wait = first.saturating_mul(2_i64.saturating_pow(failure.attempts.saturating_sub(1)));
             return after(failure.time, if may_be_repaired { 0 } else { wait.min(limit) });
         }
+        let stagger = offset % (4 * HOST_OFFSET_SECS);
         let regular = match &record.last {
             Some(last) if backups.is_missing(last) => now,
             Some(last) if last.time >= record.since => {
                 let maintenance = backups.maintenance.as_ref();
                 let yields = maintenance.is_some_and(|one| (0..MAX_YIELD_SECS).contains(&(now - one.due)));
-                let lateness = (last.time - offset).rem_euclid(half);
-                after(last.time, every - lateness) + if yields { half } else { 0 }
+                let lateness = (last.time + CLOCK_LEAD_SECS - offset).rem_euclid(half);
+                let due = after(last.time, every - lateness) + if yields { half } else { 0 };
+                let maintained = maintenance.and_then(|one| one.succeeded);
+                maintained.map_or(due, |time| due.max(after(time, stagger.min(half))))
             }
             // A restored copy has only the snapshot that it came from.
-            Some(_) | None => after(
-                record.since,
-                (self.first_delay + offset % (4 * HOST_OFFSET_SECS)).min(half),
-            ),
+            Some(_) | None => after(record.since, (self.first_delay + stagger).min(half)),
         };
         self.changed_at
             .map_or(regular, |time| regular.min(after(time, DEPLOY_DELAY_SECS)))

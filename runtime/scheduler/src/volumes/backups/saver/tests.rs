@@ -212,7 +212,7 @@ fn schedule_survives_restarts_and_clock_jumps() {
     host.add("data", "");
     assert_eq!([0, 59, 60].map(|now| host.run_at(now)), ["", "", "data"]);
     host.saver = Saver::default();
-    let runs = [3_599, 3_600, 900_000, 900_001, 4_000, 4_001].map(|now| host.run_at(now));
+    let runs = [3_126, 3_127, 900_000, 900_001, 4_000, 4_001].map(|now| host.run_at(now));
     assert_eq!(runs, ["", "data", "data", "", "data", ""]);
 }
 
@@ -379,13 +379,15 @@ fn policy_is_checked_and_the_default_is_not_stored() {
 }
 
 #[test]
-fn hosts_take_turns_also_after_a_manual_backup() {
+fn hosts_take_turns_also_after_a_manual_backup_and_maintenance() {
     let mut host = Host::with(&[("data", "")]);
     host.set("hosts/0", &json!({ "id": "0", "name": "first" }));
     assert_eq!([14, 15].map(|now| host.run_at(now)), ["", "data"]);
     host.saver.request("1", &names("data"));
-    let runs = [100, 3_614, 3_620, 7_214, 7_215].map(|now| host.run_at(now));
+    let runs = [100, 3_141, 3_150, 6_741, 6_742].map(|now| host.run_at(now));
     assert_eq!(runs, ["data", "", "data", "", "data"]);
+    host.set("backups/maintenance", &json!({ "due": 90_000, "succeeded": 11_000 }));
+    assert_eq!([11_014, 11_015].map(|now| host.run_at(now)), ["", "data"]);
 }
 
 #[test]
@@ -393,7 +395,7 @@ fn schedule_yields_to_maintenance_without_becoming_overdue() {
     let mut host = Host::with(&[("data", "")]);
     host.run_at(0);
     host.set("backups/maintenance", &json!({ "due": 3_000 }));
-    assert_eq!([5_399, 5_400, 9_000].map(|now| host.run_at(now)), ["", "data", "data"]);
+    assert_eq!([4_926, 4_927, 9_000].map(|now| host.run_at(now)), ["", "data", "data"]);
 }
 
 #[test]
