@@ -28,6 +28,10 @@ const RETRY_SECS: (i64, i64) = (60, 900);
 const RETRY_AFTER_PAUSE_SECS: (i64, i64) = (300, 6 * 3_600);
 /// The cluster is saved this long after a change, so that one snapshot covers most deploys.
 const DEPLOY_DELAY_SECS: i64 = 60;
+/// In the long run, changes cause at most one snapshot in this time. Further ones wait.
+const CHANGE_INTERVAL_SECS: i64 = 600;
+/// So many unused intervals are kept for a series of deploys.
+const MAX_SPARE_INTERVALS: i64 = 5;
 /// The schedules of two hosts are this far apart, so that the replicas of a database do not pause together.
 const HOST_OFFSET_SECS: i64 = 15;
 /// Schedules are this far ahead of round times, at which cron jobs begin to rewrite their files.
@@ -92,6 +96,8 @@ struct Entry {
     first_delay: i64,
     /// For the cluster, when a change since the last attempt was noticed.
     changed_at: Option<i64>,
+    /// The earliest time at which a change causes the next attempt.
+    next_change_at: i64,
     /// The result of its previous job. That in a stored record may have expired.
     previous: Option<BackupSuccess>,
 }
@@ -117,6 +123,7 @@ impl Entry {
         let stagger = offset % (4 * HOST_OFFSET_SECS);
         let regular = match &record.last {
             Some(last) if backups.is_missing(last) => now,
+            Some(last) if last.warning.is_some() && record.volume == CLUSTER => after(last.time, RETRY_SECS.1),
             Some(last) if last.time >= record.since => {
                 let maintenance = backups.maintenance.as_ref();
                 let yields = maintenance.is_some_and(|one| (0..MAX_YIELD_SECS).contains(&(now - one.due)));
@@ -128,8 +135,9 @@ impl Entry {
             // A restored copy has only the snapshot that it came from.
             Some(_) | None => after(record.since, (self.first_delay + stagger).min(half)),
         };
-        self.changed_at
-            .map_or(regular, |time| regular.min(after(time, DEPLOY_DELAY_SECS)))
+        self.changed_at.map_or(regular, |time| {
+            regular.min(after(time, DEPLOY_DELAY_SECS).max(self.next_change_at))
+        })
     }
 
     /// Notes a deploy, restore or new setting, without which a recovery is outdated. A short-lived container is none.
@@ -146,6 +154,8 @@ impl Entry {
             .chain(created)
             .any(|index| index > self.attempt_index);
         self.changed_at = has_changed.then_some(self.changed_at.unwrap_or(now));
+        let earliest = now - MAX_SPARE_INTERVALS * CHANGE_INTERVAL_SECS;
+        self.next_change_at = self.next_change_at.clamp(earliest, now + CHANGE_INTERVAL_SECS);
     }
 }
 
@@ -206,7 +216,10 @@ impl Saver {
         };
         for name in &set {
             let entry = self.entries.get_mut(name)?;
-            (entry.attempt_index, entry.changed_at) = (state.index, None);
+            entry.attempt_index = state.index;
+            if entry.changed_at.take().is_some() {
+                entry.next_change_at += CHANGE_INTERVAL_SECS;
+            }
             job.is_retry |= entry.record.failure.is_some();
             let exists = |last: &BackupSuccess| last.repository == job.repository && !state.backups.is_missing(last);
             if let Some(previous) = entry.previous.take().filter(exists)

@@ -87,6 +87,7 @@ impl Saver {
             attempt_index: stored.map_or(0, |stored| stored.index),
             first_delay: if self.was_saving { NEW_VOLUME_DELAY_SECS } else { 0 },
             changed_at: None,
+            next_change_at: i64::MIN,
             previous: None,
         })
     }

@@ -485,3 +485,22 @@ fn member_keeps_its_turn_until_its_maintenance_ends() {
         assert_eq!(cluster_job_host(&host.state), Some(next));
     }
 }
+
+#[test]
+fn constant_changes_save_the_cluster_every_ten_minutes() {
+    let mut host = Host::member();
+    let minutes = (0..40).filter(|minute| {
+        host.set("service-guard", &true);
+        host.run_at(minute * 60) == CLUSTER
+    });
+    assert_eq!(minutes.collect::<Vec<i64>>(), [1, 3, 5, 7, 9, 11, 13, 21, 31]);
+}
+
+#[test]
+fn snapshot_that_lacks_an_image_is_repeated() {
+    let mut host = Host::member();
+    let last = json!({ "repository": "r", "warning": "lacks an image" });
+    host.set("backups/records/(cluster)", &json!({ "host": "a", "last": last }));
+    host.saver = Saver::default();
+    assert_eq!([899, 900, 1_800].map(|now| host.run_at(now)), ["", CLUSTER, ""]);
+}
