@@ -159,4 +159,10 @@ fn a_new_ca_key_is_not_saved_where_removed_hosts_can_read_it() {
     site.berth(&line).assert_fails("a new --backup-key");
     site.berth(&format!("{line} --backup-key {}.key", directory.display()))
         .ok();
+
+    assert!(site.switch_on().ok().contains("can still be restored"));
+    assert!(site.snapshot_ids("data").contains(&snapshot));
+    site.berth("volume backup").assert_fails("backups are off");
+    let resumed = site.berth(&format!("{line} --backup-key {}.key", directory.display()));
+    assert!(resumed.ok().contains("backups go to"));
 }

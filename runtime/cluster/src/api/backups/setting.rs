@@ -107,6 +107,14 @@ async fn connect(
     if must_differ && setting.repository.starts_with(&id) {
         return Err(retired_error());
     }
+    if setting.retired.iter().any(|retired| retired.starts_with(&id)) {
+        (setting.is_saving, setting.is_retired) = (false, true);
+        warnings.push(
+            "this repository is from before rotate-ca, and serves only restores: afterwards, set --backup-to and \
+             --backup-key to the new ones"
+                .to_owned(),
+        );
+    }
     if setting.cluster.is_empty() {
         setting.cluster = random_id()?;
     }

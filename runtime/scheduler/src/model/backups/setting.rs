@@ -24,6 +24,8 @@ pub struct Setting {
     pub is_saving: bool,
     /// Whether `rotate-ca` has run since it was set. Saving then needs another repository and key.
     pub is_retired: bool,
+    /// The [`Self::repository`] at each `rotate-ca`. These open only for restores.
+    pub retired: BTreeSet<String>,
     /// When saving to this repository was switched on.
     pub since: i64,
     /// Which snapshots stay.

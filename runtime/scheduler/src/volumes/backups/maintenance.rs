@@ -101,6 +101,7 @@ pub fn retire_repository(state: &State) -> Result<Transaction, NetworkRejection>
             Some(old),
             Some(&Setting {
                 is_retired: true,
+                retired: old.retired.iter().chain([&old.repository]).cloned().collect(),
                 ..Setting::clone(old)
             }),
         );
