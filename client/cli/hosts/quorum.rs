@@ -72,8 +72,9 @@ fn print_losses(plan: &QuorumPlan) {
     if let Some(time) = plan.last_backup {
         let time = render_zulu(time.saturating_mul(NANOS_PER_SECOND), false);
         eprint_line(&format!(
-            "this host knows no backup after {time}. If it has missed some, use berth recover instead: a volume that \
-             was restored elsewhere since would return to its old data"
+            "this host knows no backup after {time}. Only if the repository has a later snapshot of the cluster \
+             itself (restic snapshots --tag kind=cluster), consider berth recover instead: here, a volume that was \
+             restored elsewhere since would return to its old data"
         ));
     }
     eprint_line(

@@ -185,7 +185,8 @@ fn repository_problems(state: &State, setting: &Setting, now: i64) -> impl Itera
         .and_then(|one| one.newly_missing.as_ref())
         .map(|id| format!("something other than Berth has deleted snapshots or changed them, such as {id}"));
     let damage = maintenance
-        .and_then(|one| one.damage.clone())
+        .and_then(|one| one.damage.as_ref())
+        .map(|cause| format!("{cause}; restore lost volumes first, since only restic reads a repaired snapshot"))
         .or(deletion)
         .map(|cause| {
             let cause = format!("{cause}; berth cluster set --backup-keep {} checks again", setting.keep);

@@ -29,7 +29,7 @@ const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 /// From this size on, another run of restic is worth finding out beforehand that the owners would be wrong.
 const LARGE_DOWNLOAD_BYTES: u64 = 4 << 30;
 /// restic's exit code does not distinguish a damaged snapshot from other failures.
-const CHECK_ADVICE: &str = "to check the repository, run berth cluster set --backup-keep with its current value";
+const CHECK_ADVICE: &str = "repeat the restore, or try another --snapshot; restic check --read-data finds damage";
 
 /// One download. Dropping its future ends restic.
 pub(super) struct Downloader {

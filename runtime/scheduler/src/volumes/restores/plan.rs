@@ -311,8 +311,8 @@ impl<'a> Planner<'a> {
                 // If the host returned, no host would have all volumes of the replica.
                 let host = state.host_name(draft.source);
                 let message = format!(
-                    "its service also needs {name}, which has no snapshot: wait for {host}, or first run berth hosts \
-                     rm --force --abandon-volume {name} {host}"
+                    "its service also needs {name}, which has no snapshot: wait for {host}, or switch it off for good \
+                     and run berth hosts rm --force --abandon-volume {name} {host}"
                 );
                 return Err(error(409, message));
             } else {
