@@ -39,6 +39,9 @@ fn the_page_shows_failed_backups_and_only_root_sees_details() {
 
         let line = format!("cluster set --backup-to {}", repository.arguments());
         hosts.run_berth(0, &Vec::from_iter(line.split(' '))).ok();
+        hosts
+            .run_berth(0, &["volume", "policy", "data", "--max-pause=5m", "--force"])
+            .ok();
         assert_eq!(hosts.run_berth(0, &["volume", "backup", "data"]).code, 1);
         browser.wait_text("#banner.is-bad", "the backup of data on host0 has failed");
         browser.wait_text(".backups tr:has(.badge.bad)", "data");

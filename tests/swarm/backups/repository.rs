@@ -144,6 +144,7 @@ fn snapshots_that_others_delete_are_missed_and_taken_again() {
 fn a_new_ca_key_is_not_saved_where_removed_hosts_can_read_it() {
     need_root();
     let site = Site::start(1);
+    site.berth("volume policy data --max-pause 5m --force").ok();
     site.docker("volume create data").ok();
     let snapshot = site.back_up("data");
     site.berth("cluster rotate-ca").assert_fails("--backup-to off");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use berth_harness::{Hosts, Repository};
+use berth_harness::{Hosts, Repository, until};
 
 use super::{BACKUP_TIMEOUT, Site};
 use crate::network::{expect_eq, expect_that};
@@ -202,6 +202,8 @@ fn users_follow_from_a_ready_a_lost_and_a_removed_host() {
         .assert_fails("berth volume restore spare");
     site.docker("volume rm spare").ok();
     restore(&site, "--lost --to host0");
+    let runs = || !site.docker_on(0, "ps -q -f name=own").stdout.is_empty();
+    until("the image from the repository", BACKUP_TIMEOUT, || runs().then_some(()));
     expect_states(&site, 0, "db:running idle:created own:running placed:running");
     assert_eq!(
         (site.read(0, "data", "file"), volume_names(&site.hosts, 0).len()),

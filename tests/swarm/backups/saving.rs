@@ -114,6 +114,7 @@ fn manual_backup_is_newer_than_its_request_and_reports_failures() {
 #[test]
 fn every_copy_of_a_name_is_saved_and_a_dead_host_is_named() {
     let mut site = Site::start(3);
+    site.berth("volume policy data --max-pause 5m --force").ok();
     for index in [1, 2] {
         site.docker_on(index, "volume create data").ok();
         site.write(index, "data", "file", &index.to_string());

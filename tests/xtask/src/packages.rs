@@ -93,6 +93,7 @@ pub(crate) const TEST_PACKAGES: &[Package] = &[
     package("conntrack", "/usr/sbin/conntrack"),
     package("gunicorn", "/usr/bin/gunicorn"),
     package("pebble", "/usr/bin/pebble"),
+    package("procps", "/usr/bin/pgrep"),
     package("python3-flask", "/usr/lib/python3/dist-packages/flask"),
     package("libnss3-tools", "/usr/bin/pk12util"),
     package("python3-etcd3", "/usr/lib/python3/dist-packages/etcd3"),

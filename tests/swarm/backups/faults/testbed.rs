@@ -111,6 +111,7 @@ impl Testbed {
         bed.site
             .berth("volume policy data wal --force --max-pause 10m --every 24h")
             .ok();
+        bed.site.berth("volume policy (cluster) --every 24h").ok();
         schedule_only_on(&bed.site.hosts, owner, || {
             bed.site
                 .docker(&format!("run -d --name placed --restart always {USER}"))
