@@ -2,6 +2,7 @@
 //!
 //! A case is named `FAULT:POINT`. A restore on another host adds `:source` or `:target`, the host with the fault.
 
+mod repository;
 mod testbed;
 
 use berth_harness::{Process, request_unix, until};
@@ -139,6 +140,7 @@ fn interrupted_backup_leaves_nothing_frozen_and_can_be_repeated() {
     assert_saved(&bed.site, &bed.first_snapshot, Testbed::FIRST_VERSION);
     bed.site.berth("volume backup").ok();
     bed.site.repository.restic(&["check", "--no-lock", "--read-data"]).ok();
+    repository::check_full_missing_and_damaged(&mut bed);
 }
 
 fn wait_for_restores(site: &Site) {
