@@ -92,6 +92,9 @@ pub fn plan_promotion(
         ));
     }
     notes.extend(copies.remaining_steps(host));
+    if let Some(other) = replaced_on.filter(|other| *other != host) {
+        notes.extend(copies.stranded_containers(other));
+    }
     Ok(Promotion {
         volume: volume.to_owned(),
         host: host.clone(),
@@ -194,6 +197,21 @@ impl<'a> Copies<'a> {
             }
         }
         doubts
+    }
+
+    /// A step for each container other than a task that stays on `host` without the volume.
+    fn stranded_containers(&self, host: &str) -> Vec<String> {
+        let (state, mut steps) = (self.state, Vec::new());
+        for one in state.containers_listed_on(host) {
+            if one.mounts.iter().any(|mount| mount.name == self.volume) && !state.services.tasks.contains_key(&one.id) {
+                let name = one.names.first().unwrap_or(&one.id).trim_start_matches('/');
+                steps.push(format!(
+                    "container {name} stays on {}: remove it, and create it again at the cluster socket",
+                    state.host_name(host)
+                ));
+            }
+        }
+        steps
     }
 
     /// What keeps the volume's users from running on `host`.

@@ -660,3 +660,16 @@ fn a_vanished_volume_that_is_still_listed_is_no_spare_for_itself() {
         "{error:?}"
     );
 }
+
+#[test]
+fn the_snapshot_from_before_an_undone_restore_is_named() {
+    let mut site = Site::new(1);
+    site.save("a", "data", "restored", Some("a"));
+    site.create("a", "data", "promoted");
+    site.web.cluster.lose_hosts(&["a"]);
+    let error = site.default_snapshot();
+    assert!(
+        error.contains("; 1 of ") && error.contains("a superseded one on a"),
+        "{error}"
+    );
+}

@@ -263,9 +263,20 @@ impl<'a> History<'a> {
             (_, [] | [_]) => "only snapshots of other or superseded copies".to_owned(),
             (_, several) => format!("snapshots of {} separate copies", several.len()),
         };
-        let choices = heads.iter().map(|one| {
+        // A copy without a snapshot may be a superseded one that was promoted.
+        let (mut superseded, mut seen) = (self.versions.clone(), BTreeSet::new());
+        superseded.retain(|one| own.is_none() && seen.insert(one.copy) && self.is_superseded(*one));
+        // The first state of a restored copy is a snapshot of another.
+        superseded.retain(|one| one.copy == one.saved.copy);
+        let choices = heads.iter().chain(&superseded).map(|one| {
             let is_own = own.is_some_and(|own| own.copy == one.copy);
-            let kind = if is_own { "the current" } else { "an earlier" };
+            let kind = if is_own {
+                "the current"
+            } else if self.is_superseded(*one) {
+                "a superseded"
+            } else {
+                "an earlier"
+            };
             format!(
                 "; {} is the newest of {kind} one on {}",
                 one.describe(),
