@@ -48,7 +48,16 @@ pub fn snapshots_to_forget(
             chosen.push((one, is_needed));
         }
     }
+    let mut lost = state
+        .backups
+        .records_of(name)
+        .filter(|(_, one)| state.is_host_lost(&one.host));
+    let may_need_others = lost.any(|(_, one)| one.last.is_none());
     let message = match (&order.snapshot, &chosen[..]) {
+        (None, [_, ..]) if may_need_others => format!(
+            "a lost copy of {name} has no snapshot of its own, and may need one of these: restore it first, or choose \
+             with --snapshot"
+        ),
         (None, []) => format!(
             "this cluster has saved no snapshot of {name} whose volumes are all removed or superseded: choose one \
              with --snapshot"
@@ -122,5 +131,14 @@ mod tests {
         for prefix in ["", "newest", "dead", "origin", "foreign"] {
             assert_eq!(forget(Some(prefix), ""), "", "{prefix}");
         }
+
+        state
+            .backups
+            .apply("records/promoted", Some(r#"{"volume": "data", "host": "lost"}"#), 2);
+        let order = ForgetOrder {
+            volume: "data".to_owned(),
+            ..ForgetOrder::default()
+        };
+        assert!(snapshots_to_forget(&state, &snapshots, &order).is_err());
     }
 }
