@@ -109,13 +109,15 @@ impl Launch {
     fn configure(&self, command: &mut Command) -> io::Result<()> {
         let (env, temporary) = (&self.access.env, self.directory.join("tmp"));
         create_directory(&temporary)?;
+        let cache = self.directory.join("cache");
+        repair_cache(&cache);
         command
             .arg("--json")
             .envs(env.get("AWS_REGION").map(|region| ("AWS_DEFAULT_REGION", region)))
             .envs(env)
             .env("RESTIC_REPOSITORY", &self.access.location)
             .env("RESTIC_PASSWORD", &self.access.key)
-            .env("RESTIC_CACHE_DIR", self.directory.join("cache"))
+            .env("RESTIC_CACHE_DIR", cache)
             .env("RESTIC_PROGRESS_FPS", "1")
             .env("TMPDIR", temporary)
             .env("TZ", "UTC");
@@ -135,6 +137,17 @@ impl Launch {
             command.arg(format!("--option=sftp.args={}", ssh.join(" ")));
         }
         Ok(())
+    }
+}
+
+/// A power cut can leave a cache's version file empty. restic would never use that cache again, but it replaces a
+/// missing file.
+fn repair_cache(cache: &Path) {
+    for repository in fs::read_dir(cache).into_iter().flatten().flatten() {
+        let version = repository.path().join("version");
+        if fs::metadata(&version).is_ok_and(|found| found.len() == 0) {
+            drop(fs::remove_file(version));
+        }
     }
 }
 

@@ -115,6 +115,8 @@ impl Output {
             origin if origin.contains('(') => return line.split(')').next(),
             // The output of ssh.
             "subprocess" => {}
+            // restic then reads everything from the repository.
+            _ if line.starts_with("unable to open cache") => {}
             _ => self.omission.clone_from(&self.warning),
         }
         None
@@ -145,13 +147,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retries_and_the_output_of_ssh_are_no_omissions() {
+    fn retries_ssh_output_and_a_broken_cache_are_no_omissions() {
         let mut output = Output::default();
         assert_eq!(
             output.add_warning("List(lock) returned error, retrying after 1s"),
             Some("List(lock")
         );
         assert_eq!(output.add_warning("subprocess ssh: welcome (again)"), None);
+        assert_eq!(
+            output.add_warning("unable to open cache: readVersion: invalid syntax"),
+            None
+        );
         assert_eq!(output.omission, None);
         assert_eq!(
             output.add_warning("unable to remove snapshot/4f2a from the repository"),
