@@ -130,6 +130,8 @@ fn every_copy_of_a_name_is_saved_and_a_dead_host_is_named() {
     begun.wait_until_reached();
     expect_that(|| manual.output(), |output| output.contains("data on host2: "));
     site.hosts.power_off(2);
+    let unconfirmed = site.berth("volume restore --lost");
+    assert_ne!(unconfirmed.code, 0, "its lease hides the loss: {unconfirmed:?}");
     assert_eq!(manual.wait(BACKUP_TIMEOUT).code(), Some(1));
     for line in ["data on host1: snapshot", "data on host2: no snapshot is confirmed"] {
         assert!(manual.output().contains(line), "{}", manual.output());

@@ -1,6 +1,8 @@
 //! API handlers for `berth volume restore`. The client gets a plan, and sends back the restores that it has confirmed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -10,11 +12,16 @@ use berth_scheduler::State;
 use berth_scheduler::volumes::restores::plan::{RestoreOrder, plan_restores};
 use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, restore_progress, start_restore};
 use serde::Deserialize;
+use tokio::task::JoinSet;
 
 use crate::api::{ApiResult, InCluster, json_response, parse};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::random_id;
+use crate::state::view::View;
+
+/// Longer than the lease of a host that has just died. One that still has its lease then is reported.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -35,6 +42,11 @@ async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
             .id;
     }
     let repository = joined.agent.repository().await?;
+    let doubts = if order.volume.is_none() {
+        wait_for_losses(&joined).await
+    } else {
+        Vec::new()
+    };
     let snapshots = if order.snapshot.is_some() {
         repository.snapshots().await?
     } else {
@@ -42,7 +54,28 @@ async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     };
     let (view, seed) = (joined.store.snapshot(), random_id()?);
     let planned = tokio::task::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
-    json_response(&planned.map_err(|error| ClusterError::internal("planning a restore", &error))??)
+    let mut planned = planned.map_err(|error| ClusterError::internal("planning a restore", &error))??;
+    planned.errors.extend(doubts);
+    json_response(&planned)
+}
+
+/// Waits until each host with a backup record responds or is lost. Returns an error for each of the others.
+async fn wait_for_losses(joined: &Arc<JoinedHost>) -> Vec<String> {
+    let (view, mut calls) = (joined.store.snapshot(), JoinSet::new());
+    let holders: BTreeSet<String> = view.backups.records.values().map(|one| one.host.clone()).collect();
+    for host in holders {
+        let (joined, name) = (Arc::clone(joined), view.host_name(&host).to_owned());
+        calls.spawn(async move {
+            let responds = async { joined.engines.for_host(&host).volumes().await.is_ok() };
+            let is_lost = |view: &View| view.is_host_lost(&host).then_some(());
+            let is_known = tokio::select! {
+                true = responds => true,
+                lost = joined.store.wait_for_cached_state(LOSS_TIMEOUT, is_lost) => lost.is_some(),
+            };
+            (!is_known).then(|| format!("{name} does not respond, but is not yet lost: repeat the command later"))
+        });
+    }
+    calls.join_all().await.into_iter().flatten().collect()
 }
 
 async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
