@@ -109,8 +109,8 @@ fn apply_snapshots(records: &mut BTreeMap<String, BackupRecord>, old: &State, re
                 if volume.restored_from.is_none() && earlier.is_some_and(|(_, record)| is_known(record)) {
                     let (name, host, id) = (&volume.name, &snapshot.host_name, snapshot.short_id());
                     let warning = format!(
-                        "volume {name} of {host} was created again later. --lost restores the earlier one; for the \
-                         later one: berth volume restore {name} --snapshot {id}"
+                        "volume {name} of {host} was promoted or created again later. --lost restores the earlier \
+                         one; for the later one: berth volume restore {name} --snapshot {id}"
                     );
                     warnings.insert((name, host), warning);
                     continue;

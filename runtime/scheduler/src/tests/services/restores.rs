@@ -673,3 +673,14 @@ fn the_snapshot_from_before_an_undone_restore_is_named() {
         "{error}"
     );
 }
+
+#[test]
+fn the_plan_for_a_lost_restored_copy_names_a_later_one() {
+    let mut site = Site::new(1);
+    site.create("a", "data", "e");
+    site.save("a", "data", "e", Some("a"));
+    site.save("a", "data", "f", None);
+    site.web.cluster.lose_hosts(&["a"]);
+    let notes = site.plan(&RestoreOrder::default()).unwrap().notes.concat();
+    assert!(notes.contains("a separate copy of data has snapshot 3"), "{notes}");
+}

@@ -238,7 +238,7 @@ impl<'a> History<'a> {
     }
 
     /// The newest snapshot of a volume of this name that was removed shortly before `own` was taken, unless the
-    /// operator has chosen the holder's copy by a restore or promotion.
+    /// operator has chosen the holder's copy by a restore or promotion. For a lost copy, a later one always counts.
     pub(super) fn recently_removed(&self, holder: Option<Holder<'a>>, own: Version<'a>) -> Option<Version<'a>> {
         let status = self.state.status.get(holder?.host);
         let mut listed = status.into_iter().flat_map(|status| &status.inventory.volumes);
@@ -247,7 +247,9 @@ impl<'a> History<'a> {
             || listed.any(|other| original_name(other) == Some(self.name.as_str()));
         let since = own.snapshot.time.saturating_sub(MISTAKE_SECS);
         let mut heads = self.heads(holder).into_iter();
-        heads.find(|one| !was_chosen && one.copy != own.copy && one.snapshot.time > since)
+        let is_lost = holder?.is_lost;
+        let counts = |time: i64| (!was_chosen && time > since) || (is_lost && time > own.snapshot.time);
+        heads.find(|one| one.copy != own.copy && counts(one.snapshot.time))
     }
 
     /// The snapshot that a restore of the holder's copy takes by default. A lost copy gets only its own data.
