@@ -94,13 +94,10 @@ impl Repository {
         let summary = self.restic.back_up(backup, progress).await?;
         (snapshot.id, snapshot.bytes) = (summary.snapshot_id, summary.total_bytes_processed);
         pause::wait_at("backup-stored").await;
-        let text = "The snapshot in this one's tag berth-receipt is complete.\n";
+        // Its file is empty, so `restic repair` never changes it: with its snapshot, that would pass for a copy.
         let receipt = Backup {
             // `restic forget --keep-last` groups by path, so it spares a receipt with a path of its own.
-            sources: vec![(
-                format!(".receipt-{}", snapshot.short_id()),
-                Source::Text(text.to_owned()),
-            )],
+            sources: vec![(format!(".receipt-{}", snapshot.short_id()), Source::Text(String::new()))],
             tags: snapshot.receipt_tags(),
             host: snapshot.host_name.clone(),
             // `restic restore latest` must not choose it.

@@ -132,6 +132,9 @@ fn snapshots_that_others_delete_are_missed_and_taken_again() {
         .restic(&["forget", "--retry-lock=2m", "--keep-last=1"])
         .ok();
     assert_eq!(site.snapshot_ids("data"), [ids[0].as_str()], "its receipt stays");
+    let (all, tag) = (site.repository.snapshots(), format!("berth-receipt={}", ids[0]));
+    let receipt = all.iter().find(|one| one["tags"].to_string().contains(&tag)).unwrap();
+    assert_eq!(receipt["summary"]["total_bytes_processed"], 0, "a repair could cut it");
 
     fs::remove_file(site.repository.directory().join("snapshots").join(&ids[0])).unwrap();
     site.berth("cluster set --backup-keep 1h,1d,1w").ok();
