@@ -120,7 +120,7 @@ impl Cluster {
         self.begin_step("reading the repository");
         let restic = Restic::new(request.access.clone(), &self.settings.data_dir)?;
         let (snapshots, omission) = readable_snapshots(&restic).await?;
-        if let Some(omission) = omission.filter(|_| request.snapshot.is_none()) {
+        if let Some(omission) = omission.as_ref().filter(|_| request.snapshot.is_none()) {
             let advice = choose_snapshot(&snapshots, None).map_or_else(
                 |error| error.message,
                 |one| format!("--snapshot {} takes the newest readable one", one.short_id()),
@@ -136,7 +136,12 @@ impl Cluster {
             restic,
             scratch: ScratchDir::create(self.dir.recovery())?,
         };
-        let report = preparation.prepare(&own).await?;
+        let mut report = preparation.prepare(&own).await?;
+        if let Some(omission) = omission {
+            report.warnings.push(format!(
+                "a snapshot is unreadable, so a volume may lack its newest or only one: {omission}"
+            ));
+        }
         wait_at("recover-prepared").await;
         // Clients may have written during the download.
         self.check_store_is_replaceable(request).await?;
