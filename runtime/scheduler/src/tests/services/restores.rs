@@ -684,3 +684,22 @@ fn the_plan_for_a_lost_restored_copy_names_a_later_one() {
     let notes = site.plan(&RestoreOrder::default()).unwrap().notes.concat();
     assert!(notes.contains("a separate copy of data has snapshot 3"), "{notes}");
 }
+
+#[test]
+fn an_unsaved_copy_of_a_removed_host_is_not_preferred_to_a_live_one() {
+    let mut site = Site::new(0);
+    site.save("a", "data", "earlier", None);
+    site.create("a", "data", "unsaved");
+    let removal = crate::volumes::orders::record_removal(&site.web.cluster.state, "a").unwrap();
+    assert!(site.web.cluster.write(&removal));
+    remove_host(&mut site.web, "a");
+    site.web.cluster.put(&record_key("unsaved"), None);
+    site.create("b", "data", "empty");
+    let order = |to: Option<&str>| RestoreOrder {
+        snapshot: Some("1".to_owned()),
+        ..named(to)
+    };
+    let error = site.plan(&order(None)).unwrap_err();
+    assert!(error.contains("2 separate copies"), "{error}");
+    assert_eq!(site.plan(&order(Some("b"))).unwrap().restores[0].source, "b");
+}

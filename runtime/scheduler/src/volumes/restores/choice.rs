@@ -172,10 +172,16 @@ impl<'a> History<'a> {
             let mut passing = self.holders.iter().copied().filter(|holder| passes(holder));
             passing.next().filter(|_| passing.next().is_none())
         };
+        // No status shows a lost copy without a record or a slot, so the user may well mean the live one.
+        let is_plausible = |holder: &Holder<'a>| {
+            let slots = self.state.recorded_copy(holder.host, &self.name);
+            let is_shown = !holder.is_lost || !holder.copy.is_empty() || slots.is_some_and(|one| !one.users.is_empty());
+            is_shown || self.holders.iter().all(|other| other.is_lost)
+        };
         let holder = match chosen {
             Some(chosen) => only(&|holder| holder.copy == chosen.copy)
                 .or_else(|| only(&|holder| self.succeeds(holder.copy, chosen.copy)))
-                .or_else(|| self.holder_on(to.unwrap_or(&chosen.snapshot.host))),
+                .or_else(|| self.holder_on(to.unwrap_or(&chosen.snapshot.host)).filter(is_plausible)),
             None => only(&|holder| holder.is_lost).or_else(|| self.holder_on(to?)),
         };
         holder.map(Some).ok_or_else(|| {
