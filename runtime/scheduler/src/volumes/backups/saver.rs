@@ -140,6 +140,15 @@ impl Entry {
         })
     }
 
+    /// Whether a volume that was once restored has got another copy since the cluster's snapshot, as by a promotion.
+    fn misses_replaced_copy(&self, state: &State, now: i64) -> bool {
+        let saved = self.record.last.as_ref().map_or(now, |last| last.time);
+        let records = state.backups.records.values();
+        records
+            .filter(|record| saved < record.since && record.since <= now)
+            .any(|record| state.restores.volumes().any(|(name, _)| *name == record.volume))
+    }
+
     /// Notes a deploy, restore or new setting, without which a recovery is outdated. A short-lived container is none.
     fn note_cluster_change(&mut self, state: &State, now: i64) {
         let deploy = state.guards.get(&Feature::Services).map(|guard| guard.index);
@@ -153,6 +162,7 @@ impl Entry {
             .chain(state.backups.setting.as_ref().map(|setting| setting.index))
             .chain(created)
             .any(|index| index > self.attempt_index);
+        let has_changed = has_changed || self.misses_replaced_copy(state, now);
         self.changed_at = has_changed.then_some(self.changed_at.unwrap_or(now));
         let earliest = now - MAX_SPARE_INTERVALS * CHANGE_INTERVAL_SECS;
         self.next_change_at = self.next_change_at.clamp(earliest, now + CHANGE_INTERVAL_SECS);

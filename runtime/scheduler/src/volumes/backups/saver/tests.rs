@@ -504,3 +504,18 @@ fn snapshot_that_lacks_an_image_is_repeated() {
     host.saver = Saver::default();
     assert_eq!([899, 900, 1_800].map(|now| host.run_at(now)), ["", CLUSTER, ""]);
 }
+
+#[test]
+fn cluster_is_saved_after_a_restore_is_undone() {
+    let mut host = Host::member();
+    host.set(
+        "volume-restores/1",
+        &json!({ "phase": "done", "volumes": { "data": {} } }),
+    );
+    assert_eq!([0, 60, 200].map(|now| host.run_at(now)), ["", CLUSTER, ""]);
+    host.set(
+        "backups/records/promoted",
+        &json!({ "volume": "data", "host": "b", "since": 300 }),
+    );
+    assert_eq!([300, 360, 500, 600].map(|now| host.run_at(now)), ["", CLUSTER, "", ""]);
+}
