@@ -240,7 +240,7 @@ fn a_vanished_volume_is_not_replaced_by_an_empty_one() {
     );
     expect_that(
         || format!("{:?}", site.berth("volume snapshots")),
-        |report| report.contains("it has vanished from host0"),
+        |report| report.contains("has failed: it has vanished from host0"),
     );
     site.berth("volume abandon idle").ok();
     site.docker("volume create idle").ok();

@@ -42,7 +42,7 @@ pub enum RowState {
     Off,
     /// Its host runs and has written no record, so it may be new or long overdue.
     Unknown,
-    /// The last attempt has failed, its snapshot may be incomplete, or the copy is lost without one.
+    /// The last attempt has failed, its snapshot may be incomplete, or the copy has vanished or is lost without one.
     Failed,
     /// Two intervals have passed without a success.
     Overdue,
@@ -147,12 +147,13 @@ fn judge(state: &State, mut record: BackupRecord, is_stored: bool, now: i64) -> 
     let due_since = std::mem::take(&mut record.since).max(setting.map_or(0, |setting| setting.since));
     let is_recent = record.last.is_some() && !record.is_overdue(policy, now);
     record.since = due_since;
-    let is_lost = record.volume != CLUSTER && (record.has_vanished || state.is_host_lost(&record.host));
+    let is_lost = record.volume != CLUSTER && state.is_host_lost(&record.host);
     let verdict = match (record.is_overdue(policy, now), failure(&record)) {
         _ if why_off(state).is_some() => RowState::Off,
         (true, _) if !is_stored && record.volume != CLUSTER && state.is_host_ready(&record.host) => RowState::Unknown,
         (true, _) => RowState::Overdue,
         (false, Some(_)) => RowState::Failed,
+        (false, None) if record.has_vanished => RowState::Failed,
         (false, None) if is_recent => RowState::Ok,
         (false, None) if is_lost && record.last.is_none() => RowState::Failed,
         (false, None) => RowState::Pending,
