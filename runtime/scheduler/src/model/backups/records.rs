@@ -154,7 +154,7 @@ pub fn cluster_job_host(state: &State) -> Option<&str> {
         .hosts
         .values()
         .filter(|host| host.is_member && state.is_host_ready(&host.id));
-    let mut members = Vec::from_iter(members.map(|host| (host.since, host.id.as_str())));
+    let mut members = Vec::from_iter(members.map(|host| ((host.since, &host.name), host.id.as_str())));
     members.sort_unstable();
     let turn = state
         .backups
