@@ -26,6 +26,7 @@ fn check_history(site: &Site) {
     site.docker_on(0, "volume rm files").ok();
     expect_output(site, "volume snapshots files", 0, &["(removed)"]);
     let table = site.berth("volume snapshots files");
+    assert!(!table.ok().contains("\n\n"), "{table:?}");
     let line = |id: &str| table.ok().lines().find(|line| line.starts_with(&id[..8])).unwrap();
     assert!(
         line(&first).contains("superseded") && !line(&second).contains("superseded"),

@@ -148,7 +148,10 @@ fn history_cells(row: &HistoryRow) -> Vec<String> {
         format!("{}{fate}", row.copy),
         row.saved_with.join(", "),
     ];
-    cells.iter().map(|cell| escape_as_single_line(cell)).collect()
+    cells
+        .iter()
+        .map(|cell| escape_as_single_line(cell).trim_end().to_owned())
+        .collect()
 }
 
 fn short_age(seconds: Option<i64>) -> String {
