@@ -152,7 +152,7 @@ impl Snapshot {
     }
 }
 
-/// Anything that the repository lists: a snapshot, a receipt, or somebody else's backup.
+/// Anything that the repository lists: a snapshot, a receipt, or an unrelated backup.
 #[derive(Debug, Clone, Default)]
 pub struct RepositoryEntry {
     /// restic's ID.
