@@ -119,3 +119,26 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     );
     fixture.finish();
 }
+
+#[test]
+fn link_prefers_a_service_to_an_id_that_starts_with_its_name() {
+    if skip_on_reference("links to services") {
+        return;
+    }
+    let fixture = TwoHostFixture::new();
+    let bench = &fixture.engines[0];
+    run_http_server(bench, "other", &[], "stranger");
+    let id = bench.docker.ok(&["inspect", "-f", "{{.Id}}", "other"]);
+    let name = &id[..10];
+    let link = ["--link", &format!("{name}:db")];
+    let expect_reply = |reply: &str| {
+        until(&format!("the link to reach the {reply}"), TIMEOUT, || {
+            (fetch_from_new_container(bench, &link, "db").stdout.trim() == reply).then_some(())
+        });
+    };
+    expect_reply("stranger");
+    let label = format!("berth.service={name}");
+    run_http_server(bench, "instance", &["--expose", "80", "-l", &label], "service");
+    expect_reply("service");
+    fixture.finish();
+}

@@ -13,7 +13,7 @@ use crate::model::container::{Container, NetworkState, Status};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::lifecycle::Phase;
 use crate::model::links;
-use crate::model::names::Names;
+use crate::model::names::{Names, SHORT_ID_LEN};
 use crate::model::network_failure::NetworkFailure;
 use crate::model::services::LinkedService;
 
@@ -61,18 +61,23 @@ impl LinkTargets<'_> {
         Some(documents.collect()).filter(|documents: &Vec<String>| !documents.is_empty())
     }
 
+    /// The local container that a link names. A service such as `db` takes precedence over an ID that starts with it.
+    pub(super) fn container_id(&self, reference: &str) -> Option<String> {
+        let id = if reference.len() < SHORT_ID_LEN && !self.services.ports(reference).is_empty() {
+            self.names.id_by_name(reference)
+        } else {
+            self.names.find(reference, self.containers.keys()).ok()
+        };
+        id.map(ToOwned::to_owned)
+    }
+
     /// Resolves a link to a local container or, failing that, a remote service.
     pub(super) fn resolve_link(
         &self,
         text: &str,
         services: &mut BTreeMap<String, LinkedService>,
     ) -> Result<ContainerLink, NetworkFailure> {
-        let id_of = |text: &str| {
-            self.names
-                .find(text, self.containers.keys())
-                .ok()
-                .map(ToOwned::to_owned)
-        };
+        let id_of = |reference: &str| self.container_id(reference);
         let missing = match ContainerLink::parse(text, &id_of) {
             Err(missing @ NetworkFailure::NoSuchLinkTarget { .. }) => missing,
             parsed => return parsed,

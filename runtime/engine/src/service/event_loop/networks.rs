@@ -248,10 +248,10 @@ impl EventLoop {
         &self,
         request: &CreateRequest,
     ) -> Result<(Vec<Attachment>, Vec<ContainerLink>), Failure> {
-        let id_of = |container_ref: &str| self.resolve_container_id(container_ref).ok();
+        let (targets, mut services) = (self.link_targets(), BTreeMap::new());
+        let id_of = |reference: &str| targets.container_id(reference);
         let mut requested = requested_attachments(&self.networks, request, &id_of)?;
         let links = request.host_config.links.iter().flatten();
-        let (targets, mut services) = (self.link_targets(), BTreeMap::new());
         // On a user-defined network a link is only a DNS alias.
         if let Some(first) = requested
             .first_mut()
@@ -348,7 +348,7 @@ impl EventLoop {
             return Err(NetworkFailure::Refused("too many networks of one container: the limit is 64").into());
         }
         let mut attachment = Attachment::from_settings(&network, settings, &|container_ref| {
-            self.resolve_container_id(container_ref).ok()
+            self.link_targets().container_id(container_ref)
         })?;
         if let Some(claimed) = claimed {
             self.assign_claims(std::slice::from_mut(&mut attachment), claimed)?;
