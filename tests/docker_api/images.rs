@@ -289,3 +289,20 @@ fn pulls_image_index_without_platform() {
     drop(registry);
     bench.finish();
 }
+
+#[test]
+fn built_in_image_never_comes_from_a_registry() {
+    if skip_on_reference("the built-in image") {
+        return;
+    }
+    with_each_client(&[], |bench| {
+        let docker = &bench.docker;
+        assert!(docker.ok(&["pull", "berth/hello"]).contains("up to date"));
+        docker.ok(&["rmi", "berth/hello"]);
+        assert_eq!(docker.ok(&["images", "-q", "berth/hello"]), "");
+        docker.ok(&["create", "--name", "hello", "berth/hello"]);
+        docker.ok(&["rm", "hello"]);
+        let other = docker.run(&["pull", "berth/hello:2"]);
+        assert!(other.stderr.contains("No such image"), "{other:?}");
+    });
+}

@@ -110,6 +110,20 @@ impl ImageStore {
         Ok(self)
     }
 
+    /// Whether a name is in the built-in image's repository, which anyone could claim in the default registry.
+    #[must_use]
+    pub fn is_builtin(&self, name: &Reference) -> bool {
+        let builtin = self.builtin.as_ref();
+        builtin.is_some_and(|builtin| name.name() == builtin.name.name())
+    }
+
+    /// Makes the next use of the built-in image create it again, if it was removed.
+    pub fn recheck_builtin(&self) {
+        if let Some(builtin) = &self.builtin {
+            *builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        }
+    }
+
     /// Lists the untagged built-in images of earlier executables; each upgrade leaves one.
     ///
     /// # Errors
@@ -124,13 +138,8 @@ impl ImageStore {
 
     /// Builds the built-in image if `text` names it or is `None`. Call this before resolving or listing images.
     pub(crate) fn ensure_builtin_for(&self, text: Option<&str>) -> Result<(), ImageError> {
-        let matches_name = |builtin: &&BuiltinImage| {
-            text.is_none_or(|text| {
-                let parsed = Reference::parse(text);
-                parsed.is_ok_and(|name| name.name() == builtin.name.name())
-            })
-        };
-        let Some(builtin) = self.builtin.as_ref().filter(matches_name) else {
+        let is_wanted = text.is_none_or(|text| Reference::parse(text).is_ok_and(|name| self.is_builtin(&name)));
+        let Some(builtin) = self.builtin.as_ref().filter(|_| is_wanted) else {
             return Ok(());
         };
         // Ignore lock poisoning: if a build of the image panicked, the next caller retries it.

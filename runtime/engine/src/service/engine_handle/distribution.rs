@@ -1,7 +1,7 @@
 //! Inspects an image in its registry without pulling it.
 
 use berth_images::Reference;
-use berth_registry::Credentials;
+use berth_registry::{Credentials, RegistryErrorKind};
 use berth_wire::oci::{Descriptor, Index, Manifest, Platform};
 
 use super::Images;
@@ -19,6 +19,12 @@ impl Images<'_> {
         credentials: Option<Credentials>,
     ) -> Result<(Descriptor, Vec<Platform>), Failure> {
         let name = Reference::parse(reference).map_err(berth_images::ImageError::from)?;
+        if self.is_builtin(&name).await? {
+            return Err(Failure::Registry {
+                message: format!("{} is built in, and in no registry", name.familiar_name()),
+                kind: RegistryErrorKind::NotFound,
+            });
+        }
         let registries = self.0.registries();
         let repository = registries.repository(name.registry(), name.repository(), credentials);
         let fetched = repository.manifest(name.tag_or_digest()).await;

@@ -79,6 +79,9 @@ impl Images<'_> {
     pub async fn pull(self, request: PullRequest, events: EventSender) -> Result<(), Failure> {
         let name = Reference::parse(&request.reference).map_err(berth_images::ImageError::from)?;
         check_platform(&request.platform)?;
+        if self.is_builtin(&name).await? {
+            return self.recreate_builtin(&name, &events).await;
+        }
         let cleared = self.0.actions.with_image_store(|images| images.drop_old_downloads());
         cleared.await?;
         let registries = self.0.registries();
@@ -94,6 +97,26 @@ impl Images<'_> {
             self.pull_one(&repository, &name, &events).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn is_builtin(self, name: &Reference) -> Result<bool, Failure> {
+        let name = name.clone();
+        let actions = &self.0.actions;
+        actions
+            .with_image_store(move |images| Ok(images.is_builtin(&name)))
+            .await
+    }
+
+    async fn recreate_builtin(self, name: &Reference, events: &EventSender) -> Result<(), Failure> {
+        let text = name.to_string();
+        let is_new = self.find(&text).await.is_err();
+        let recreated = self.0.actions.with_image_store(move |images| {
+            images.recheck_builtin();
+            images.resolve(&text)
+        });
+        let (image, name) = (recreated.await?, name.familiar_string());
+        self.emit("pull", &image.id, &name);
+        send_progress(events, PullEvent::Done { name, is_new }).await
     }
 
     async fn pull_one(
