@@ -150,6 +150,17 @@ fn placement_respects_ports_reservations_and_affinities() {
     assert_eq!(schedule("beside", "-e affinity:container==web2"), 2);
     assert_eq!(schedule("apart", "-e affinity:container!=web*"), 0);
     assert_eq!(schedule("linked", "--link web3"), 1);
+    let id = docker.ok(&["inspect", "-f", "{{.Id}}", "web3"]);
+    let (service, first) = (&id[..10], "-e constraint:node==host0");
+    schedule("instance", &format!("{first} --expose 80 -l berth.service={service}"));
+    until(
+        "a link to a service that is named like another host's ID",
+        TIMEOUT,
+        || {
+            let output = run_sleep_container(&docker, "client", &format!("{first} --link {service}"));
+            (output.code == 0).then_some(())
+        },
+    );
     assert_eq!(schedule("sharing", "--network container:web2 --volumes-from beside"), 2);
     expect_rejected(
         &run_sleep_container(&docker, "torn", "--link web3 --link web2"),

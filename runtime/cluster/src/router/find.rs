@@ -112,7 +112,10 @@ impl Router {
     /// Resolves a container reference other than a short ID. Searches in order: local containers not replaced
     /// by an instance on another host, cluster-managed containers, other hosts' status reports, the slots of
     /// services, and finally each host's engine.
-    async fn find_by_name_or_long_id(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
+    pub(super) async fn find_by_name_or_long_id(
+        self: &Arc<Self>,
+        reference: &str,
+    ) -> Result<(String, String), ClusterError> {
         let target = format!("/containers/{}/json", url_encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
             let found: ContainerInspect = response.json().ok().filter(|_| response.status.is_success())?;

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
+use berth_discovery::announce::services_directory;
 use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
+use berth_sdk::GetOptions;
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::{CreateRequest, HostConfig, NetworkCreate, NetworkResource, VolumeKind};
 use berth_wire::forecast::PlainDeploy;
@@ -16,11 +18,13 @@ use super::images::resolved_image;
 use super::networks::network_id_in;
 use super::overlays::would_be_overlay;
 use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
+use super::short_ids::is_short_id;
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{
     COMPOSE_PROJECT_LABEL, is_overlay, is_user_network, network_create_body, referenced_containers,
 };
 use crate::error::ClusterError;
+use crate::membership::store_flags::host_prefix;
 use crate::state::view::View;
 use crate::transport::http::url_encode;
 
@@ -89,6 +93,32 @@ impl Router {
         Ok(found.map(|(host, image)| (resolved_image(name, image), host)))
     }
 
+    /// The host and ID of a container that a new one refers to. In a link, a service such as `db` takes precedence
+    /// over an ID that starts with it.
+    async fn find_dependency(
+        self: &Arc<Self>,
+        config: &HostConfig,
+        name: &str,
+    ) -> Result<(String, String), ClusterError> {
+        let is_linked = config
+            .links
+            .iter()
+            .flatten()
+            .any(|link| link.split(':').next() == Some(name));
+        if is_linked && is_short_id(name) && self.is_registered(name).await {
+            return self.find_by_name_or_long_id(name).await;
+        }
+        self.find_container(name).await
+    }
+
+    async fn is_registered(&self, service: &str) -> bool {
+        let view = self.store.snapshot();
+        let prefix = view.hosts.get(&self.identity.id).and_then(|host| host_prefix(host));
+        let key = format!("{}/{service}", services_directory(prefix.unwrap_or_default()));
+        let listing = self.store.client.get(&key, GetOptions::default()).await;
+        listing.is_ok_and(|listing| !listing.event.node.nodes.is_empty())
+    }
+
     /// Restricts a new container's placement to the hosts that have the containers, networks, volumes and
     /// paths that it uses. For a forecast, the objects that are `planned` count as existing.
     pub(super) async fn pin_to_dependency_hosts(
@@ -103,7 +133,10 @@ impl Router {
             let position = planned.and_then(|all| all.containers.iter().position(|one| one.name == name));
             let found = match position {
                 Some(position) => Ok((Vec::new(), planned_id(position))),
-                None => self.find_container(name).await.map(|(host, id)| (vec![host], id)),
+                None => self
+                    .find_dependency(config, name)
+                    .await
+                    .map(|(host, id)| (vec![host], id)),
             };
             // Ignore names that match no container: a `--link` may name a service instead, and the engine
             // rejects invalid links.
