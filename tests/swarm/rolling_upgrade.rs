@@ -25,6 +25,13 @@ pub(crate) const SERVICES_V1_COMMIT: &str = "ebe6c2ac";
 /// The released Git commit with Compose stacks, schedules and volume moves.
 pub(crate) const STACKS_COMMIT: &str = "c8dbb102";
 
+/// Builds commit `$2` in directory `$1` with cargo `$3`. All commits share a target directory, so third-party crates
+/// are compiled once. Cargo tells their own sources apart only by time, hence the lock and `tar -m`.
+const BUILD_SCRIPT: &str = r#"mkdir -p "$1/target/debug"; exec 9> "$1/../lock"; flock 9
+    git archive "$2" | tar -xm -C "$1"; cd "$1"
+    CARGO_INCREMENTAL=0 "$3" build --quiet --locked --bin berth --target-dir ../build
+    cp ../build/debug/berth partial; mv partial target/debug/berth"#;
+
 /// Builds a commit from this checkout's history, caching the result.
 pub(crate) fn build_commit(commit: &str) -> Berth {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -32,10 +39,8 @@ pub(crate) fn build_commit(commit: &str) -> Berth {
         .join(&commit[..7]);
     let program = dir.join("target/debug/berth");
     if !program.exists() {
-        let script = r#"mkdir -p "$1"; git archive "$2" | tar -xm -C "$1"; cd "$1"
-            "$3" build --quiet --locked --profile test --bin berth --target-dir target"#;
         let mut build = Command::new("bash");
-        build.args(["-eo", "pipefail", "-c", script, "bash"]).arg(&dir);
+        build.args(["-eo", "pipefail", "-c", BUILD_SCRIPT, "bash"]).arg(&dir);
         build
             .args([commit, env!("CARGO")])
             .current_dir(env!("CARGO_MANIFEST_DIR"));
