@@ -1,28 +1,36 @@
 //! Rolling upgrade under load: no write is lost, no registration disappears, and no container exits.
 
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use berth_harness::{Berth, Hosts, Lan, is_full_run, need_root, request, run, short_or_full, until};
-use serde_json::Value;
+use berth_harness::{
+    Berth, Hosts, V3JsonClient, base64, decode_text, is_full_run, need_root, report_skip, request_within, run,
+    short_or_full, until,
+};
+use serde_json::{Value, json};
 
+use crate::processes::{host_cgroup_patterns, sleep_processes};
 use crate::{
-    TIMEOUT, berth, container_host_index, expect_voters, host_list, put_key, registered_addresses, run_sleep_container,
-    store_request,
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_voters, host_list, registered_addresses,
+    run_sleep_container, schedule_only_on, store_request,
 };
 
 /// The first Git commit that supports multi-host clusters (`berth up`).
 pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
 
-/// The Git commit of the Berth release from which upgrades are tested.
+/// A released Git commit with the v3 API and the scheduler, but without services and encrypted backups.
 pub(crate) const RELEASE_COMMIT: &str = "d13e35b";
 
 /// A Git commit with services, but without jobs, Compose stacks and volume moves.
 pub(crate) const SERVICES_V1_COMMIT: &str = "ebe6c2ac";
 
-/// The released Git commit with Compose stacks, schedules and volume moves.
+/// The Git commit of version 0.1.0, with Compose stacks, schedules and volume moves.
 pub(crate) const STACKS_COMMIT: &str = "c8dbb102";
 
 /// Builds commit `$2` in directory `$1` with cargo `$3`. All commits share a target directory, so third-party crates
@@ -49,53 +57,126 @@ pub(crate) fn build_commit(commit: &str) -> Berth {
     Berth::new(program)
 }
 
-/// Shared state of the background write load.
-#[derive(Default)]
-struct WriteLoad {
-    should_stop: AtomicBool,
-    rounds: AtomicUsize,
+/// The store's address in each host's network namespace.
+const STORE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 2379));
+
+/// A write that takes longer counts as not acknowledged, so that a restart does not hold up its writer.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Api {
+    V2,
+    V3,
 }
 
-/// Stops the write load on drop, even if an assertion fails.
-struct StopOnDrop<'a>(&'a WriteLoad);
+impl Api {
+    /// Returns whether the write was acknowledged.
+    fn put(self, key: &str) -> bool {
+        let form = [("Content-Type", "application/x-www-form-urlencoded")];
+        match self {
+            Self::V2 => request_within(
+                STORE,
+                "PUT",
+                &format!("/v2/keys{key}"),
+                &form,
+                b"value=x",
+                WRITE_TIMEOUT,
+            )
+            .is_ok_and(|response| response.status == 201),
+            Self::V3 => {
+                let mut client = V3JsonClient::new(STORE);
+                client.timeout = WRITE_TIMEOUT;
+                client.put(key, "x").is_ok_and(|revision| revision > 0)
+            }
+        }
+    }
+
+    /// The keys of all writers, as read through one host.
+    fn stored_keys(self, hosts: &Hosts, host_index: u8) -> BTreeSet<String> {
+        if self == Self::V2 {
+            let nodes = list_keys_recursively(hosts, host_index, "load");
+            return nodes
+                .iter()
+                .map(|node| node["key"].as_str().unwrap().to_owned())
+                .collect();
+        }
+        let range = json!({"key": base64("/load/"), "range_end": base64("/load0")});
+        let response = until("the v3 keys", TIMEOUT, || {
+            hosts
+                .lan
+                .on_host(host_index, || V3JsonClient::new(STORE).call("kv/range", &range).ok())
+        });
+        let pairs = response["kvs"].as_array().unwrap();
+        pairs.iter().map(|pair| decode_text(&pair["key"])).collect()
+    }
+}
+
+/// A client that writes new keys through one host, also while that host restarts.
+struct Writer {
+    api: Api,
+    host_index: u8,
+    netns: File,
+    acknowledged: Mutex<BTreeSet<String>>,
+}
+
+impl Writer {
+    fn new(hosts: &Hosts, host_index: u8, api: Api) -> Self {
+        let open_netns = || File::open("/proc/thread-self/ns/net").unwrap();
+        Self {
+            api,
+            host_index,
+            netns: hosts.lan.on_host(host_index, open_netns),
+            acknowledged: Mutex::default(),
+        }
+    }
+
+    fn write_until(&self, should_stop: &AtomicBool) {
+        nix::sched::setns(&self.netns, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let mut number = 0;
+        until("the end of the upgrade", Duration::from_secs(900), || {
+            for _ in 0..short_or_full(1, 10) {
+                number += 1;
+                let key = format!("/load/{}-{number}", self.host_index);
+                if !self.api.put(&key) {
+                    break;
+                }
+                self.acknowledged.lock().unwrap().insert(key);
+            }
+            should_stop.load(Ordering::Relaxed).then_some(())
+        });
+    }
+
+    fn count(&self) -> usize {
+        self.acknowledged.lock().unwrap().len()
+    }
+}
+
+/// Stops the writers on drop, even if an assertion fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.should_stop.store(true, Ordering::Relaxed);
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 
-impl WriteLoad {
-    /// Writes keys through each host in turn, from its network namespace. Returns the acknowledged keys.
-    fn write_until_stopped(&self, namespaces: &[std::fs::File]) -> Vec<String> {
-        let form = [("Content-Type", "application/x-www-form-urlencoded")];
-        let (mut written, mut number) = (Vec::new(), 0);
-        until("the end of the upgrade", Duration::from_secs(900), || {
-            for netns in namespaces {
-                number += 1;
-                nix::sched::setns(netns, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-                let (key, address) = (format!("/load/{number}"), "127.0.0.1:2379".parse().unwrap());
-                let response = request(address, "PUT", &format!("/v2/keys{key}"), &form, b"value=x");
-                if response.is_ok_and(|response| response.status == 201) {
-                    written.push(key);
-                }
-            }
-            self.rounds.fetch_add(1, Ordering::Relaxed);
-            self.should_stop.load(Ordering::Relaxed).then_some(())
-        });
-        written
-    }
-
-    fn wait_for_progress(&self) {
-        let expected = self.rounds.load(Ordering::Relaxed) + 10;
-        until("more writes", TIMEOUT, || {
-            (self.rounds.load(Ordering::Relaxed) >= expected).then_some(())
-        });
+/// Waits until every writer has had more writes acknowledged.
+fn expect_progress(writers: &[Writer]) {
+    let counts: Vec<usize> = writers.iter().map(Writer::count).collect();
+    for (writer, count) in writers.iter().zip(counts) {
+        let what = format!("{:?} writes through host {}", writer.api, writer.host_index);
+        until(&what, 2 * TIMEOUT, || (writer.count() >= count + 5).then_some(()));
     }
 }
 
-fn open_host_netns(lan: &Lan, host_index: u8) -> std::fs::File {
-    lan.on_host(host_index, || std::fs::File::open("/proc/thread-self/ns/net").unwrap())
+fn assert_no_write_is_lost(hosts: &Hosts, writers: &[Writer]) {
+    for &Writer { api, host_index, .. } in writers {
+        let stored = api.stored_keys(hosts, host_index);
+        for writer in writers.iter().filter(|writer| writer.api == api) {
+            let lost = &*writer.acknowledged.lock().unwrap() - &stored;
+            assert!(lost.is_empty(), "host {host_index} lacks the {api:?} keys {lost:?}");
+        }
+    }
 }
 
 fn leaf_nodes(node: &Value) -> Vec<Value> {
@@ -121,130 +202,140 @@ fn list_service_registrations(hosts: &Hosts, host_index: u8) -> Vec<String> {
     all.iter().map(line).collect()
 }
 
-/// Upgrades hosts to the current build. With `BERTH_TEST_FULL=1`, five hosts start on `FIRST_CLUSTER_COMMIT`;
-/// otherwise three start on the current build.
-#[test]
-fn hosts_are_upgraded_under_load() {
+fn expect_registered(hosts: &Hosts, name: &str) {
+    until(&format!("the registration of {name}"), TIMEOUT, || {
+        registered_addresses(hosts, 0, name).pop()
+    });
+}
+
+/// Starts a cluster, and a container `webN` at the local socket of each host.
+fn start_with_containers(version: &Berth, count: u8) -> Hosts {
     need_root();
-    let count: u8 = short_or_full(3, 5);
-    let mut hosts = Hosts::start(
-        &if is_full_run() {
-            build_commit(FIRST_CLUSTER_COMMIT)
-        } else {
-            berth()
-        },
-        count,
-    );
+    let hosts = Hosts::start(version, count);
     hosts.join_all();
-    expect_voters(&hosts, 3);
+    expect_voters(&hosts, if count < 3 { 1 } else { 3 });
     for host_index in 0..count {
-        run_sleep_container(&hosts.docker(host_index)[0], &format!("web{host_index}"), "-p 8080:80").ok();
-        until("the container's registration", TIMEOUT, || {
-            registered_addresses(&hosts, 0, &format!("web{host_index}")).pop()
-        });
+        let name = format!("web{host_index}");
+        run_sleep_container(&hosts.docker(host_index)[0], &name, "-p 8080:80").ok();
+        expect_registered(&hosts, &name);
     }
-    let container_states = |hosts: &Hosts| -> Vec<String> {
+    hosts
+}
+
+/// Restarts one host at a time with the current build, while clients write through all of them. Calls `check` with
+/// the index of each upgraded host.
+#[allow(clippy::print_stdout, reason = "the test's log records the size of the load")]
+fn upgrade_under_load(hosts: &mut Hosts, apis: &[Api], check: impl Fn(&Hosts, u8)) {
+    let count = hosts.count();
+    let containers = |hosts: &Hosts| {
         let format = "{{.State.Running}} {{.State.Pid}} {{.State.StartedAt}}";
-        let state_on =
-            |host_index| hosts.docker(host_index)[0].ok(&["inspect", "-f", format, &format!("web{host_index}")]);
-        (0..count).map(state_on).collect()
+        let state_on = |index| hosts.docker(index)[0].ok(&["inspect", "-f", format, &format!("web{index}")]);
+        let states: Vec<String> = (0..count).map(state_on).collect();
+        (states, sleep_processes(&host_cgroup_patterns(hosts, count)))
     };
-    let before = (container_states(&hosts), list_service_registrations(&hosts, 0));
-    let namespaces: Vec<_> = (0..count)
-        .map(|host_index| open_host_netns(&hosts.lan, host_index))
-        .collect();
-    let load = WriteLoad::default();
+    let before = (containers(hosts), list_service_registrations(hosts, 0));
+    let (mut writers, should_stop) = (Vec::new(), AtomicBool::new(false));
+    for api in apis {
+        writers.extend((0..count).map(|host_index| Writer::new(hosts, host_index, *api)));
+    }
     hosts.set_binary(&berth());
-    let written = std::thread::scope(|scope| {
-        let stop_guard = StopOnDrop(&load);
-        let writer = scope.spawn(|| load.write_until_stopped(&namespaces));
-        load.wait_for_progress();
+    std::thread::scope(|scope| {
+        let _guard = StopOnDrop(&should_stop);
+        for writer in &writers {
+            scope.spawn(|| writer.write_until(&should_stop));
+        }
+        expect_progress(&writers);
         for host_index in 0..count {
             assert!(hosts.process(host_index).stop().success());
             hosts.start_host(host_index, &format!("host{host_index}"));
-            put_key(&hosts, host_index, "upgraded", &host_index.to_string());
-            load.wait_for_progress();
+            expect_progress(&writers);
             assert_eq!(
-                list_service_registrations(&hosts, host_index),
+                list_service_registrations(hosts, host_index),
                 before.1,
                 "after host {host_index}"
             );
+            check(hosts, host_index);
         }
-        drop(stop_guard);
-        writer.join().unwrap()
     });
-    println!("{} writes were acknowledged", written.len());
-    assert!(written.len() >= 10 * usize::from(count));
-    for host_index in 0..count {
-        let stored = list_keys_recursively(&hosts, host_index, "load");
-        let lost = written
-            .iter()
-            .filter(|key| stored.iter().all(|node| node["key"] != **key));
-        assert_eq!(lost.collect::<Vec<_>>(), Vec::<&String>::new(), "on host {host_index}");
-    }
-    let last = count - 1;
+    let total: usize = writers.iter().map(Writer::count).sum();
+    println!("{count} hosts acknowledged {total} writes");
+    assert_no_write_is_lost(hosts, &writers);
+
     until("all hosts to be schedulable", TIMEOUT, || {
         let is_ready = |row: &Value| row["silent"].is_null() && row["host"]["takes_containers"] == true;
-        host_list(&hosts, 0).iter().all(is_ready).then_some(())
+        host_list(hosts, 0).iter().all(is_ready).then_some(())
     });
-    let docker = crate::cluster_docker_cli(&hosts, 0);
-    run_sleep_container(&docker, "new", &format!("-e constraint:node==host{last}")).ok();
+    let (docker, last) = (cluster_docker_cli(hosts, 0), count - 1);
+    docker.ok(&[
+        "run",
+        "--name",
+        "new",
+        "-e",
+        &format!("constraint:node==host{last}"),
+        "app",
+        "true",
+    ]);
     assert_eq!(container_host_index(&docker, "new"), last);
-    assert_eq!(
-        (container_states(&hosts), list_service_registrations(&hosts, 0)),
-        before
-    );
+    assert_eq!((containers(hosts), list_service_registrations(hosts, 0)), before);
 }
 
-#[test]
-fn upgrade_from_released_version_restarts_no_container() {
+/// Upgrades a single host, a member with a gateway, and three members with two gateways. They also have placed
+/// containers, and must take backups and place more while their versions are mixed.
+fn upgrade_release_under_load(commit: &str) {
     if !is_full_run() {
-        return berth_harness::report_skip("clusters of the released version, without BERTH_TEST_FULL=1");
+        return report_skip(&format!("clusters of {commit}, without BERTH_TEST_FULL=1"));
     }
-    need_root();
     for count in [1, 2, 5] {
-        let mut hosts = Hosts::start(&build_commit(RELEASE_COMMIT), count);
-        hosts.join_all();
-        expect_voters(&hosts, if count < 3 { 1 } else { 3 });
+        let mut hosts = start_with_containers(&build_commit(commit), count);
         for host_index in 0..count {
-            let run = || {
-                run_sleep_container(
-                    &crate::cluster_docker_cli(&hosts, host_index),
-                    &format!("web{host_index}"),
-                    "--restart always -p 8080:80",
-                )
-            };
-            crate::schedule_only_on(&hosts, host_index, run).ok();
+            let (docker, name) = (cluster_docker_cli(&hosts, host_index), format!("placed{host_index}"));
+            let place = || run_sleep_container(&docker, &name, "--restart always -p 8081:80");
+            schedule_only_on(&hosts, host_index, place).ok();
+            expect_registered(&hosts, &name);
         }
-        let cgroups = crate::processes::host_cgroup_patterns(&hosts, count);
-        let before = crate::processes::sleep_processes(&cgroups);
-        assert_eq!(before.len(), usize::from(count));
-        hosts.set_binary(&berth());
-        for host_index in 0..count {
-            assert!(hosts.process(host_index).stop().success());
-            hosts.start_host(host_index, &format!("host{host_index}"));
-            put_key(&hosts, host_index, "upgraded", &host_index.to_string());
+        let processes = sleep_processes(&host_cgroup_patterns(&hosts, count));
+        assert_eq!(processes.len(), 2 * usize::from(count));
+        upgrade_under_load(&mut hosts, &[Api::V2, Api::V3], |hosts, host_index| {
             if host_index + 1 < count {
                 let file = hosts.path(host_index, "backup").display().to_string();
                 let backup = hosts.run_berth(0, &["backup", &file]);
-                assert!(backup.stderr.contains("not encrypted"), "{backup:?}");
+                backup.ok();
+                let has_warning = backup.stderr.contains("not encrypted");
+                assert_eq!(has_warning, commit == RELEASE_COMMIT, "{backup:?}");
             }
-            // Scheduling works with a mix of old and new hosts.
             for via in [0, count - 1] {
+                let docker = cluster_docker_cli(hosts, via);
                 until("a container", TIMEOUT, || {
-                    (crate::cluster_docker_cli(&hosts, via)
-                        .run(&["run", "--rm", "app", "true"])
-                        .code
-                        == 0)
-                        .then_some(())
+                    (docker.run(&["run", "--rm", "app", "true"]).code == 0).then_some(())
                 });
             }
-        }
-        assert_eq!(crate::processes::sleep_processes(&cgroups), before);
+        });
         if count > 1 {
-            crate::cluster_docker_cli(&hosts, 0).ok(&["rm", "-f", "web0"]);
+            let docker = cluster_docker_cli(&hosts, 0);
+            docker.ok(&["rm", "-f", "placed0", "web1", "new"]);
             hosts.run_berth(0, &["drain", "host1"]).ok();
-            assert_eq!(container_host_index(&crate::cluster_docker_cli(&hosts, 0), "web1"), 0);
+            assert_eq!(container_host_index(&docker, "placed1"), 0);
         }
     }
+}
+
+/// Starts from the current build, or in the full run from the first with clusters, which has no v3 API.
+#[test]
+fn hosts_are_upgraded_under_load() {
+    let (version, count, apis) = if is_full_run() {
+        (build_commit(FIRST_CLUSTER_COMMIT), 5, &[Api::V2][..])
+    } else {
+        (berth(), 3, &[Api::V2, Api::V3][..])
+    };
+    upgrade_under_load(&mut start_with_containers(&version, count), apis, |_, _| ());
+}
+
+#[test]
+fn release_without_services_is_upgraded_under_load() {
+    upgrade_release_under_load(RELEASE_COMMIT);
+}
+
+#[test]
+fn version_0_1_0_is_upgraded_under_load() {
+    upgrade_release_under_load(STACKS_COMMIT);
 }
