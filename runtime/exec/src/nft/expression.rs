@@ -49,6 +49,10 @@ const TCP_CHECKSUM_OFFSET: u32 = 16;
 const NFT_PAYLOAD_CSUM_INET: u32 = 1;
 const IPPROTO_TCP: u8 = 6;
 
+/// The index of `lo` in every network namespace.
+const LOOPBACK_INDEX: u32 = 1;
+
+const META_IIF: u32 = 4;
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_NFPROTO: u32 = 15;
@@ -81,6 +85,8 @@ pub(super) enum Expression {
     Ipv6,
     /// Compares the packet's input interface with this name, for equality or inequality.
     InputInterface(String, Comparison),
+    /// The input interface is, or is not, `lo`. Its index is cheaper to compare than its name.
+    LoopbackInput(Comparison),
     /// The concatenation of these fields is in the set.
     In(Vec<Field>, Set),
     /// The concatenation of these fields is not in the set.
@@ -259,6 +265,10 @@ impl Expression {
             Self::Ipv4 => append_comparison(load_meta(list, META_NFPROTO, NFT_REG_1), NFT_CMP_EQ, &[NFPROTO_IPV4]),
             Self::Ipv6 => append_comparison(load_meta(list, META_NFPROTO, NFT_REG_1), NFT_CMP_EQ, &[NFPROTO_IPV6]),
             Self::InputInterface(name, test) => compare_name(list, META_IIFNAME, name, *test),
+            Self::LoopbackInput(test) => {
+                let list = load_meta(list, META_IIF, NFT_REG_1);
+                append_comparison(list, test.operation(), &LOOPBACK_INDEX.to_ne_bytes())
+            }
             Self::In(fields, set) => set_lookup(list, fields, *set, Comparison::Is),
             Self::NotIn(fields, set) => set_lookup(list, fields, *set, Comparison::IsNot),
             Self::InputIsVirtual => compare_name(list, META_IIFKIND, NONEXISTENT_LINK_KIND, Comparison::IsNot),

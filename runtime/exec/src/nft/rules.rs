@@ -9,8 +9,8 @@ use std::net::Ipv6Addr;
 
 use super::NetworkConfig;
 use super::expression::Expression::{
-    Accept, DnatByAddress, DnatByAddress6, DnatByPort, DnatByPort6, Drop, Established, From, In, InputInterface, Ipv4,
-    Ipv6, Masquerade, NotIn, To, To6, ToHost, Translated,
+    Accept, DnatByAddress, DnatByAddress6, DnatByPort, DnatByPort6, Drop, Established, From, In, Ipv4, Ipv6,
+    LoopbackInput, Masquerade, NotIn, To, To6, ToHost, Translated,
 };
 use super::expression::Field::{self, Destination, Source};
 use super::expression::{Comparison, Expression, Prefix};
@@ -20,7 +20,6 @@ use super::transaction::Hook;
 use super::{FORWARD_HOOK, OUTPUT_HOOK, POSTROUTING_HOOK, PREROUTING_HOOK, RAW_PREROUTING_HOOK};
 use crate::netlink::ipv4_netmask;
 
-pub(super) const LOOPBACK: &str = "lo";
 const LOOPBACK_NETWORK: [u8; 4] = [127, 0, 0, 0];
 const LOOPBACK_PREFIX_LEN: u8 = 8;
 
@@ -82,8 +81,8 @@ fn match_ip_family(prefix: Prefix) -> Expression {
 fn protect_loopback_rule() -> Vec<Expression> {
     vec![
         Ipv4,
-        InputInterface(LOOPBACK.to_owned(), Comparison::IsNot),
         To(LOOPBACK_NETWORK, ipv4_netmask(LOOPBACK_PREFIX_LEN)),
+        LoopbackInput(Comparison::IsNot),
         Drop,
     ]
 }
@@ -100,7 +99,7 @@ fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Pref
     for &prefix in prefixes {
         let mut rule = vec![
             match_ip_family(prefix),
-            InputInterface(LOOPBACK.to_owned(), Comparison::IsNot),
+            LoopbackInput(Comparison::IsNot),
             In(vec![Destination(prefix)], Set::Hidden(prefix)),
             NotIn(vec![Destination(prefix), Field::In], Set::OnBridge(prefix)),
         ];

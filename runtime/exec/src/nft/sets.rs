@@ -40,7 +40,7 @@ pub(super) enum Set {
     OnBridge(Prefix),
     /// `(subnet, subnet)` pairs, matching packets that stay in one subnet.
     SameSubnet(Prefix),
-    /// The cluster's range, and overlays outside it.
+    /// Overlays outside the cluster's range.
     Routed(u8),
     /// `(subnet, subnet)` pairs, matching packets that stay in one overlay.
     SameOverlay(u8),

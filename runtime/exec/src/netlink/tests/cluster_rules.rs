@@ -1,8 +1,8 @@
 //! Tests of the cluster network's rules on host 1. A veth pair stands in for the tunnel to host 2.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
@@ -252,6 +252,67 @@ fn forged_sources_and_vxlan_from_strangers_are_dropped() {
         send(&world.outside, "10.58.0.77:0", "192.0.2.1:8080");
         send(&world.outside, "192.0.2.9:0", "192.0.2.1:8080");
         assert_eq!(next_sender(&task), "192.0.2.9");
+    });
+}
+
+#[test]
+fn forged_source_enters_neither_an_established_flow_nor_the_mesh_at_a_gateway() {
+    in_host_netns(|| {
+        let world = World::new();
+        run_in_netns(&world.block, || ip(&["address add 10.58.0.2 dev eth0"]));
+        let task = run_in_netns(&world.peer, || udp_socket("10.58.0.9:80"));
+        let [owner, forger] =
+            [&world.red, &world.block].map(|inside| run_in_netns(inside, || udp_socket("10.58.0.2:90")));
+        let assert_next_is_from = |from: &UdpSocket, to: &UdpSocket| {
+            let mut received = [0];
+            from.send_to(b"x", to.local_addr().unwrap()).unwrap();
+            to.recv(&mut received).unwrap();
+            assert_eq!(&received, b"x");
+        };
+        assert_next_is_from(&owner, &task);
+        assert_next_is_from(&task, &owner);
+        for to in ["10.58.0.9:80", "10.56.4.1:8080", "192.0.2.1:8080"] {
+            forger.send_to(b"!", to).unwrap();
+        }
+        assert_next_is_from(&owner, &task);
+    });
+}
+
+/// Both ends of a connection from the overlay `red` through the tunnel.
+fn connect_through_tunnel(world: &World) -> [TcpStream; 2] {
+    let listener = run_in_netns(&world.peer, || TcpListener::bind("10.58.0.9:90").unwrap());
+    let target = listener.local_addr().unwrap();
+    let client = run_in_netns(&world.red, || TcpStream::connect_timeout(&target, TIMEOUT).unwrap());
+    [client, listener.accept().unwrap().0]
+}
+
+#[test]
+fn both_ends_of_a_connection_get_the_mss_of_the_tunnel() {
+    in_host_netns(|| {
+        let world = World::new();
+        ip(&["link set bx mtu 1300"]);
+        run_in_netns(&world.red, || sysctl::set("net/ipv4/tcp_timestamps", "0").unwrap());
+        let _ends = connect_through_tunnel(&world);
+        for end in [&world.red, &world.peer] {
+            let sockets = run_in_netns(end, || run_command("ss", "-tin"));
+            assert!(sockets.contains(" mss:1260 "), "{sockets}");
+        }
+    });
+}
+
+#[test]
+fn open_connection_survives_a_rewrite_and_passes_only_two_forward_rules() {
+    in_host_netns(|| {
+        let world = World::new();
+        let [client, server] = connect_through_tunnel(&world);
+        nft::write_table(TABLE, &networks(), &state(|_| ())).unwrap();
+        run_command("nft", &format!("add rule inet {TABLE} forward index 1 drop"));
+        for (mut from, mut to) in [(&client, &server), (&server, &client)] {
+            to.set_read_timeout(Some(TIMEOUT)).unwrap();
+            from.write_all(b"x").unwrap();
+            to.read_exact(&mut [0]).unwrap();
+        }
+        assert_seen_as(&world.red, "10.58.0.9", 80, "-");
     });
 }
 

@@ -1,23 +1,27 @@
 //! The rules of the cluster network. *Routed* addresses are those of the range and of all overlays.
 //!
 //! Both the sending and the receiving host check a packet, so networks stay apart while one has lost its rules.
+//!
+//! Filter chains see every packet, and in `plain` mode its VXLAN packet too. So cheap matches come first: header
+//! fields, then interface names and sets, then route lookups.
 
 use berth_wire::network::{Cidr, HostNetwork, Mode};
 
 use crate::netlink::ipv4_netmask;
 use crate::nft::base_chain_hook;
 use crate::nft::expression::Expression::{
-    self, Accept, Drop, Established, In, InputInterface, Ipv4, Ipv6, Masquerade, NotIn, ToHost,
+    self, Accept, Drop, Established, In, InputInterface, Ipv4, Ipv6, LoopbackInput, Masquerade, NotIn, ToHost,
 };
 use crate::nft::expression::Field::{self, Destination, Source};
 use crate::nft::expression::routing::Routing::{
-    ClampMss, ClearMark, Dispatch, Goto, Invalid, NoReversePath, NotFromHost, OutputInterface, Protocol, RecordUdpUser,
-    Redirect, Reject, Reset, RestorePeerMark, SetPeerMark, SetPeerZone, Snat, ToPort, Untranslated,
+    Address, ClampMss, ClearMark, Dispatch, Goto, Invalid, Marked, NoReversePath, NoSyn, NotFromHost, OutputInterface,
+    Protocol, RecordUdpUser, Redirect, Reject, Reset, RestorePeerMark, SetPeerMark, SetPeerZone, Snat, Syn, ToPort,
+    Untranslated,
 };
 use crate::nft::expression::routing::{ICMP, UDP};
 use crate::nft::expression::{Comparison, Prefix};
 use crate::nft::layout::Layout;
-use crate::nft::rules::{Chain, LOOPBACK, Rules};
+use crate::nft::rules::{Chain, Rules};
 use crate::nft::sets::Set;
 use crate::nft::transaction::Hook;
 
@@ -30,6 +34,7 @@ const RECORD_HOOK: Hook = base_chain_hook("filter", 4, 90);
 const UNMARK_HOOK: Hook = base_chain_hook("filter", 4, 110);
 
 const FROM_TUNNEL: &str = "cluster_from_tunnel";
+const TUNNEL_TO_HOST: &str = "cluster_tunnel_to_host";
 const INTO_TUNNEL: &str = "cluster_into_tunnel";
 
 /// A rule made of both general and routing expressions.
@@ -64,10 +69,11 @@ pub(super) fn add(layout: &mut Layout, device: &str, default_bridge: &str, netwo
         chain.rules.splice(..0, first);
     }
     // The outer packet would inherit the mark and be routed into the tunnel again.
-    let unmark = vec![rule![builder.tunnel_output(), ClearMark]];
+    let unmark = vec![rule![Marked, builder.tunnel_output(), ClearMark]];
     let record = [builder.record_udp(Source), builder.record_udp(Destination)].concat();
     layout.chains.extend([
         Chain::new(FROM_TUNNEL, None, builder.arriving()),
+        Chain::new(TUNNEL_TO_HOST, None, tunnel_to_host()),
         Chain::new(INTO_TUNNEL, None, builder.tunnel_sources()),
         Chain::new("cluster_guard", Some(GUARD_HOOK), builder.guard()),
         Chain::new(
@@ -76,7 +82,7 @@ pub(super) fn add(layout: &mut Layout, device: &str, default_bridge: &str, netwo
             [builder.record_udp(Source), builder.input()].concat(),
         ),
         Chain::new("cluster_udp", Some(RECORD_HOOK), record),
-        Chain::new("cluster_output", Some(OUTPUT_HOOK), output()),
+        Chain::new("cluster_output", Some(OUTPUT_HOOK), builder.output()),
         Chain::new("cluster_unmark", Some(UNMARK_HOOK), unmark),
     ]);
 }
@@ -109,17 +115,24 @@ impl RuleBuilder<'_> {
         self.network.range.block(0)
     }
 
+    fn in_range(&self, field: fn(Prefix) -> Field, test: Comparison) -> Expression {
+        let range = self.network.range;
+        Address(field(Prefix::V4(range.prefix_len)), test, range.address).into()
+    }
+
     /// Alternative matches, one of which holds if the address is routed.
     fn routed(&self, field: fn(Prefix) -> Field) -> impl Iterator<Item = Expression> {
         let lengths = self.routed_lengths.iter();
-        lengths.map(move |&length| In(vec![field(Prefix::V4(length))], Set::Routed(length)))
+        let tests = lengths.map(move |&length| In(vec![field(Prefix::V4(length))], Set::Routed(length)));
+        [self.in_range(field, Comparison::Is)].into_iter().chain(tests)
     }
 
     /// A rule that continues with `rest` if the address is IPv4 and not routed.
     fn unless_routed(&self, field: fn(Prefix) -> Field, rest: Vec<Expression>) -> Vec<Expression> {
         let lengths = self.routed_lengths.iter();
         let tests = lengths.map(|&length| NotIn(vec![field(Prefix::V4(length))], Set::Routed(length)));
-        [Ipv4].into_iter().chain(tests).chain(rest).collect()
+        let outside_range = [Ipv4, self.in_range(field, Comparison::IsNot)];
+        outside_range.into_iter().chain(tests).chain(rest).collect()
     }
 
     fn record_udp(&self, field: fn(Prefix) -> Field) -> Rules {
@@ -138,13 +151,7 @@ impl RuleBuilder<'_> {
     /// A client may use one source port at two hosts that choose the same task. A zone per peer keeps those
     /// connections apart.
     fn zones(&self) -> Rules {
-        vec![
-            [
-                rule![self.tunnel_input()],
-                self.unless_routed(Source, rule![SetPeerZone]),
-            ]
-            .concat(),
-        ]
+        vec![self.unless_routed(Source, rule![self.tunnel_input(), SetPeerZone])]
     }
 
     /// What other hosts may send here.
@@ -168,12 +175,13 @@ impl RuleBuilder<'_> {
             rule![self.tunnel_input(), Goto(FROM_TUNNEL)],
             rule![Ipv6, Accept],
             rule![RestorePeerMark],
-            rule![input_is(LOOPBACK), Accept],
+            rule![LoopbackInput(Comparison::Is), Accept],
         ];
-        // DNAT at an ingress port would carry a forged source into the tunnel.
+        // DNAT at an ingress port would carry a forged source into the tunnel. Packets to routed addresses get
+        // their reverse path check below.
         rules.extend(
             self.routed(Source)
-                .map(|routed| rule![Ipv4, routed, ToHost, NoReversePath, Drop]),
+                .map(|routed| self.unless_routed(Destination, rule![routed, ToHost, NoReversePath, Drop])),
         );
         rules.extend([
             self.unless_routed(Destination, rule![Accept]),
@@ -198,22 +206,28 @@ impl RuleBuilder<'_> {
         rules
     }
 
-    /// The tunnel leads to none of the host's own ports, and only hosts may send plain VXLAN.
+    /// Only hosts may send plain VXLAN.
     fn input(&self) -> Rules {
-        let mut rules = vec![
-            rule![self.tunnel_input(), Established, Accept],
-            rule![self.tunnel_input(), Protocol(ICMP), Accept],
-            rule![self.tunnel_input(), Drop],
-            rule![Ipv4, is_in(Set::RefusedPorts), Reject],
-        ];
+        let mut rules = vec![rule![self.tunnel_input(), Goto(TUNNEL_TO_HOST)]];
         if self.network.mode == Mode::Plain {
-            let port = self.network.endpoint.port();
-            rules.push(rule![Protocol(UDP), ToPort(port), is_in(Set::Bridges), Drop]);
+            let vxlan = || rule![Protocol(UDP), ToPort(self.network.endpoint.port())];
             for (family, hosts) in [(Ipv4, Set::Hosts), (Ipv6, Set::Hosts6)] {
-                let stranger = NotIn(hosts.key_fields(), hosts);
-                rules.push(rule![Protocol(UDP), ToPort(port), family, stranger, Drop]);
+                let no_container = NotIn(vec![Field::In], Set::Bridges);
+                rules.push([vxlan(), rule![family, is_in(hosts), no_container, Accept]].concat());
             }
+            rules.push([vxlan(), rule![Drop]].concat());
         }
+        rules.push(rule![Ipv4, is_in(Set::RefusedPorts), Reject]);
+        rules
+    }
+
+    fn output(&self) -> Rules {
+        let mut rules = vec![
+            // A redirect would make neighbours bypass the gateway, and with it conntrack.
+            rule![Ipv4, Redirect, In(vec![Field::Out], Set::Bridges), Drop],
+            self.unless_routed(Destination, rule![Accept]),
+        ];
+        rules.extend(refuse_without_endpoints());
         rules
     }
 
@@ -248,8 +262,11 @@ impl RuleBuilder<'_> {
 
     fn forward(&self) -> Rules {
         let mut rules = vec![
-            rule![self.tunnel_input(), ClampMss],
-            rule![self.tunnel_output(), ClampMss],
+            // Most packets end here. A SYN-ACK counts as established, but needs clamping.
+            rule![NoSyn, Established, self.tunnel_output(), Accept],
+            rule![NoSyn, Established, self.tunnel_input(), Accept],
+            rule![Syn, self.tunnel_input(), ClampMss],
+            rule![Syn, self.tunnel_output(), ClampMss],
         ];
         rules.extend(refuse_without_endpoints());
         if self.network.mode == Mode::Plain {
@@ -284,11 +301,9 @@ fn balance(mesh_clients: Option<Expression>) -> Rules {
     ]
 }
 
-fn output() -> Rules {
-    // A redirect would make neighbours bypass the gateway, and with it conntrack.
-    let mut rules = vec![rule![Ipv4, Redirect, In(vec![Field::Out], Set::Bridges), Drop]];
-    rules.extend(refuse_without_endpoints());
-    rules
+/// The tunnel leads to none of the host's own ports.
+fn tunnel_to_host() -> Rules {
+    vec![rule![Established, Accept], rule![Protocol(ICMP), Accept], rule![Drop]]
 }
 
 /// A packet that still has a virtual address after DNAT has found no endpoint.

@@ -38,7 +38,6 @@ fn port_key(protocol: Transport, port: u16) -> Vec<u8> {
 
 pub(super) fn add_subnets(layout: &mut Layout, network: &HostNetwork) {
     let range = network.range;
-    insert(layout, Set::Routed(range.prefix_len), &[&range.address.octets()], &[]);
     for subnet in network.overlays.values().map(|overlay| overlay.subnet) {
         let (address, length) = (subnet.address.octets(), subnet.prefix_len);
         insert(layout, Set::SameOverlay(length), &[&address, &address], &[]);

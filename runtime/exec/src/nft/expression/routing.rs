@@ -47,6 +47,8 @@ const NFT_REJECT_ICMP_UNREACH: u32 = 0;
 const NFT_REJECT_TCP_RST: u32 = 1;
 const ICMP_PORT_UNREACH: u8 = 3;
 const ICMP_REDIRECT: u8 = 5;
+const TCP_FLAGS_OFFSET: u32 = 13;
+const TCP_SYN: u8 = 2;
 
 /// A match or action for routed and load-balanced traffic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +59,14 @@ pub(in crate::nft) enum Routing {
     Protocol(u8),
     /// The destination port is this one.
     ToPort(u16),
+    /// Compares an IPv4 address, masked as the field says, with this one.
+    Address(Field, Comparison, Ipv4Addr),
+    /// The packet is TCP, with the SYN flag.
+    Syn,
+    /// The packet is TCP, without the SYN flag.
+    NoSyn,
+    /// The packet has a mark.
+    Marked,
     /// The packet is an ICMP redirect.
     Redirect,
     /// Conntrack cannot assign the packet to a connection.
@@ -87,7 +97,7 @@ pub(in crate::nft) enum Routing {
     RecordUdpUser(Field),
     /// Clears the packet's mark.
     ClearMark,
-    /// Lowers the MSS of a TCP SYN to fit the route.
+    /// Lowers the MSS to fit the route. Must follow [`Self::Syn`].
     ClampMss,
     /// Rejects TCP with a reset.
     Reset,
@@ -107,6 +117,12 @@ impl Routing {
             Self::OutputInterface(name) => compare_name(list, META_OIFNAME, name, Comparison::Is),
             Self::Protocol(number) => equals(Field::Protocol.load(list, NFT_REG_1), &[*number]),
             Self::ToPort(port) => equals(Field::Port.load(list, NFT_REG_1), &port.to_be_bytes()),
+            Self::Address(field, test, address) => {
+                append_comparison(field.load(list, NFT_REG_1), test.operation(), &address.octets())
+            }
+            Self::Syn => append_comparison(load_syn_flag(list), NFT_CMP_NEQ, &[0]),
+            Self::NoSyn => equals(load_syn_flag(list), &[0]),
+            Self::Marked => append_comparison(load_meta(list, META_MARK, NFT_REG_1), NFT_CMP_NEQ, &[0; 4]),
             Self::Redirect => equals(load_header_byte(list, ICMP, 0), &[ICMP_REDIRECT]),
             Self::Invalid => match_conntrack(list, CT_STATE, STATE_INVALID),
             Self::Untranslated => match_conntrack_bits(list, CT_STATUS, CT_STATUS_DNAT, 0),
@@ -200,6 +216,10 @@ fn load_header_byte(list: Message, protocol: u8, offset: u32) -> Message {
     load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, offset, 1, NFT_REG_1)
 }
 
+fn load_syn_flag(list: Message) -> Message {
+    bitwise_and(load_header_byte(list, TCP, TCP_FLAGS_OFFSET), NFT_REG_1, &[TCP_SYN])
+}
+
 fn load_conntrack(list: Message, key: u32) -> Message {
     append_numeric(list, "ct", &[(1, NFT_REG_1), (2, key)])
 }
@@ -244,16 +264,12 @@ fn translate_address(list: Message, kind: u32) -> Message {
 }
 
 fn clamp_mss(list: Message) -> Message {
-    const FLAGS_OFFSET: u32 = 13;
-    const SYN: u8 = 2;
     const NFT_RT_TCPMSS: u32 = 3;
     const NFT_BYTEORDER_HTON: u32 = 1;
     const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
     const TCPOPT_MAXSEG: u8 = 2;
     const MSS_OFFSET: u32 = 2;
     const MSS_BYTES: u32 = 2;
-    let list = bitwise_and(load_header_byte(list, TCP, FLAGS_OFFSET), NFT_REG_1, &[SYN]);
-    let list = append_comparison(list, NFT_CMP_NEQ, &[0]);
     let list = append_numeric(list, "rt", &[(1, NFT_REG_1), (2, NFT_RT_TCPMSS)]);
     let swap = [
         (1, NFT_REG_1),
