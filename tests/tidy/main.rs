@@ -1,6 +1,7 @@
 //! Repository conventions that can be checked automatically, written as tests.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod builds;
 mod crate_dependencies;
 mod documents;
 mod layering;

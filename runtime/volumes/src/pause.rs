@@ -1,22 +1,18 @@
 //! Lets tests hold a move at a named point, to inject a fault exactly there.
 //!
-//! With `BERTH_TEST_PAUSE_DIR=DIR`, a step creates `DIR/POINT.reached` and waits as long as `DIR/POINT` exists.
+//! In the test's directory, a step creates `POINT.reached` and waits as long as `POINT` exists.
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::control::Control;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-static DIRECTORY: LazyLock<Option<PathBuf>> =
-    LazyLock::new(|| std::env::var_os("BERTH_TEST_PAUSE_DIR").map(PathBuf::from));
-
 /// If a test has set the point, reports that it is reached and returns its file.
 fn reach(point: &str) -> Option<PathBuf> {
-    let path = DIRECTORY.as_ref()?.join(point);
+    let path = berth_hooks::HOOKS.pause_dir.as_ref()?.join(point);
     (path.exists() && File::create(path.with_extension("reached")).is_ok()).then_some(path)
 }
 

@@ -82,12 +82,9 @@ struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        // An undocumented override of the WAL segment size, to save disk space in the test suite, which
-        // starts a thousand stores.
-        let hidden = std::env::var("BERTH_TEST_SEGMENT_BYTES").ok();
-        let hidden = hidden.and_then(|bytes| bytes.parse::<u64>().ok());
+        let lowered = berth_hooks::HOOKS.segment_bytes;
         Options {
-            segment_bytes: hidden.map_or(SEGMENT_BYTES, |bytes| bytes.clamp(1 << 20, SEGMENT_BYTES)),
+            segment_bytes: lowered.map_or(SEGMENT_BYTES, |bytes| bytes.clamp(1 << 20, SEGMENT_BYTES)),
             reserve_bytes: RESERVED_DISK_SPACE_BYTES,
             space_timeout: DISK_SPACE_TIMEOUT,
         }

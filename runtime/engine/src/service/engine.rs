@@ -273,10 +273,8 @@ async fn force_remove_containers(handle: Handle, ids: Vec<String>) {
 fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<ImageStore, ImageError> {
     let pauses: Arc<dyn UnpackThrottle> = Arc::<StartTracker>::clone(starts);
     let images = ImageStore::open(&config.data_dir.join("images"))?.with_throttle(pauses);
-    // Undocumented override for tests that never run the built-in image: a small stub program avoids copying
-    // and hashing the whole `berth` binary.
-    let stub = std::env::var_os("BERTH_TEST_BUILTIN_PROGRAM").map(std::path::PathBuf::from);
-    images.with_builtin(stub.as_ref().unwrap_or(&config.executable), BUILTIN_IMAGE_NAME)
+    let stub = berth_hooks::HOOKS.builtin_program.as_ref();
+    images.with_builtin(stub.unwrap_or(&config.executable), BUILTIN_IMAGE_NAME)
 }
 
 fn load_apparmor_profile() {

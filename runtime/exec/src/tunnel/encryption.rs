@@ -106,12 +106,10 @@ impl Encryption {
         let (namespace, name) = (self.inside.file.as_fd(), self.device.as_str());
         self.process.request(&Request::Status, &[]).map_err(failed())?;
         in_namespace(namespace, init_namespace)?;
-        if std::env::var_os("BERTH_TEST_USERSPACE_TUNNEL").is_none_or(|value| value != "1") {
-            let created = links::create_in(&mut open_socket()?, links::wireguard_request(name), namespace);
-            if links::ignore(libc::EOPNOTSUPP, created).map_err(failed())?.is_some() {
-                self.backend = Backend::Kernel;
-                return wireguard::set_identity(&mut self.inside.generic, name, private_key, port).map_err(failed());
-            }
+        let created = links::create_in(&mut open_socket()?, links::wireguard_request(name), namespace);
+        if links::ignore(libc::EOPNOTSUPP, created).map_err(failed())?.is_some() {
+            self.backend = Backend::Kernel;
+            return wireguard::set_identity(&mut self.inside.generic, name, private_key, port).map_err(failed());
         }
         self.backend = Backend::Userspace;
         let tun = in_namespace(namespace, || {

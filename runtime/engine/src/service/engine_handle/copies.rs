@@ -89,9 +89,7 @@ impl Images<'_> {
 impl EngineHandle {
     /// Runs until it is aborted.
     pub(crate) async fn expire_copies(self) {
-        // Undocumented override for tests.
-        let millis = std::env::var("BERTH_TEST_COPY_TTL_MS").unwrap_or_default();
-        let ttl = millis.parse().map_or(COPY_TTL, Duration::from_millis);
+        let ttl = berth_hooks::HOOKS.copy_ttl.unwrap_or(COPY_TTL);
         loop {
             tokio::time::sleep(ttl / PASSES_PER_TTL).await;
             if let Err(error) = self.images().remove_expired_copies(ttl).await {

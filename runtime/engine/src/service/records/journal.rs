@@ -369,12 +369,9 @@ fn read_journal_file(file: &File) -> io::Result<FileContents> {
     Ok(found)
 }
 
-/// Initial size of a journal file: [`INITIAL_FILE_BYTES`], unless `BERTH_TEST_JOURNAL_BYTES` lowers it for the test
-/// suite, which starts a thousand engines.
+/// Initial size of a journal file: [`INITIAL_FILE_BYTES`], unless a test lowers it.
 fn initial_capacity() -> u64 {
-    let setting = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
-    let setting = setting.and_then(|bytes| bytes.parse::<u64>().ok());
-    setting.map_or(INITIAL_FILE_BYTES, |bytes| {
+    berth_hooks::HOOKS.journal_bytes.map_or(INITIAL_FILE_BYTES, |bytes| {
         bytes.clamp(ZERO_CHUNK_BYTES, INITIAL_FILE_BYTES)
     })
 }

@@ -26,16 +26,9 @@ const MAX_QUEUED_HASHES: usize = 512;
 /// Salt and hash checked for unknown users, to keep the timing uniform.
 const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 
-/// [`BCRYPT_COST`], unless a test overrides it through the environment.
+/// [`BCRYPT_COST`], unless a test overrides it.
 fn bcrypt_cost() -> u32 {
-    static EFFECTIVE_BCRYPT_COST: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
-        let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
-        let hidden = hidden.and_then(|cost| cost.parse().ok());
-        hidden
-            .inspect(|cost| tracing::info!(cost, "BERTH_TEST_BCRYPT_COST sets the strength of password hashes"))
-            .unwrap_or(BCRYPT_COST)
-    });
-    *EFFECTIVE_BCRYPT_COST
+    berth_hooks::HOOKS.bcrypt_cost.unwrap_or(BCRYPT_COST)
 }
 
 /// Checks and hashes passwords.

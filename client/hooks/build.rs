@@ -1,0 +1,12 @@
+//! Build script: keeps the hooks out of every profile that inherits from `release`, even with debug assertions.
+#![allow(clippy::print_stdout, reason = "cargo reads it")]
+
+use std::env;
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-check-cfg=cfg(debug_profile)");
+    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo::rustc-cfg=debug_profile");
+    }
+}

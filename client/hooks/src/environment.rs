@@ -1,0 +1,23 @@
+//! Reads the hooks from the environment. No other file of the product names their variables.
+
+use std::env;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::Hooks;
+
+pub(crate) fn read() -> Hooks {
+    Hooks {
+        bcrypt_cost: parse("BERTH_TEST_BCRYPT_COST"),
+        builtin_program: parse("BERTH_TEST_BUILTIN_PROGRAM"),
+        copy_ttl: parse("BERTH_TEST_COPY_TTL_MS").map(Duration::from_millis),
+        journal_bytes: parse("BERTH_TEST_JOURNAL_BYTES"),
+        pause_dir: parse("BERTH_TEST_PAUSE_DIR"),
+        sealed_copy: parse("BERTH_TEST_SEALED_COPY"),
+        segment_bytes: parse("BERTH_TEST_SEGMENT_BYTES"),
+    }
+}
+
+fn parse<T: FromStr>(name: &str) -> Option<T> {
+    env::var(name).ok()?.parse().ok()
+}
