@@ -113,7 +113,7 @@ which the package installs in /usr/share/doc/berth.
 
 /// Service discovery and containers in one binary.
 #[derive(Debug, Parser)]
-#[command(name = "berth", version, long_about = INTRODUCTION, max_term_width = 110)]
+#[command(name = "berth", version = crate::version::description(), long_about = INTRODUCTION, max_term_width = 110)]
 #[command(mut_args = env_vars::prefix_flag_env_var, mut_subcommands = env_vars::prefix_command_env_vars)]
 pub(crate) struct Cli {
     #[command(flatten)]

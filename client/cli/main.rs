@@ -26,6 +26,7 @@ mod remote;
 mod services;
 mod shell;
 mod terminal;
+mod version;
 
 use std::ffi::OsString;
 use std::process::exit;

@@ -1,5 +1,6 @@
 //! What users' builds contain. The test run builds none, so these tests compile the few files that decide it.
 
+mod commit;
 mod hooks;
 
 use std::path::Path;

@@ -144,6 +144,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-engine",
             "berth-etcd3",
             "berth-exec",
+            "berth-hooks",
             "berth-images",
             "berth-keys-socket",
             "berth-node",

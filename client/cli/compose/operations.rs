@@ -30,7 +30,7 @@ pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
     } else if args.shape.as_deref() == Some("json") {
         print_line(&serde_json::json!({ "version": format!("v{COMPOSE_COMPAT_VERSION}") }).to_string())?;
     } else {
-        let own = env!("CARGO_PKG_VERSION");
+        let own = crate::version::VERSION;
         print_line(&format!(
             "Docker Compose version v{COMPOSE_COMPAT_VERSION}, by berth {own}"
         ))?;

@@ -16,7 +16,7 @@ use crate::args::{EngineApiTlsFlags, EngineFlags, GlobalFlags, StoreFlags};
 use crate::daemon::log;
 use crate::daemon::tls::ListenerKind;
 use crate::daemon::userns;
-use crate::docker::system::VERSION;
+use crate::version::{COMMIT, VERSION};
 
 /// A procfs file that exists only if the kernel supports IPv6.
 const IPV6_PROC_FILE: &str = "/proc/net/if_inet6";
@@ -260,7 +260,7 @@ pub(crate) fn build_api_config(
         tcp: build_tcp_config(global, flags, listen_cluster)?,
         front: resolve_frontend_user(flags)?,
         version: VERSION.to_owned(),
-        git_commit: option_env!("BERTH_GIT_COMMIT").unwrap_or_default().to_owned(),
+        git_commit: COMMIT.to_owned(),
         hosts: None,
     })
 }

@@ -15,9 +15,9 @@ use crate::daemon::config::{self, FlagStyle};
 use crate::daemon::log;
 use crate::daemon::proxy;
 use crate::daemon::serve;
-use crate::docker::system::VERSION;
 use crate::exit;
 use crate::terminal::{print, print_diagnostic};
+use crate::version::{COMMIT, VERSION};
 use urls::MemberUrls;
 
 /// The default peer URLs of current (port 2380) and early (port 7001) etcd releases.
@@ -111,11 +111,10 @@ fn print_info(text: &str) -> u8 {
 
 /// The version text in etcd's format, which scripts parse.
 fn etcd_version_text() -> String {
-    let commit = option_env!("BERTH_GIT_COMMIT").unwrap_or("none");
     let machine = berth_wire::oci::host_architecture();
     let system = std::env::consts::OS;
     format!(
-        "etcd Version: {ETCD_VERSION}\nGit SHA: {commit}\nGo Version: none, this is berth {VERSION}\n\
+        "etcd Version: {ETCD_VERSION}\nGit SHA: {COMMIT}\nGo Version: none, this is berth {VERSION}\n\
          Go OS/Arch: {system}/{machine}\n"
     )
 }

@@ -27,7 +27,7 @@ use crate::daemon::config;
 use crate::daemon::local_engine::InProcessEngine;
 use crate::daemon::process_store::InProcessStore;
 use crate::daemon::project_sockets::ProjectSockets;
-use crate::docker::system::VERSION;
+use crate::version::VERSION;
 use berth_discovery::announce::{hostname, services_directory};
 
 /// Names the store in errors if it has no address without TLS.

@@ -10,9 +10,7 @@ use crate::docker::output;
 use crate::exit::{FAILED, Outcome};
 use crate::format::OutputTemplate;
 use crate::terminal::{print, print_diagnostic, print_line};
-
-/// This program's version.
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+use crate::version::{COMMIT, VERSION, description};
 
 /// Prints the client, engine and store versions. Fails only if neither the engine nor the store responds.
 pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: InfoArgs) -> Outcome {
@@ -21,7 +19,8 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
     let code = if engine.is_err() && store.is_err() { FAILED } else { 0 };
     if let Some(template) = &args.template {
         // Use the field names of `docker version`, so that existing `--format` templates work.
-        let document = json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
+        let own = json!({ "Version": VERSION, "GitCommit": COMMIT });
+        let document = json!({ "Client": own, "Server": engine.ok(), "Store": store.ok() });
         print(&OutputTemplate::new(template)?.render_object(&document)?)?;
         return Ok(code);
     }
@@ -30,7 +29,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
         print_line(&document.to_string())?;
         return Ok(code);
     }
-    print_line(&format!("client: berth {VERSION}"))?;
+    print_line(&format!("client: berth {}", description()))?;
     match engine {
         Ok(engine) => print_line(&format!(
             "engine: {} (API {}, {} or newer)",

@@ -21,7 +21,7 @@ const HEADER: &str = r#"# Commands and flags
 This page has the text of every `berth COMMAND --help`. A flag overrides its environment variable,
 and the variable overrides the file of `--config`, which `serve`, `store` and `engine` take. That
 file is TOML, with the names of the flags as keys: `listen-client = ["10.0.0.1:2379"]`. An unknown
-key is rejected with its line number. `berth --version` prints the version.
+key is rejected with its line number. `berth --version` prints the version and the commit.
 
 "#;
 

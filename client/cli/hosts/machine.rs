@@ -275,7 +275,7 @@ fn upgrade(machine: &Machine) -> anyhow::Result<()> {
     eprint_line(&format!(
         "{} runs berth {}",
         machine.name,
-        crate::docker::system::VERSION
+        crate::version::description()
     ));
     Ok(())
 }
