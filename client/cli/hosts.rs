@@ -325,7 +325,7 @@ fn format_host_table(hosts: &[HostDetails]) -> String {
             host.cpus.to_string(),
             reported(format!("{:.2}", row.load)),
             format!("{} of {}", reported(size(row.memory_free)), size(host.memory)),
-            host.version.clone(),
+            crate::version::of_host(host),
             disk.map_or("?".to_owned(), |disk| {
                 format!("{} of {}", size(disk.free), size(disk.total))
             }),

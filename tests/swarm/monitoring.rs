@@ -53,6 +53,12 @@ fn expect_series(hosts: &Hosts, query: &str) {
     });
 }
 
+fn expect_builds_of_hosts_and_stores(hosts: &Hosts) {
+    let version = env!("CARGO_PKG_VERSION");
+    let series = format!(r#"berth_build_info{{version="{version}", commit="test-build"}}"#);
+    expect_series(hosts, &format!("sum({series}) == sum(up)"));
+}
+
 fn expect_series_of_dashboard_and_rules(hosts: &Hosts) {
     let dashboard: Value = serde_json::from_str(include_str!("../../docs/monitoring/dashboard.json")).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
@@ -117,6 +123,7 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
         r#"sum(up{job="berth"}) == 4 and sum(up{job="berth-etcd"}) == 3 and absent(ALERTS)"#,
     );
     expect_series_of_dashboard_and_rules(&hosts);
+    expect_builds_of_hosts_and_stores(&hosts);
 
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     crate::expect_reported_running(&hosts, 0, lost, 2);
@@ -178,6 +185,24 @@ fn other_hosts_report_a_full_disk() {
     let table = hosts.run_berth(0, &["hosts"]).stdout;
     let disk = &table.lines().nth(2).unwrap()[table.find("DISK FREE").unwrap()..];
     assert!(disk.starts_with('5') && disk.contains("MB of"), "{table}");
+}
+
+#[test]
+fn a_host_names_its_build() {
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), "test-build");
+    assert_eq!(
+        berth().run(&["--version"]).ok().trim_end(),
+        format!("berth {version} ({commit})")
+    );
+    let hosts = crate::start_cluster(1);
+    let row = eventually("the host", TIMEOUT, || crate::host_list(&hosts, 0).pop());
+    assert_eq!(row["host"]["version"], version);
+    assert_eq!(row["host"]["facts"]["commit"], commit);
+    let table = hosts.run_berth(0, &["hosts"]).stdout;
+    assert!(table.contains(&format!(" {version}+{commit} ")), "{table}");
+    let format = "{{.Server.Version}} {{.Server.GitCommit}}";
+    let server = cluster_docker_cli(&hosts, 0).ok(&["version", "--format", format]);
+    assert_eq!(server, format!("{version} {commit}"));
 }
 
 #[test]

@@ -153,7 +153,10 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
         auto_compaction: flags.v3.auto_compaction().map_err(anyhow::Error::msg)?,
         tls,
         set_log_level: Some(log::level_setter()),
-        extra_metrics: Some(write_dropped_query_metrics),
+        extra_metrics: Some(|page| {
+            write_dropped_query_metrics(page);
+            berth_docker_api::write_build_info(page, VERSION, COMMIT);
+        }),
         hosts: None,
     })
 }

@@ -27,7 +27,7 @@ use crate::daemon::config;
 use crate::daemon::local_engine::InProcessEngine;
 use crate::daemon::process_store::InProcessStore;
 use crate::daemon::project_sockets::ProjectSockets;
-use crate::version::VERSION;
+use crate::version::{COMMIT, COMMIT_ATTRIBUTE, VERSION};
 use berth_discovery::announce::{hostname, services_directory};
 
 /// Names the store in errors if it has no address without TLS.
@@ -170,6 +170,8 @@ async fn cluster_settings(
 ) -> anyhow::Result<ClusterSettings> {
     let store = config::build_node_config(&args.store, &args.data_dir.join("store"), config::FlagStyle::Berth)?;
     let tls = &store.tls;
+    let mut facts = berth_docker_api::host_constraint_attributes().await;
+    facts.insert(COMMIT_ATTRIBUTE.to_owned(), COMMIT.to_owned());
     Ok(ClusterSettings {
         data_dir: args.data_dir.clone(),
         run_dir: std::path::absolute(&args.engine.run_dir).context("--run-dir")?,
@@ -185,7 +187,7 @@ async fn cluster_settings(
             .find(|port| *port != 0),
         memory_budget: store.clients.memory,
         labels,
-        facts: berth_docker_api::host_constraint_attributes().await,
+        facts,
         bridge: args.engine.bridge.clone(),
         replace_member_after: Duration::from_secs(args.replace_member_after),
         metrics_address: metrics.map(TcpListener::local_addr).transpose()?,

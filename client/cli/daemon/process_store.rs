@@ -33,6 +33,7 @@ use crate::daemon::inodes;
 use crate::daemon::store_directories::StoreDirectories;
 use crate::daemon::store_route::StoreRoute;
 use crate::daemon::tls;
+use crate::version::{COMMIT, VERSION};
 
 /// Timeout for starting a member, which may first have to be admitted by the others.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -304,7 +305,10 @@ async fn start_store_member(config: NodeConfig) -> anyhow::Result<Node> {
     let data_dir = config.data_dir.clone();
     let node = container_keys::start_node(config).await?;
     let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
-    tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
+    tracing::info!(
+        client = %addresses.join(","), data = %data_dir.display(), version = %VERSION, commit = %COMMIT,
+        "store ready"
+    );
     Ok(node)
 }
 

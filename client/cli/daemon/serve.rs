@@ -29,6 +29,7 @@ use crate::daemon::systemd;
 use crate::daemon::tls;
 use crate::exit::INTERRUPTED;
 use crate::terminal::StopSignals;
+use crate::version::{COMMIT, VERSION};
 use berth_discovery::announce::KeysAtShutdown;
 
 /// Runs `berth serve`: a store, and an engine that registers its containers in that store.
@@ -217,7 +218,7 @@ fn with_etcd_flag_names(error: anyhow::Error) -> anyhow::Error {
 async fn run_gateway(mut shutdown: ShutdownListener, config: ProxyConfig) -> anyhow::Result<()> {
     let gateway = shutdown.exit_on_signal_during(Proxy::start(config)).await?;
     let addresses: Vec<String> = gateway.addrs().iter().map(ToString::to_string).collect();
-    tracing::info!(client = %addresses.join(","), "gateway ready");
+    tracing::info!(client = %addresses.join(","), version = %VERSION, commit = %COMMIT, "gateway ready");
     systemd::notify_ready();
     shutdown.requested().await;
     shutdown.defer_shutdown_during(gateway.shutdown()).await;
@@ -259,7 +260,10 @@ async fn start_node(shutdown: &mut ShutdownListener, config: NodeConfig) -> anyh
     let data_dir = config.data_dir.clone();
     let node = shutdown.exit_on_signal_during(Node::start(config)).await?;
     let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
-    tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
+    tracing::info!(
+        client = %addresses.join(","), data = %data_dir.display(), version = %VERSION, commit = %COMMIT,
+        "store ready"
+    );
     Ok(node)
 }
 
@@ -330,7 +334,10 @@ async fn start_engine(
     }
     let projects = host.map(|host| Arc::clone(&host.project_sockets));
     tokio::spawn(super::mounted_sockets::remount(socket.clone(), projects));
-    tracing::info!(socket = %socket.display(), data = %data_dir.display(), "engine ready");
+    tracing::info!(
+        socket = %socket.display(), data = %data_dir.display(), version = %VERSION, commit = %COMMIT,
+        "engine ready"
+    );
     Ok(RunningEngine {
         daemon,
         announcer,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::metrics::write_build_info;
 pub use self::system::host_constraint_attributes;
 use axum::body::Body;
 use berth_buildkit::BuildKit;

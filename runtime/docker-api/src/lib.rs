@@ -20,6 +20,6 @@ pub use config::{
 pub use daemon::Daemon;
 pub use error::DaemonError;
 pub use front::{FRONT_PROCESS_ARG, run as run_front};
-pub use http::host_constraint_attributes;
+pub use http::{host_constraint_attributes, write_build_info};
 pub use socket::bind as bind_socket;
 pub use tls::TlsError;

@@ -27,6 +27,7 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     write_relay_metrics(&mut page, api.engine.proxy_connection_limits());
     write_dropped_query_metrics(&mut page);
     write_kernel_tables(&mut page);
+    write_build_info(&mut page, &api.identity.version, &api.identity.git_commit);
     page.certificate_ends(
         api.certificate
             .iter()
@@ -68,6 +69,13 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
         page.sample(name, &container_labels(container), usage.pids);
     }
     Ok(typed_response(StatusCode::OK, CONTENT_TYPE, page.into_text()))
+}
+
+/// Writes the metric that names the running build.
+pub fn write_build_info(page: &mut Page, version: &str, commit: &str) {
+    let name = "berth_build_info";
+    page.head("gauge", name, "The version and commit of this build.");
+    page.sample(name, &[("version", version), ("commit", commit)], 1);
 }
 
 /// The IDs of the containers that have exited with an error, unless a client stopped them.
