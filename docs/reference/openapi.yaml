@@ -1,7 +1,7 @@
 openapi: 3.1.0
 info:
   title: Berth's own HTTP routes
-  version: 0.1.0
+  version: '1'  # Of the routes, which stay compatible between releases.
   license: {name: Apache 2.0, identifier: Apache-2.0}
   description: |
     The routes that Berth adds to the APIs of etcd and Docker. An operation's tag names its listener.
