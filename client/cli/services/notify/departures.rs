@@ -30,6 +30,9 @@ pub(super) struct LostInstanceTracker {
     /// The services to track; empty means all.
     service_filter: Vec<String>,
     files: Option<KeyValueMap>,
+    /// Earlier documents of the addresses that have none in `files`. Keys and documents are listed one after the
+    /// other, so a snapshot can have the key of an instance that has just left.
+    departing: Vec<Instance>,
 }
 
 type Services = BTreeMap<String, Vec<ServiceEndpoint>>;
@@ -40,6 +43,7 @@ impl LostInstanceTracker {
             directory: directory.to_owned(),
             service_filter,
             files: None,
+            departing: Vec::new(),
         }
     }
 
@@ -52,7 +56,8 @@ impl LostInstanceTracker {
         let Some(new) = &self.files else {
             return Vec::new();
         };
-        let (documents, later) = (self.parse_instances(&old), self.parse_instances(new));
+        let (mut documents, later) = (self.parse_instances(&old), self.parse_instances(new));
+        documents.append(&mut self.departing);
         let holders = EndpointOwners::new(&documents);
         let before = self.services(&old, &holders);
         let after = self.services(new, &EndpointOwners::new(&later));
@@ -94,6 +99,7 @@ impl LostInstanceTracker {
                 }
             }
         }
+        self.departing = outlived_by_their_keys(documents, &later, &after);
         gone.into_values().collect()
     }
 
@@ -128,6 +134,16 @@ impl LostInstanceTracker {
         let last = entries.into_iter().find(|entry| entry.id == id)?;
         (last.state != STATE_HEALTHY).then(|| format_state(&sanitize(&last.state), &sanitize(&last.reason)))
     }
+}
+
+/// Those of `documents` with an address that is still registered, but in none of the `later` ones.
+fn outlived_by_their_keys(mut documents: Vec<Instance>, later: &[Instance], services: &Services) -> Vec<Instance> {
+    let mut unowned: BTreeSet<&String> = services.values().flatten().map(|endpoint| &endpoint.address).collect();
+    for port in later.iter().flat_map(|instance| &instance.ports) {
+        unowned.remove(&port.address);
+    }
+    documents.retain(|instance| instance.ports.iter().any(|port| unowned.contains(&port.address)));
+    documents
 }
 
 /// Whether a current endpoint is the same as an earlier one. Compares IDs too if known, because instances on
@@ -223,6 +239,18 @@ mod tests {
         let gone = lost_instances_after_update(&mut tracker, &left, &[]);
         assert_eq!(gone, [r#"{"web": 1} a:80 its host has taken it out"#]);
         assert!(lost_instances_after_update(&mut tracker, &left, &[]).is_empty());
+    }
+
+    #[test]
+    fn instance_keeps_its_name_if_its_document_disappears_first() {
+        let document = r#"{"id":"7","name":"web1","state":"healthy","ports":[{"address":"a:80"}]}"#;
+        let files = [("web/80-tcp", "a:80"), ("_instances/web/7", document)];
+        let mut tracker = LostInstanceTracker::new("/s", Vec::new());
+        for count in [2, 1, 1] {
+            assert!(lost_instances_after_update(&mut tracker, &files[..count], &[]).is_empty());
+        }
+        let gone = lost_instances_after_update(&mut tracker, &[], &[]);
+        assert_eq!(gone, [r#"{"web": 0} web1a:80 its host has taken it out"#]);
     }
 
     #[test]
