@@ -52,9 +52,13 @@ pub(crate) fn run_build(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     run_build_command(arguments, command(arguments))
 }
 
-/// Like `run_build`, with `tests/rustc.sh` as the rustc wrapper, which also lints.
-pub(crate) fn run_build_with_lints(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
+/// Like `run_build`, with `tests/rustc.sh` as the rustc wrapper, which also lints. The user's `CARGO_INCREMENTAL`
+/// overrides `is_incremental`.
+pub(crate) fn run_build_with_lints(arguments: &[&str], is_incremental: bool) -> anyhow::Result<Vec<Value>> {
     let mut build = command(arguments);
+    if env::var_os("CARGO_INCREMENTAL").is_none() {
+        build.env("CARGO_INCREMENTAL", if is_incremental { "1" } else { "0" });
+    }
     build.env("RUSTC_WORKSPACE_WRAPPER", repository_root().join("tests/rustc.sh"));
     run_build_command(arguments, build)
 }

@@ -2,6 +2,7 @@
 //! (`docs/adr/0023-one-process-for-each-test.md`).
 
 mod catalog;
+mod incremental;
 mod load;
 mod machine;
 mod report;
@@ -50,8 +51,7 @@ pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
     if crate::is_full_run() {
         packages::install(packages::FULL_RUN_PACKAGES)?;
     }
-    let denies_warnings = !matches!(selection, TestSelection::Named(_));
-    let (setup, tests) = select_tests(catalog::build_and_list_tests(denies_warnings)?, selection)?;
+    let (setup, tests) = select_tests(catalog::build_and_list_tests(selection)?, selection)?;
     // Derive the target directory from a test binary's path, `TARGET/PROFILE/deps/PROGRAM`.
     let target = tests.first().and_then(|test| test.program.path.ancestors().nth(3));
     let target = target.context("no test is selected")?.to_owned();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::CARGO_PROFILE;
+use super::{CARGO_PROFILE, TestSelection, incremental};
 use crate::cargo;
 
 /// A test binary and the working directory that cargo would run it in.
@@ -101,8 +101,16 @@ impl Test {
 
 /// Builds and lists all tests of the workspace. Every selection builds the same binaries, so that build
 /// artifacts are reused.
-pub(super) fn build_and_list_tests(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
-    let messages = cargo::run_build_with_lints(&["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE])?;
+pub(super) fn build_and_list_tests(selection: &TestSelection) -> anyhow::Result<Vec<Test>> {
+    // This program is `TARGET/debug/xtask`.
+    let xtask = std::env::current_exe()?;
+    let target = xtask.ancestors().nth(2).context("xtask is in no target directory")?;
+    let is_whole_run = matches!(selection, TestSelection::All);
+    let is_incremental =
+        incremental::is_worthwhile(is_whole_run, &cargo::repository_root(), &target.join(CARGO_PROFILE));
+    let arguments = ["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE];
+    let messages = cargo::run_build_with_lints(&arguments, is_incremental)?;
+    let denies_warnings = !matches!(selection, TestSelection::Named(_));
     // Cargo replays cached warnings, so this also covers crates that were not recompiled.
     let has_warnings = messages.iter().any(|message| message["message"]["level"] == "warning");
     ensure!(!(denies_warnings && has_warnings), "rustc or clippy has warnings");
