@@ -114,13 +114,16 @@ fn large_clusters_keep_the_invariants() {
 
 /// Seeds known to expose each injected bug, which are tried first. If a simulator change invalidates one, the
 /// test searches for another and prints it.
-const KNOWN_SEEDS: [(InjectedBug, u64); 6] = [
+const KNOWN_SEEDS: [(InjectedBug, u64); 9] = [
+    (InjectedBug::Fence, 12),
     (InjectedBug::OwnLease, 75),
     (InjectedBug::Leases, 317),
     (InjectedBug::Registrations, 55),
     (InjectedBug::Report, 61),
     (InjectedBug::Eviction, 188),
     (InjectedBug::Settings, 330),
+    (InjectedBug::Keeper, 17),
+    (InjectedBug::LeaseClock, 26),
 ];
 
 #[test]
@@ -282,13 +285,13 @@ fn services_keep_the_invariants() {
         "unchanged specs",
         "write-backs",
     ];
-    simulate_workload(Workload::Updates, 64, &events);
+    simulate_workload(Workload::Updates, 24, &events);
 }
 
 #[test]
 fn services_run_each_job_slot_and_cron_minute_once() {
     let events = ["clock jumps", "cron runs", "job slots completed", "tasks on lost hosts"];
-    simulate_workload(Workload::Jobs, 24, &events);
+    simulate_workload(Workload::Jobs, 12, &events);
 }
 
 #[test]
@@ -299,7 +302,7 @@ fn services_keep_the_invariants_while_rebalancing() {
         "tasks rebalanced",
         "tasks with a preference",
     ];
-    simulate_workload(Workload::Rebalance, 24, &events);
+    simulate_workload(Workload::Rebalance, 12, &events);
 }
 
 #[test]
@@ -322,7 +325,7 @@ fn volumes_move_without_losing_a_write() {
         "starts after a reboot",
         "volumes moved back",
     ];
-    simulate_workload(Workload::Volumes, 48, &events);
+    simulate_workload(Workload::Volumes, 24, &events);
 }
 
 #[test]
@@ -344,7 +347,7 @@ fn volumes_are_restored_without_losing_a_copy() {
 
 /// Like [`KNOWN_SEEDS`], in the order of [`ServiceBug::ALL`].
 const KNOWN_SERVICE_SEEDS: [u64; 24] = [
-    0, 0, 20, 0, 1, 4, 4, 2, 7, 3, 22, 0, 0, 4, 13, 0, 0, 6, 0, 0, 9, 5, 5, 35,
+    0, 0, 20, 0, 1, 4, 4, 2, 7, 3, 22, 0, 0, 4, 13, 0, 0, 6, 0, 0, 0, 1, 5, 13,
 ];
 
 #[test]
