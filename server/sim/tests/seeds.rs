@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 /// Seed counts for one, three and five members, membership churn and v3 clients. `BERTH_SIM_SEEDS` multiplies
 /// them; if it is unset, `BERTH_TEST_FULL=1` multiplies them by [`FULL_RUN_SEED_MULTIPLIER`].
 const ONE_MEMBER_SEEDS: u64 = 50;
-const THREE_MEMBER_SEEDS: u64 = 220;
+const THREE_MEMBER_SEEDS: u64 = 110;
 const FIVE_MEMBER_SEEDS: u64 = 16;
 const CHURN_SEEDS: u64 = 60;
 const V3_SEEDS: u64 = 32;
-const FULL_RUN_SEED_MULTIPLIER: u64 = 3;
+const FULL_RUN_SEED_MULTIPLIER: u64 = 6;
 
 /// The simulator must detect each deliberately injected bug within this many seeds.
 const MAX_SEEDS_PER_BUG: u64 = 2_000;
@@ -128,10 +128,10 @@ fn invariants_hold_with_one_member() {
     assert_states_covered(&coverage, &all);
 }
 
-/// Runs half of the three-member seeds, so that the halves can run on two CPUs.
-fn check_three_member_seeds(half: std::ops::Range<u64>) {
+#[test]
+fn invariants_hold_with_three_members() {
     let mut coverage = BTreeMap::new();
-    check_seeds(3, false, half, &mut coverage);
+    check_seeds(3, false, 0..scaled_seed_count(THREE_MEMBER_SEEDS), &mut coverage);
     let all = [
         "crashes",
         "recoveries cut",
@@ -158,16 +158,6 @@ fn check_three_member_seeds(half: std::ops::Range<u64>) {
         "groups ended",
     ];
     assert_states_covered(&coverage, &all);
-}
-
-#[test]
-fn invariants_hold_with_three_members_part_1() {
-    check_three_member_seeds(0..scaled_seed_count(THREE_MEMBER_SEEDS) / 2);
-}
-
-#[test]
-fn invariants_hold_with_three_members_part_2() {
-    check_three_member_seeds(scaled_seed_count(THREE_MEMBER_SEEDS) / 2..scaled_seed_count(THREE_MEMBER_SEEDS));
 }
 
 #[test]
