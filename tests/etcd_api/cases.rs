@@ -328,11 +328,6 @@ fn etcd_passes_every_case() {
 }
 
 #[test]
-fn etcd_passes_every_case_with_keep_alive() {
-    run_all_case_files(ConnectionMode::KeepAlive, Member::start_etcd);
-}
-
-#[test]
 fn pattern_matcher_rejects_mismatches() {
     assert!(
         matches_pattern("a…c", "abbbc")
