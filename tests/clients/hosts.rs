@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use berth_harness::{Berth, Hosts, Scratch, need_root, request_unix, run, until, write_busybox_rootfs};
+use berth_harness::{Berth, Hosts, Scratch, need_root, request_unix, run, short_or_full, until, write_busybox_rootfs};
 
 use crate::debian13::DockerClients;
 use crate::docker_py::install_latest_docker_py;
@@ -192,10 +192,14 @@ fn check_projects_from_every_host(network_mode: &str) {
     }
 }
 
-/// A Compose file with ten services constrained to `host1`, two networks, a volume and a published port.
+fn constrained_service_count() -> usize {
+    short_or_full(4, 10)
+}
+
+/// A Compose file with services constrained to `host1`, two networks, a volume and a published port.
 fn constrained_compose_file(version: u8) -> String {
     let mut file = "networks: {front: {}, back: {}}\nvolumes: {data: {}}\nservices:\n".to_owned();
-    for number in 0..10 {
+    for number in 0..constrained_service_count() {
         let more = match number {
             0 => "networks: [front, back], ports: ['8080:80']",
             1 => "networks: [back], volumes: ['data:/data']",
@@ -223,7 +227,11 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
         for version in [1, 2] {
             project.write_compose_file(&constrained_compose_file(version));
             compose(&["up", "-d"]);
-            assert_eq!(target_host.ok(&["ps", "-q"]).lines().count(), 10, "client {client}");
+            assert_eq!(
+                target_host.ok(&["ps", "-q"]).lines().count(),
+                constrained_service_count(),
+                "client {client}"
+            );
             let output = compose(&[
                 "exec",
                 "-T",
