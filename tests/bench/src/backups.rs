@@ -12,7 +12,8 @@ use anyhow::{Context, bail, ensure};
 use berth_harness::{Berth, FileSystem, Hosts, PostgresWriter, Repository, import_postgres_image, until};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
-use crate::stats::{compare_in_turns, comparison_row, configured_rounds, parse_env_var, print_table};
+use crate::row::{self, MILLISECONDS};
+use crate::stats::{comparison_row, configured_rounds, parse_env_var, print_table, sample_in_turns};
 
 pub(crate) const PARTS: [&str; 3] = ["pause", "transfer", "changes"];
 
@@ -26,7 +27,8 @@ const ROUNDS: usize = 3;
 
 type Rows = Vec<Vec<String>>;
 
-pub(crate) fn run(part: &str) -> anyhow::Result<()> {
+/// The base size in MiB. Fails if the disk is too small for it.
+fn checked_size() -> anyhow::Result<u64> {
     let size: u64 = parse_env_var("BERTH_BENCH_MEBIBYTES").unwrap_or(1_024);
     let temporary = std::env::temp_dir();
     let (space, needed) = (rustix::fs::statvfs(&temporary)?, size * SPACE_FACTOR);
@@ -34,6 +36,38 @@ pub(crate) fn run(part: &str) -> anyhow::Result<()> {
         statfs(&temporary)?.filesystem_type() != TMPFS_MAGIC && space.f_bavail * space.f_frsize >= needed << 20,
         "set TMPDIR to a disk with {needed} MiB free, or lower BERTH_BENCH_MEBIBYTES"
     );
+    Ok(size)
+}
+
+/// Prints the performance page's rows beside restic.
+pub(crate) fn report_transfers() -> anyhow::Result<()> {
+    let size = checked_size()?;
+    let works = [
+        (&*format!("first backup of {size} MiB"), "restic"),
+        ("restore in place", "restic"),
+        ("restore in place", "restic with `--verify`, and `sync`"),
+        ("recovery on a new host, until the task runs", "restic"),
+    ];
+    for ((work, peer), samples) in works.into_iter().zip(sample_transfers(size)?) {
+        row::print(work, peer, MILLISECONDS, samples)?;
+    }
+    Ok(())
+}
+
+/// Prints the performance page's row about a database during a backup.
+pub(crate) fn report_pause() -> anyhow::Result<()> {
+    let size = checked_size()?;
+    let work = format!("longest gap between commits, PostgreSQL with {size} MiB");
+    row::print(
+        &work,
+        "stop, `tar czf`, start",
+        MILLISECONDS,
+        sample_pauses(FileSystem::Ext4, size)?,
+    )
+}
+
+pub(crate) fn run(part: &str) -> anyhow::Result<()> {
+    let size = checked_size()?;
     let rows = match part {
         "pause" => {
             println!("\n# backups: PostgreSQL with {size} MiB under writes; the peer stops, runs `tar czf` and starts");
@@ -144,6 +178,11 @@ impl Site {
 }
 
 fn measure_pause(file_system: FileSystem, mebibytes: u64) -> anyhow::Result<Vec<String>> {
+    let label = format!("longest time between commits, {file_system:?}");
+    Ok(comparison_row(&label, sample_pauses(file_system, mebibytes)?))
+}
+
+fn sample_pauses(file_system: FileSystem, mebibytes: u64) -> anyhow::Result<[Vec<f64>; 2]> {
     let site = Site::start(file_system, 5 * mebibytes)?;
     import_postgres_image(&site.hosts);
     // A pause above the default limit should be a result, not an error.
@@ -152,7 +191,7 @@ fn measure_pause(file_system: FileSystem, mebibytes: u64) -> anyhow::Result<Vec<
     let writer = PostgresWriter::start(&site.hosts.lan, mebibytes);
     site.berth(0, "volume backup");
     let archive = site.hosts.path(0, "data.tar.gz");
-    let row = compare_in_turns(&format!("longest time between commits, {file_system:?}"), |side| {
+    let samples = sample_in_turns(|side| {
         // Otherwise all changes would stay in shared buffers, and the table's files would need no copy in the pause.
         let checkpoints = "while psql -qh 127.0.0.1 -c checkpoint; do sleep 0.5; done";
         let mut exec = site.hosts.command(
@@ -179,24 +218,30 @@ fn measure_pause(file_system: FileSystem, mebibytes: u64) -> anyhow::Result<Vec<
         Ok(gap.as_secs_f64() * 1e3)
     })?;
     ensure!(writer.count_lost_rows(&site.hosts.lan).0 == 0, "rows are lost");
-    Ok(row)
+    Ok(samples)
 }
 
 fn measure_transfers(mebibytes: u64) -> anyhow::Result<Rows> {
     println!("\n# backups: a service with {mebibytes} files of 1 MiB on ext4; the peer is restic alone");
-    let rounds = (0..configured_rounds(ROUNDS)).map(|round| time_transfers(round, mebibytes));
-    let rounds = rounds.collect::<anyhow::Result<Vec<_>>>()?;
     let works = [
         ("first backup", "1.3"),
         ("restore in place", "1.2"),
         ("the same, beside `restic restore --verify` and `sync`", ""),
         ("recovery on a new host, until the task runs", "1.5"),
     ];
-    let rows = works.into_iter().enumerate().map(|(work, (label, target))| {
-        let samples = [0_usize, 1].map(|side| Vec::from_iter(rounds.iter().map(|times| times[work][side])));
-        with_target(comparison_row(label, samples), target)
-    });
-    Ok(rows.collect())
+    let rows = works.into_iter().zip(sample_transfers(mebibytes)?);
+    Ok(rows
+        .map(|((label, target), samples)| with_target(comparison_row(label, samples), target))
+        .collect())
+}
+
+/// For each work of [`time_transfers`], each side's time in each round.
+fn sample_transfers(mebibytes: u64) -> anyhow::Result<[[Vec<f64>; 2]; 4]> {
+    let rounds = (0..configured_rounds(ROUNDS)).map(|round| time_transfers(round, mebibytes));
+    let rounds = rounds.collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(std::array::from_fn(|work| {
+        [0_usize, 1].map(|side| Vec::from_iter(rounds.iter().map(|times| times[work][side])))
+    }))
 }
 
 /// Runs one round on new hosts and repositories.

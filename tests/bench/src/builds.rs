@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::clients::Client;
 use crate::compose;
 use crate::containers::import_app_image;
+use crate::row::{self, MILLISECONDS};
 use crate::stats::{configured_rounds, median, print_table};
 
 /// Number of measured rounds per benchmark case; `BERTH_BENCH_ROUNDS` overrides it.
@@ -104,17 +105,48 @@ pub(crate) fn run() -> anyhow::Result<()> {
         client.version(&["buildx", "version"])?,
         client.version(&["compose", "version"])?
     );
+    with_both_daemons(&scratch, &client, |targets| {
+        measure_builds(rounds, targets)?;
+        let sockets = targets.each_ref().map(|target| target.socket.clone());
+        compose::measure_up_and_down(&scratch, rounds, &client, sockets)
+    })
+}
+
+/// Prints the rows of the performance page.
+pub(crate) fn report() -> anyhow::Result<()> {
+    let scratch = Scratch::new();
+    let client = Client::new(&scratch)?;
+    with_both_daemons(&scratch, &client, |targets| {
+        // The first row fills the cache for the second.
+        for (work, flag) in [
+            ("build ten steps", "--no-cache=true"),
+            ("the same, cached", "--no-cache=false"),
+        ] {
+            row::compare(work, "Docker", MILLISECONDS, |side| {
+                targets[side].time_docker_command(&["build", flag, "-t", "built", &targets[side].cached])
+            })?;
+        }
+        let project = compose::write_project(&scratch)?;
+        row::compare("`docker compose up` of ten services", "Docker", MILLISECONDS, |side| {
+            compose::time_up(&project, || client.command(&targets[side].socket, &["compose"]))
+        })
+    })
+}
+
+fn with_both_daemons(
+    scratch: &Scratch,
+    client: &Client,
+    measure: impl FnOnce(&[BenchTarget; 2]) -> anyhow::Result<()> + Send,
+) -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
-    let mut engine = Engine::start(&berth, &scratch, &[]);
-    let ours = BenchTarget::new("berth", client.clone(), engine.socket(), &scratch)?;
+    let mut engine = Engine::start(&berth, scratch, &[]);
+    let ours = BenchTarget::new("berth", client.clone(), engine.socket(), scratch)?;
     let measured = std::thread::scope(|scope| {
         // Use a separate thread, because starting dockerd moves the calling thread into a new network namespace.
         let measuring = scope.spawn(|| {
-            let dockerd = Dockerd::start(&scratch);
-            let theirs = BenchTarget::new("docker", client.clone(), dockerd.socket(), &scratch)?;
-            let sockets = [ours.socket.clone(), theirs.socket.clone()];
-            let measured = measure_builds(rounds, &[ours, theirs])
-                .and_then(|()| compose::measure_up_and_down(&scratch, rounds, &client, sockets));
+            let dockerd = Dockerd::start(scratch);
+            let theirs = BenchTarget::new("docker", client.clone(), dockerd.socket(), scratch)?;
+            let measured = measure(&[ours, theirs]);
             dockerd.remove_all_objects();
             measured
         });

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use berth_harness::{Scratch, reference_client_path};
 
 /// The directory where distribution packages install Docker CLI plugins.
-const PLUGIN_DIR: &str = "/usr/libexec/docker/cli-plugins";
+pub(crate) const PLUGIN_DIR: &str = "/usr/libexec/docker/cli-plugins";
 
 /// The Docker CLI, with a private configuration directory.
 #[derive(Clone)]
@@ -50,15 +50,19 @@ impl Client {
 
     /// The version printed by the given Docker CLI or plugin command.
     pub(crate) fn version(&self, tokens: &[&str]) -> anyhow::Result<String> {
-        let no_socket = Path::new("/nonexistent");
-        let output = self.command(no_socket, tokens).output()?;
-        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        let mut tokens = stdout.split_whitespace().map(|token| token.trim_start_matches('v'));
-        let version = tokens.find(|token| token.starts_with(|character: char| character.is_ascii_digit()));
-        let version = version.with_context(|| format!("no version in {stdout:?}"))?;
-        let end = version.find(|character: char| !character.is_ascii_digit() && character != '.');
-        Ok(version[..end.unwrap_or(version.len())].to_owned())
+        printed_version(&mut self.command(Path::new("/nonexistent"), tokens))
     }
+}
+
+/// The first version number in a command's output, without a distribution's suffix.
+pub(crate) fn printed_version(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.output()?;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let mut tokens = stdout.split_whitespace().map(|token| token.trim_start_matches('v'));
+    let version = tokens.find(|token| token.starts_with(|character: char| character.is_ascii_digit()));
+    let version = version.with_context(|| format!("no version in {stdout:?}"))?;
+    let end = version.find(|character: char| !character.is_ascii_digit() && character != '.');
+    Ok(version[..end.unwrap_or(version.len())].to_owned())
 }
 
 /// Runs a command to completion and returns its duration in milliseconds.

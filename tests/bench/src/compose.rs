@@ -1,6 +1,6 @@
 //! Benchmarks a ten-service project with a local image: `berth compose` against Docker Compose on dockerd.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use berth_harness::Scratch;
@@ -13,13 +13,8 @@ const SERVICE_COUNT: usize = 10;
 /// Builds a Compose command: the program and its leading arguments.
 type ComposeCommandFn<'a> = Box<dyn Fn() -> Command + 'a>;
 
-/// Runs `up` and `down` with each Compose client. `sockets` are Berth's and dockerd's; both must have the image `app`.
-pub(crate) fn measure_up_and_down(
-    scratch: &Scratch,
-    rounds: usize,
-    client: &Client,
-    sockets: [PathBuf; 2],
-) -> anyhow::Result<()> {
+/// Returns the directory of a new project.
+pub(crate) fn write_project(scratch: &Scratch) -> anyhow::Result<PathBuf> {
     let project = scratch.join("ten");
     std::fs::create_dir_all(&project)?;
     let mut file = "services:\n".to_owned();
@@ -29,6 +24,25 @@ pub(crate) fn measure_up_and_down(
         ));
     }
     std::fs::write(project.join("docker-compose.yml"), file)?;
+    Ok(project)
+}
+
+/// The milliseconds of `up -d`. The project is down again afterwards.
+pub(crate) fn time_up(project: &Path, compose: impl Fn() -> Command) -> anyhow::Result<f64> {
+    let run = |args: &[&str]| time_command(compose().args(args).current_dir(project).stdin(Stdio::null()));
+    let up = run(&["up", "-d"])?;
+    run(&["down"])?;
+    Ok(up)
+}
+
+/// Runs `up` and `down` with each Compose client. `sockets` are Berth's and dockerd's; both must have the image `app`.
+pub(crate) fn measure_up_and_down(
+    scratch: &Scratch,
+    rounds: usize,
+    client: &Client,
+    sockets: [PathBuf; 2],
+) -> anyhow::Result<()> {
+    let project = write_project(scratch)?;
     let [berth, dockerd] = sockets;
     let program = crate::berth_program()?;
     let own = || {
@@ -52,9 +66,7 @@ pub(crate) fn measure_up_and_down(
     let mut samples = vec![Vec::new(); clients.len()];
     for round in 0..=rounds {
         for ((_, compose), samples) in clients.iter().zip(&mut samples) {
-            let run = |args: &[&str]| time_command(compose().args(args).current_dir(&project).stdin(Stdio::null()));
-            let up = run(&["up", "-d"])?;
-            run(&["down"])?;
+            let up = time_up(&project, compose)?;
             // The first round is a warm-up.
             if round > 0 {
                 samples.push(up);

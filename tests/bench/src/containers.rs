@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::containers_commands::Bundle;
 use crate::containers_many::ProcessMatcher;
+use crate::row::{self, MILLISECONDS};
 use crate::stats::{median, print_table, resident_mebibytes};
 use crate::{containers_flushes, containers_many, containers_throughput, stats};
 
@@ -162,6 +163,8 @@ pub(crate) enum BenchSelection {
     All,
     /// Runs only the log and published-port throughput benchmarks.
     Throughput,
+    /// Prints only the rows of the performance page.
+    Release,
 }
 
 pub(crate) fn run(part: BenchSelection) -> anyhow::Result<()> {
@@ -190,11 +193,37 @@ pub(crate) fn run(part: BenchSelection) -> anyhow::Result<()> {
     let processes = [engine.id(), docker.id()];
     let measured = match part {
         BenchSelection::All => run_container_benchmarks(&daemons, processes, &scratch, &rootfs),
+        BenchSelection::Release => report_lifecycles(&daemons, &scratch, &rootfs),
         BenchSelection::Throughput => measure_throughput(&daemons, processes[1]),
     };
     docker.stop();
     engine.teardown();
     measured
+}
+
+/// Prints the rows of the performance page.
+pub(crate) fn report() -> anyhow::Result<()> {
+    run(BenchSelection::Release)
+}
+
+/// The pauses keep one side's asynchronous cleanup out of the other's time.
+fn report_lifecycles(daemons: &[Daemon; 4], scratch: &Scratch, rootfs: &Path) -> anyhow::Result<()> {
+    let bundle = Bundle::new(scratch, rootfs, &daemons[1])?;
+    let isolated = measure_interleaved(&daemons[..1], PAUSE_BETWEEN_STARTS)?[0][4];
+    row::compare(
+        "run and remove a container on a bridge",
+        "Docker",
+        MILLISECONDS,
+        |side| {
+            std::thread::park_timeout(PAUSE_BETWEEN_STARTS);
+            Ok(daemons[2 + side].time_container_lifecycle()?[4])
+        },
+    )?;
+    for (command, time) in bundle.time_oci_runtimes(PAUSE_BETWEEN_STARTS)? {
+        let peer = command.split(' ').next().unwrap_or_default();
+        row::print_pair("the same without a network", peer, MILLISECONDS, [isolated, time])?;
+    }
+    Ok(())
 }
 
 fn run_container_benchmarks(

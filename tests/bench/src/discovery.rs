@@ -2,7 +2,7 @@
 //! DNS throughput against dnsmasq and unbound.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use crate::cluster;
 use crate::containers::{JSON_HEADERS, import_app_image};
 use crate::dns_load::{ReferenceServer, connect_udp_socket, encode_dns_query, name_resolves, run_dns_load};
 use crate::registered;
+use crate::row::{self, PER_SECOND};
 use crate::stats::{configured_rounds, print_table};
 
 /// The number of containers started and stopped.
@@ -158,15 +159,44 @@ fn measure_dns_propagation(berth: &Berth) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Measures sequential lookup latency on three members, then maximum DNS throughput.
-fn measure_name_lookups(berth: &Berth) -> anyhow::Result<()> {
-    let scratch = Scratch::new();
-    let names: Vec<(String, Ipv4Addr)> = (0..DNS_NAME_COUNT)
+fn service_names() -> Vec<(String, Ipv4Addr)> {
+    (0..DNS_NAME_COUNT)
         .map(|number| {
             let [high, low] = number.to_be_bytes();
             (format!("service-{number}"), Ipv4Addr::new(10, 9, high, low))
         })
-        .collect();
+        .collect()
+}
+
+fn wait_for_names(socket: &UdpSocket, questions: &[Vec<u8>]) {
+    until("all names at a member", TIMEOUT, || {
+        let mut all = questions.iter().map(|question| name_resolves(socket, question));
+        all.all(|known| known.unwrap_or(false)).then_some(())
+    });
+}
+
+/// Prints the rows of the performance page.
+pub(crate) fn report() -> anyhow::Result<()> {
+    let (berth, scratch, names) = (Berth::new(crate::berth_program()?), Scratch::new(), service_names());
+    let questions: Vec<Vec<u8>> = names.iter().map(|(name, _)| encode_dns_query(name)).collect();
+    let store = Store::start_in(&berth, &scratch.join("store"), &["--listen-dns", "127.0.0.1:0"]);
+    registered::register_service_names(store.address(), &names)?;
+    let ours = dns_address(|| store.log());
+    wait_for_names(&connect_udp_socket(ours)?, &questions);
+    for start in [ReferenceServer::unbound, ReferenceServer::dnsmasq] {
+        let peer = start(&scratch, &names)?;
+        row::compare("DNS answers among 10,000 names", peer.name, PER_SECOND, |side| {
+            let (address, process) = [(ours, store.id()), (peer.address, peer.process.id())][side];
+            Ok(run_dns_load(address, process, &questions)?.per_second)
+        })?;
+    }
+    Ok(())
+}
+
+/// Measures sequential lookup latency on three members, then maximum DNS throughput.
+fn measure_name_lookups(berth: &Berth) -> anyhow::Result<()> {
+    let scratch = Scratch::new();
+    let names = service_names();
     let questions: Vec<Vec<u8>> = names.iter().map(|(name, _)| encode_dns_query(name)).collect();
     let cluster = Cluster::start(berth, &scratch, MEMBER_COUNT, &["--listen-dns", "127.0.0.1:0"]);
     cluster.wait_all_healthy();
@@ -175,10 +205,7 @@ fn measure_name_lookups(berth: &Berth) -> anyhow::Result<()> {
     for member in 0..MEMBER_COUNT {
         let server = dns_address(|| cluster.log(member));
         let socket = connect_udp_socket(server)?;
-        until("all names at a member", TIMEOUT, || {
-            let mut all = questions.iter().map(|question| name_resolves(&socket, question));
-            all.all(|known| known.unwrap_or(false)).then_some(())
-        });
+        wait_for_names(&socket, &questions);
         let mut connection = Connection::open(cluster.client(member))?;
         for at in (0..names.len()).cycle().take(LOOKUP_COUNT) {
             let started = Instant::now();

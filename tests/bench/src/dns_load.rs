@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use berth_harness::{Process, Scratch, free_port, until};
 
+use crate::load::measurement_seconds;
 use crate::stats::cpu_seconds;
 
 /// Concurrent clients, each with its own source port, because servers distribute work by port.
 const CLIENT_COUNT: usize = 8;
 /// Maximum outstanding queries per client.
 const MAX_OUTSTANDING_QUERIES: usize = 16;
-/// A run stops after this many queries per client, or after the maximum duration.
+/// A run stops after this many queries per client, or after [`measurement_seconds`].
 const MAX_QUERIES: usize = 250_000;
-const MAX_DURATION: Duration = Duration::from_secs(5);
 /// Outstanding queries count as lost after this long without a response.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Timeout for a server to start and load all names.
@@ -103,7 +103,8 @@ fn run_client(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow:
     let mut next = questions.iter().cycle().skip(from).take(MAX_QUERIES);
     let (started, mut response) = (Instant::now(), [0; 512]);
     let (mut outstanding, mut responses, mut lost) = (0, 0.0, 0);
-    while started.elapsed() < MAX_DURATION {
+    let duration = Duration::from_secs(measurement_seconds().into());
+    while started.elapsed() < duration {
         while outstanding < MAX_OUTSTANDING_QUERIES
             && let Some(question) = next.next()
         {

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
+use crate::load::measurement_seconds;
 use crate::stats::cpu_seconds;
 
-/// How long the benchmark keeps writing to the watched key.
-const WRITE_DURATION: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The fan-out result for one server.
@@ -52,16 +51,16 @@ pub(crate) fn measure_watch_fanout(
     let (mut written, mut is_acknowledged) = (0, true);
     let mut ready = vec![EpollEvent::empty(); 256];
     let cpu = cpu_seconds(process);
-    let started = Instant::now();
-    while started.elapsed() < WRITE_DURATION {
+    let (started, duration) = (Instant::now(), Duration::from_secs(measurement_seconds().into()));
+    while started.elapsed() < duration {
         let slowest = watchers.iter().map(|watcher| watcher.events).min().unwrap_or(0);
         if is_acknowledged && written < slowest + window {
             writer.write_all(put.as_bytes())?;
             written += 1;
             is_acknowledged = false;
         }
-        let ready_count = epoll.wait(&mut ready, EpollTimeout::from(1_000_u16))?;
-        ensure!(ready_count > 0, "no event within a second");
+        let ready_count = epoll.wait(&mut ready, EpollTimeout::try_from(REQUEST_TIMEOUT)?)?;
+        ensure!(ready_count > 0, "no event within {REQUEST_TIMEOUT:?}");
         for event in &ready[..ready_count] {
             match watchers.get_mut(usize::try_from(event.data())?) {
                 Some(watcher) => watcher.read()?,

@@ -9,6 +9,7 @@ use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, reference_v
 use crate::clients::Client;
 use crate::containers::{Daemon, import_app_image};
 use crate::images_pull::{measure_container_starts, unpack_by_tar};
+use crate::row::{self, MILLISECONDS};
 use crate::stats::{configured_rounds, median, print_table};
 
 /// Number of times each image operation is measured.
@@ -16,6 +17,8 @@ const MEASURED_ROUNDS: usize = 3;
 /// The number of layers in the benchmark image, and the size of each. Layers are filled with files from this machine.
 const LAYER_COUNT: usize = 12;
 const LAYER_BYTES: u64 = 25 << 20;
+/// The layers of the image that the performance page pulls.
+const REPORTED_LAYER_COUNT: usize = 4;
 /// The size of the disk that both daemons use. Its backing file is sparse.
 const DISK_MEBIBYTES: u64 = 12 << 10;
 
@@ -98,13 +101,13 @@ fn start_low_priority_registry(scratch: &Scratch) -> anyhow::Result<Registry> {
 }
 
 /// Pushes an image built from this machine's programs and libraries to a registry.
-fn push_test_image(scratch: &Scratch, registry: &str) -> anyhow::Result<()> {
+fn push_test_image(scratch: &Scratch, registry: &str, layers: usize) -> anyhow::Result<()> {
     let layout = scratch.join("layout");
     let image = format!("{}:1", layout.display());
     run_tool("umoci", &["init", "--layout", &layout.to_string_lossy()])?;
     run_tool("umoci", &["new", "--image", &image])?;
     let mut files = files_below(Path::new("/usr"))?.into_iter();
-    for number in 0..LAYER_COUNT {
+    for number in 0..layers {
         let (list, archive) = (scratch.join("list"), scratch.join("layer.tar"));
         let mut bytes = 0;
         let mut names = String::new();
@@ -175,13 +178,35 @@ pub(crate) fn run() -> anyhow::Result<()> {
         configured_rounds(MEASURED_ROUNDS),
         reference_version("dockerd")
     );
+    with_both_daemons(LAYER_COUNT, measure_image_operations)
+}
+
+/// Prints the row of the performance page.
+pub(crate) fn report() -> anyhow::Result<()> {
+    with_both_daemons(REPORTED_LAYER_COUNT, |_, sides| {
+        let work = format!("pull {REPORTED_LAYER_COUNT} layers of {} MiB", LAYER_BYTES >> 20);
+        row::compare(&work, "Docker", MILLISECONDS, |side| {
+            let (daemon, image) = (&sides[side], sides[side].image());
+            // Neither pays for the other's writes.
+            rustix::fs::sync();
+            let time = daemon.time_docker_command(&["pull", "-q", &image])?;
+            daemon.time_docker_command(&["rmi", &image])?;
+            Ok(time)
+        })
+    })
+}
+
+fn with_both_daemons(
+    layers: usize,
+    measure: fn(&Scratch, &[DaemonUnderTest; 2]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     // Use a fresh disk image: if the host's file system discards (TRIMs) blocks on every delete, Berth and
     // dockerd would both stall on it for minutes.
     let host = Scratch::new();
     let disk = Disk::new(host.join("image"), host.join("disk"), DISK_MEBIBYTES);
     let scratch = Scratch::new_in(&host.join("disk"));
     let registry = start_low_priority_registry(&scratch)?;
-    push_test_image(&scratch, &registry.address().to_string())?;
+    push_test_image(&scratch, &registry.address().to_string(), layers)?;
     let berth = Berth::new(crate::berth_program()?);
     let mut engine = Engine::start(&berth, &scratch, &[]);
     let client = Client::new(&scratch)?;
@@ -202,7 +227,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
                 socket: dockerd.socket(),
                 registry: registry.address().to_string(),
             };
-            let measured = measure_image_operations(&scratch, &[ours, theirs]);
+            let measured = measure(&scratch, &[ours, theirs]);
             dockerd.remove_all_objects();
             measured
         });

@@ -29,6 +29,8 @@ mod older;
 mod plot;
 mod projects;
 mod registered;
+mod release;
+mod row;
 mod services;
 mod sizes;
 mod soak;
@@ -39,12 +41,11 @@ mod v3;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Context;
 use containers::BenchSelection;
 use stats::configured_rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|projects [copies]|\
- backups [pause|transfer|changes]|\
+const USAGE: &str = "usage: berth-bench [release [PART..]|store|watches|v3|cluster|cluster-run|network|services|\
+ projects [copies]|backups [pause|transfer|changes]|\
  kills|soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|port]|growth [PART]|--plot FOLDER] \
  (default: store, including watches, and containers)";
 
@@ -56,6 +57,8 @@ fn main() -> ExitCode {
     }
     let result = match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => store::run().and_then(|()| containers::run(BenchSelection::All)),
+        ["release", parts @ ..] => release::run(parts),
+        [release::PART_SUBCOMMAND, part] => release::run_part(part),
         ["store"] => store::run(),
         ["watches"] => store::run_watch_benchmark(),
         ["v3"] => v3::run(),
@@ -74,7 +77,7 @@ fn main() -> ExitCode {
         ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),
         ["growth", part] => sizes::run(&[part]),
         ["soak", minutes] => soak::run(minutes),
-        ["--plot"] => growth::run(Path::new("docs/plots")),
+        ["--plot"] => growth::run(Path::new("target/plots")),
         ["--plot", directory] => growth::run(Path::new(directory)),
         ["containers"] => containers::run(BenchSelection::All).and_then(|()| older::compare_starts()),
         ["containers", "start"] => older::compare_starts(),
@@ -96,10 +99,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// The `berth` release binary in the same directory as this executable.
+/// The binary to measure: `BERTH_BENCH_PROGRAM`, or the `berth` beside this executable.
 fn berth_program() -> anyhow::Result<PathBuf> {
-    let here = std::env::current_exe()?;
-    let program = here.parent().context("no parent directory")?.join("berth");
+    let program = match std::env::var_os("BERTH_BENCH_PROGRAM") {
+        Some(path) => std::path::absolute(path)?,
+        None => std::env::current_exe()?.with_file_name("berth"),
+    };
     anyhow::ensure!(
         program.exists(),
         "{} is missing: `cargo xtask bench` builds it",

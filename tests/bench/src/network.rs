@@ -16,6 +16,7 @@ use self::baselines::{RoutedHosts, Swarm};
 use self::traffic::{Endpoint, Namespace, count_lost_packets, measure_throughput};
 use crate::cluster::fetch_wal_counters;
 use crate::cluster_run::api_request;
+use crate::row::{self, Unit};
 use crate::stats::{configured_rounds, median, print_table};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,6 +50,40 @@ pub(crate) fn run() -> anyhow::Result<()> {
     print_table(&["work", "figure"], &rows);
     show(addresses::measure(&mut hosts)?);
     Ok(())
+}
+
+/// Prints the rows of the performance page.
+pub(crate) fn report() -> anyhow::Result<()> {
+    let hosts = start_three_hosts(&Berth::new(crate::berth_program()?));
+    wait_until_healthy(&hosts);
+    create_overlay(&hosts.path(0, "berth.sock"))?;
+    let start_pair = |name: &str| {
+        let on_host = |index| start_endpoint(&hosts.path(index, "berth.sock"), &format!("{name}{index}"), OVERLAY);
+        anyhow::Ok([on_host(0)?, on_host(1)?])
+    };
+    let compare = |mode: &str, peer: &str, pairs: [&[Endpoint; 2]; 2]| {
+        let work = format!("one TCP stream, {mode}");
+        row::compare(&work, peer, Unit::Rate(" Mbit/s"), |side| {
+            measure_throughput(pairs[side])
+        })
+    };
+    let routed = RoutedHosts::start()?;
+    compare(
+        &encrypted_mode(&hosts)?,
+        "wireguard-go",
+        [&start_pair("end")?, &routed.wireguard],
+    )?;
+    set_mode(&hosts, "plain");
+    let plain = start_pair("plain")?;
+    compare("`plain`", "direct routes", [&plain, &routed.containers])?;
+    compare("`plain`", "Swarm", [&plain, &Swarm::start()?.containers])
+}
+
+/// Names the WireGuard that the hosts use.
+fn encrypted_mode(hosts: &Hosts) -> anyhow::Result<String> {
+    let report = api_request(&hosts.path(0, "berth.sock"), "GET", "/berth/network", &Value::Null)?;
+    let backend = report["hosts"][0]["backend"].as_str().context("no backend")?;
+    Ok(format!("encrypted ({backend})"))
 }
 
 fn ratio_row(work: &str, unit: &str, ours: f64, baseline: &str, theirs: f64) -> Row {
@@ -186,11 +221,7 @@ fn throughput_row(mode: &str, ours: &[Endpoint; 2], baseline: &str, theirs: &[En
 
 fn compare_throughput(hosts: &Hosts, encrypted: &[Endpoint; 2]) -> anyhow::Result<Vec<Row>> {
     let routed = RoutedHosts::start()?;
-    let report = api_request(&hosts.path(0, "berth.sock"), "GET", "/berth/network", &Value::Null)?;
-    let mode = format!(
-        "encrypted ({})",
-        report["hosts"][0]["backend"].as_str().context("no backend")?
-    );
+    let mode = encrypted_mode(hosts)?;
     let mut rows = vec![throughput_row(
         &mode,
         encrypted,

@@ -29,6 +29,13 @@ pub(crate) fn run_copies() -> anyhow::Result<()> {
     copies::measure(&Swarm::berth(hosts), laptop)
 }
 
+/// Prints the row of the performance page.
+pub(crate) fn report_copies() -> anyhow::Result<()> {
+    let hosts = start_three_hosts(&Berth::new(crate::berth_program()?));
+    wait_until_healthy(&hosts);
+    copies::report(&hosts)
+}
+
 pub(crate) fn run() -> anyhow::Result<()> {
     println!("\n# projects: 3 web replicas, a worker, a migration and PostgreSQL, on three hosts on one machine");
     ensure!(

@@ -2,6 +2,7 @@
 //!
 //! Times end when a client that polls the API sees the result, so they include up to one polling interval.
 
+mod memory;
 pub(crate) mod requests;
 mod round;
 
@@ -11,9 +12,11 @@ use anyhow::{Context, ensure};
 use berth_harness::{Berth, Swarm, until};
 use serde_json::{Value, json};
 
+use self::memory::mean_host_mebibytes;
 use self::requests::{Load, PORT, wait_for_port};
 use crate::cluster_run::api_request;
 use crate::network::{start_three_hosts, wait_until_healthy};
+use crate::row::{MEBIBYTES, SECONDS, Unit, print_pair};
 use crate::stats::{configured_rounds, median, print_table};
 
 /// Swarm needs a fraction of this for its slowest step. Then the benchmark fails.
@@ -24,6 +27,15 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILOVER_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// Requests have stopped failing once none has for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
+
+/// The rows of the performance page, in the order of [`measure_reported`].
+const REPORTED: [(&str, Unit); 5] = [
+    ("memory of a host without tasks", MEBIBYTES),
+    ("the same with 10 replicas in the cluster", MEBIBYTES),
+    ("create until 10 replicas run", SECONDS),
+    ("stop-first update of 10 replicas", SECONDS),
+    ("replace the replicas of a host that lost power", SECONDS),
+];
 
 /// Times are in seconds. A figure is `None` if it was not measured.
 #[derive(Default)]
@@ -72,6 +84,47 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Prints the rows of the performance page.
+pub(crate) fn report() -> anyhow::Result<()> {
+    let hosts = start_three_hosts(&Berth::new(crate::berth_program()?));
+    wait_until_healthy(&hosts);
+    let ours = measure_reported(Swarm::berth(hosts)).context("Berth")?;
+    let theirs = measure_reported(Swarm::dockerd().map_err(anyhow::Error::msg)?).context("Swarm")?;
+    for (index, (work, unit)) in REPORTED.into_iter().enumerate() {
+        print_pair(work, "Swarm", unit, [ours[index], theirs[index]])?;
+    }
+    Ok(())
+}
+
+/// Also prints the rows about Berth's routing mesh. They have no peer, since Swarm's needs IPVS.
+fn measure_reported(swarm: Swarm) -> anyhow::Result<[f64; REPORTED.len()]> {
+    let (mut service, rounds) = (Service::prepare(swarm)?, configured_rounds(3));
+    let idle = mean_host_mebibytes(&service.swarm)?;
+    let mut creates = vec![service.create(10, false)?];
+    let busy = mean_host_mebibytes(&service.swarm)?;
+    for _ in 1..rounds {
+        service.remove()?;
+        creates.push(service.create(10, false)?);
+    }
+    let update = service.update("stop-first")?;
+    service.remove()?;
+    if service.swarm.is_berth() {
+        let lost = count_lost_requests(&mut service, 2 * rounds)?;
+        println!("| requests lost in {rounds} updates and {rounds} drains | {lost} | | |");
+    }
+    let loss = measure_power_loss(&mut service)?;
+    if let Some(seconds) = loss.failing.filter(|_| service.swarm.is_berth()) {
+        println!("| requests stop failing after a power loss | {seconds:.2} s | | |");
+    }
+    Ok([
+        idle,
+        busy,
+        median(creates),
+        update,
+        loss.failover.context("no failover")?,
+    ])
+}
+
 fn row(work: &str, cells: [Option<String>; 3]) -> Vec<String> {
     std::iter::once(work.to_owned())
         .chain(cells.map(Option::unwrap_or_default))
@@ -85,14 +138,7 @@ fn time_row(work: &str, ours: Option<f64>, theirs: Option<f64>) -> Vec<String> {
 }
 
 fn measure(swarm: Swarm, changes: usize) -> anyhow::Result<Results> {
-    swarm.build_app("web", requests::PAGE);
-    let mut service = Service {
-        swarm,
-        spec: Value::Null,
-    };
-    // The first deploy also copies the image.
-    service.create(10, false)?;
-    service.remove()?;
+    let mut service = Service::prepare(swarm)?;
     let (mut creates, mut updates) = (Vec::new(), Vec::new());
     for _ in 0..configured_rounds(5).min(5) {
         creates.push(service.create(10, false)?);
@@ -163,6 +209,18 @@ struct Service {
 }
 
 impl Service {
+    /// Builds the image and deploys it once, which copies it to all hosts.
+    fn prepare(swarm: Swarm) -> anyhow::Result<Self> {
+        swarm.build_app("web", requests::PAGE);
+        let mut service = Self {
+            swarm,
+            spec: Value::Null,
+        };
+        service.create(10, false)?;
+        service.remove()?;
+        Ok(service)
+    }
+
     fn get(&self, target: &str) -> anyhow::Result<Value> {
         api_request(&self.swarm.socket(0), "GET", target, &Value::Null)
     }

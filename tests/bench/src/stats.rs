@@ -75,15 +75,20 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 /// and range of the rounds' ratios, which drift in machine speed affects least.
 pub(crate) fn compare_in_turns(
     label: &str,
-    mut measure: impl FnMut(usize) -> anyhow::Result<f64>,
+    measure: impl FnMut(usize) -> anyhow::Result<f64>,
 ) -> anyhow::Result<Vec<String>> {
+    Ok(comparison_row(label, sample_in_turns(measure)?))
+}
+
+/// The results of sides 0 and 1 in each round. They take turns to go first.
+pub(crate) fn sample_in_turns(mut measure: impl FnMut(usize) -> anyhow::Result<f64>) -> anyhow::Result<[Vec<f64>; 2]> {
     let mut samples = [Vec::new(), Vec::new()];
     for round in 0..configured_rounds(COMPARISON_ROUNDS) {
         for side in [round % 2, 1 - round % 2] {
             samples[side].push(measure(side)?);
         }
     }
-    Ok(comparison_row(label, samples))
+    Ok(samples)
 }
 
 /// The row of [`compare_in_turns`], from each side's result in each round.

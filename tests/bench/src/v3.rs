@@ -70,7 +70,7 @@ struct BenchmarkedServer {
 
 /// A function that runs a benchmark workload once and returns its measurements. The first is the throughput
 /// per second, by which the best run is chosen.
-type WorkloadFn = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
+pub(crate) type WorkloadFn = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
 
 const WORKLOADS: [WorkloadFn; 3] = [measure_range_requests, measure_put_requests, measure_watch_events];
 
@@ -174,11 +174,11 @@ pub(crate) fn measure_put_requests(member: &SingleMember) -> anyhow::Result<Vec<
     measure_requests(member, "Put", &put_request("key".to_owned()))
 }
 
-fn measure_watch_events(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
+pub(crate) fn measure_watch_events(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     Ok(vec![grpc::block_on(grpc::measure_watch_fanout(member.address))?])
 }
 
-fn measure_memory(&SingleMember { address, process, .. }: &SingleMember) -> anyhow::Result<Vec<f64>> {
+pub(crate) fn measure_memory(&SingleMember { address, process, .. }: &SingleMember) -> anyhow::Result<Vec<f64>> {
     grpc::block_on(grpc::populate_keys(address, KEY_COUNT))?;
     let (filled, anonymous) = (resident_mebibytes(process), anonymous_mebibytes(process));
     ensure!(
@@ -261,7 +261,7 @@ fn measure_etcd_failover() -> anyhow::Result<f64> {
     Ok(median(gaps.collect::<anyhow::Result<_>>()?))
 }
 
-fn try_put_key(address: SocketAddr) -> bool {
+pub(crate) fn try_put_key(address: SocketAddr) -> bool {
     let client = V3JsonClient {
         timeout: WRITE_TIMEOUT,
         ..V3JsonClient::new(address)

@@ -6,12 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use berth_harness::{Project, Swarm, request_within, run};
+use berth_harness::{Hosts, Project, Swarm, request_within, run};
 use serde_json::Value;
 
 use super::laptop::Laptop;
 use super::{row, seconds, time, time_compose};
 use crate::cluster_run::api_request;
+use crate::row::MILLISECONDS;
 use crate::services::REQUEST_TIMEOUT;
 use crate::services::requests::{Load, PAGE, PORT, wait_for_port};
 use crate::stats::{configured_rounds, median, print_table};
@@ -39,9 +40,7 @@ services:
       rollback_config: {monitor: 500ms, order: start-first}
 "#;
 
-/// Prints the results. `laptop` is the number of an unused machine on the LAN.
-pub(super) fn measure(swarm: &Swarm, laptop: u8) -> anyhow::Result<()> {
-    let hosts = swarm.berth_hosts().context("the hosts do not run Berth")?;
+fn write_site(hosts: &Hosts) -> Project {
     let site = Project::new(hosts, "site", SITE);
     site.write("web/Dockerfile", "FROM app\nCOPY index.html /www/");
     for number in 1..FILE_COUNT {
@@ -51,21 +50,52 @@ pub(super) fn measure(swarm: &Swarm, laptop: u8) -> anyhow::Result<()> {
         );
     }
     write_version(&site, 0);
+    site
+}
+
+/// Like `up`, it must compare contents, since another checkout has other times.
+fn rsync_command(hosts: &Hosts, site: &Project, host: &str) -> Command {
+    let mut command = Command::new("rsync");
+    command
+        .args(["-rlp", "--checksum", "--delete"])
+        .arg(site.path("assets"));
+    command.arg(format!("{host}{}", hosts.path(0, "mirror").display()));
+    command
+}
+
+pub(super) fn report(hosts: &Hosts) -> anyhow::Result<()> {
+    let site = write_site(hosts);
+    let rsync = || {
+        run(&mut rsync_command(hosts, &site, ""), RSYNC_TIMEOUT).ok();
+    };
+    site.compose("up -d --copy-binds").ok();
+    rsync();
+    crate::row::compare(
+        "unchanged `up` with 10,000 copied files",
+        "rsync",
+        MILLISECONDS,
+        |side| {
+            let seconds = if side == 0 {
+                time_compose(&site, "up -d")
+            } else {
+                time(rsync)
+            };
+            Ok(seconds * 1e3)
+        },
+    )
+}
+
+/// Prints the results. `laptop` is the number of an unused machine on the LAN.
+pub(super) fn measure(swarm: &Swarm, laptop: u8) -> anyhow::Result<()> {
+    let hosts = swarm.berth_hosts().context("the hosts do not run Berth")?;
+    let site = write_site(hosts);
     let first = time_compose(&site, "up -d --copy-binds");
 
     let laptop = Laptop::connect(hosts, laptop)?;
     let url = format!("ssh://host0{}", hosts.path(0, "cluster.sock").display());
     let mut remote_up = hosts.binary().command(&["--host", &url, "compose", "up", "-d"]);
     remote_up.current_dir(site.path(""));
-    // Like `up`, it must compare contents, since another checkout has other times.
-    let rsync = |host: &str| {
-        let mut command = Command::new("rsync");
-        command
-            .args(["-rlp", "--checksum", "--delete"])
-            .arg(site.path("assets"));
-        command.arg(format!("{host}{}", hosts.path(0, "mirror").display()));
-        command
-    };
+    let rsync = |host: &str| rsync_command(hosts, &site, host);
     let local_rsync = || {
         run(&mut rsync(""), RSYNC_TIMEOUT).ok();
     };
