@@ -1,7 +1,7 @@
 //! CoreDNS and Traefik 2 and 3 discover containers in the v3 keyspace.
 //!
-//! Debian packages neither CoreDNS nor Traefik, so the test imitates the lookup of CoreDNS's etcd plugin. Set
-//! `BERTH_COREDNS=/path` and `BERTH_TRAEFIK=/path` to also run the real programs.
+//! Debian packages neither CoreDNS nor Traefik, so the test imitates the lookup of CoreDNS's etcd plugin. The full run
+//! also uses the real programs, from conda-forge. `BERTH_COREDNS=/path` and `BERTH_TRAEFIK=/path` select other builds.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_harness::{Process, Scratch, Store, free_port, request, until};
+use berth_harness::{Process, Scratch, Store, free_port, is_full_run, request, until};
 use serde_json::{Value, json};
 
 use crate::registration::start_registering_engine;
@@ -60,10 +60,14 @@ fn run_web_instance(bench: &TestBench, name: &str) -> String {
     id[..12].to_owned()
 }
 
-/// Returns a command for the program whose path is in the environment variable, or records a skip.
-fn command_from_env(variable: &str) -> Option<Command> {
-    let Some(program) = std::env::var_os(variable) else {
-        berth_harness::report_skip(&format!("the part with the real program, since {variable} is not set"));
+/// Returns a command for the program in `BERTH_<NAME>`, or else the one that the full run provides, or records a skip.
+fn real_program(name: &str) -> Option<Command> {
+    let provided = is_full_run().then(|| format!("/usr/lib/berth-tests/{name}"));
+    let Some(program) = std::env::var(format!("BERTH_{}", name.to_uppercase()))
+        .ok()
+        .or(provided)
+    else {
+        berth_harness::report_skip(&format!("the real {name}, without BERTH_TEST_FULL=1"));
         return None;
     };
     let mut command = Command::new(program);
@@ -71,12 +75,12 @@ fn command_from_env(variable: &str) -> Option<Command> {
     Some(command)
 }
 
-/// A real CoreDNS backed by the store, if `BERTH_COREDNS` is set.
+/// A real CoreDNS backed by the store, if this run has one.
 struct CoreDns(Option<(Process, u16)>);
 
 impl CoreDns {
     fn start(store: &Store, scratch: &Scratch) -> Self {
-        Self(command_from_env("BERTH_COREDNS").map(|mut coredns| {
+        Self(real_program("coredns").map(|mut coredns| {
             let (port, file, url) = (free_port(), scratch.join("Corefile"), store.url());
             let zone = format!("skydns.local:{port} {{\n bind 127.0.0.1\n etcd {{\n endpoint {url}\n }}\n}}\n");
             std::fs::write(&file, zone).unwrap();
@@ -111,18 +115,20 @@ impl CoreDns {
     }
 }
 
-/// A real Traefik that watches the store, if `BERTH_TRAEFIK` is set.
+/// A real Traefik that watches the store, if this run has one.
 struct Traefik(Option<(Process, SocketAddr)>);
 
 impl Traefik {
     fn start(store: &Store, scratch: &Scratch) -> Self {
-        let Some(mut traefik) = command_from_env("BERTH_TRAEFIK") else {
+        let Some(mut traefik) = real_program("traefik") else {
             return Self(None);
         };
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         traefik
             .args(["--global.checknewversion=false", "--global.sendanonymoususage=false"])
             .arg("--providers.providersthrottleduration=50ms")
+            // A request can still go to a container that has just stopped, and would wait for it for 30 s.
+            .arg("--serverstransport.forwardingtimeouts.dialtimeout=1s")
             .arg(format!("--entrypoints.web.address={address}"))
             .arg(format!("--providers.etcd.endpoints={}", store.address()));
         Self(Some((

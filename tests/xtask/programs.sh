@@ -1,5 +1,5 @@
 #!/bin/bash
-# programs.sh FOLDER: puts what the tests of backups need into FOLDER, unless it is there.
+# programs.sh FOLDER: puts what the tests of backups and registrations need into FOLDER, unless it is there.
 set -euo pipefail
 umask 022
 tests=$(realpath "$(dirname "$0")/..")
@@ -19,5 +19,10 @@ if ! test -e rclone && command -v micromamba > /dev/null; then
     echo "== unpacking rclone of conda-forge"
     micromamba create -qy --override-channels -c conda-forge -p "$PWD/partial/conda" rclone &&
         mv partial/conda/bin/rclone .
+fi
+if test "${BERTH_TEST_FULL:-}" = 1 && ! test -e traefik && command -v micromamba > /dev/null; then
+    echo "== unpacking CoreDNS and traefik of conda-forge"
+    micromamba create -qy --override-channels -c conda-forge -p "$PWD/partial/discovery" coredns traefik
+    mv partial/discovery/bin/{coredns,traefik} .
 fi
 rm -rf partial
