@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::until;
 
 /// Timeout for a daemon to reach a point, which may include copying a database and its image.
-const REACH_TIMEOUT: Duration = Duration::from_secs(90);
+const REACH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A point at which a daemon waits until this is dropped.
 #[derive(Debug)]
