@@ -33,7 +33,7 @@
         image: web:1
         replicas: 2
         env: {MODE: test}
-        labels: {team: shop}
+        labels: {team: shop, berth.overlap: "true"}
         networks: [back]
         endpoint_mode: "{{ lookup('env', 'ENDPOINT_MODE') }}"
         publish: [{target_port: 80, mode: host}]
