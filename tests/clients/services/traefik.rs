@@ -21,7 +21,7 @@ fn start_traefik(cluster: &Fixture) -> Process {
         .arg("--global.checkNewVersion=false")
         .arg(format!("--entryPoints.web.address={ADDRESS}"))
         .arg(format!("--providers.swarm.endpoint={}", cluster.socket_url()))
-        // The drain time must exceed the sum of these two.
+        // The drain time must exceed the sum of these two, and the time that a poll takes on a busy machine.
         .args([
             "--providers.swarm.refreshSeconds=1",
             "--providers.providersThrottleDuration=10ms",
@@ -59,7 +59,7 @@ fn traefik_routes_through_updates_without_an_error() {
     let cluster = Fixture::start();
     cluster.in_new_overlay(|| {
         cluster.create_web(
-            "--replicas 2 --network shared -l berth.drain=2s -l traefik.http.routers.web.rule=Host(`web.example`) \
+            "--replicas 2 --network shared -l berth.drain=8s -l traefik.http.routers.web.rule=Host(`web.example`) \
              -l traefik.http.services.web.loadbalancer.server.port=80 web:1",
         );
         let _traefik = start_traefik(&cluster);
