@@ -1,6 +1,6 @@
 #!/bin/bash
 # build.sh RELEASE OUT [PACKAGE...]: builds a stock Debian disk for run.sh in the directory OUT. The packages' services do not
-# start at boot. Needs root, debootstrap and e2fsprogs.
+# start at boot. Needs root, mmdebstrap and e2fsprogs.
 set -euo pipefail
 umask 022
 
@@ -45,24 +45,22 @@ trap 'exit 130' INT
 trap 'exit 143' TERM
 rm -f "$out/made-from"
 
-# Skip documentation and fsync, for a smaller disk and a faster build.
-mkdir -p "$root/etc/dpkg/dpkg.cfg.d" "$out/debs"
-printf '%s\n' force-unsafe-io 'path-exclude=/usr/share/doc/*' 'path-exclude=/usr/share/man/*' \
-    'path-exclude=/usr/share/locale/*' > "$root/etc/dpkg/dpkg.cfg.d/small"
-if ! debootstrap --variant=minbase --cache-dir="$out/debs" --include="$(IFS=,; echo "${packages[*]}")" \
-    "$release" "$root" "$mirror" > "$out/build.log" 2>&1; then
-    tail -n 20 "$out/build.log" "$root/debootstrap/debootstrap.log" >&2 || true
+# For a smaller disk and a faster build: no documentation, no fsync, and an initrd with only the disk's modules.
+# shellcheck disable=SC2016  # mmdebstrap passes the root
+small_initrd='mkdir -p "$1/etc/initramfs-tools/conf.d" "$1/usr/share/initramfs-tools/modules.d"
+    printf "%s\n" MODULES=list COMPRESS=gzip COMPRESSLEVEL=1 > "$1/etc/initramfs-tools/conf.d/small"
+    printf "%s\n" virtio_pci virtio_blk ext4 > "$1/usr/share/initramfs-tools/modules.d/small"'
+if ! mmdebstrap --mode=root --variant=minbase --include="${packages[*]}" --setup-hook="$small_initrd" \
+    --dpkgopt=force-unsafe-io --dpkgopt=path-exclude=/usr/share/{doc,man,locale}/'*' \
+    "$release" "$root" "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $release main" \
+    > "$out/build.log" 2>&1; then
+    tail -n 20 "$out/build.log" >&2
     exit 1
 fi
 
 inside() {
     chroot "$root" "$@" >> "$out/build.log" 2>&1
 }
-# A minimal initrd with only the modules needed to mount the disk.
-echo 'MODULES=list' > "$root/etc/initramfs-tools/conf.d/small"
-printf '%s\n' virtio_pci virtio_blk ext4 >> "$root/etc/initramfs-tools/modules"
-inside update-initramfs -u -k all
-
 echo "$release" > "$root/etc/hostname"
 printf '127.0.0.1 localhost\n127.0.1.1 %s\n::1 localhost\n' "$release" > "$root/etc/hosts"
 ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
@@ -89,6 +87,9 @@ inside systemctl mask serial-getty@ttyS0.service getty@tty1.service \
 for service in containerd.service docker.socket docker.service ufw.service firewalld.service; do
     inside systemctl disable "$service" || true
 done
+
+# Otherwise each boot rebuilds the caches that the packages have just built.
+touch "$root/etc/.updated" "$root/var/.updated"
 
 cp "$root"/boot/vmlinuz-* "$out/vmlinuz"
 cp "$root"/boot/initrd.img-* "$out/initrd"

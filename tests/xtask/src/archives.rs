@@ -43,7 +43,7 @@ fn ensure_parent_dir(path: PathBuf) -> anyhow::Result<PathBuf> {
 }
 
 /// Builds the tarball from `usr` and `etc` in `files`, adding the systemd units and an install script.
-pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<()> {
     let (staging, xtask_dir) = (
         out_dir.join(artifact_name()),
         cargo::repository_root().join("tests/xtask"),
@@ -65,11 +65,11 @@ pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<Path
     let archive = out_dir.join(format!("{}.tar.gz", artifact_name()));
     run_checked(tar_create_command(out_dir, &archive).args(["--owner=0", "--group=0", &artifact_name()]))?;
     fs::remove_dir_all(staging)?;
-    Ok(archive)
+    Ok(())
 }
 
 /// Builds the `berth/store` image for `docker load`, containing the binary and this system's C library.
-pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result<()> {
     let staging = out_dir.join("image");
     let (root, layer) = (staging.join("root"), staging.join("layer.tar"));
     fs::copy(binary, ensure_parent_dir(root.join("usr/bin/berth"))?)?;
@@ -107,5 +107,5 @@ pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result
     let image = out_dir.join(format!("{}-image.tar", artifact_name()));
     run_checked(tar_create_command(&staging, &image).args(["manifest.json", "config.json", "layer.tar"]))?;
     fs::remove_dir_all(staging)?;
-    Ok(image)
+    Ok(())
 }

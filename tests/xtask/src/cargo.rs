@@ -47,13 +47,8 @@ pub(crate) fn run_with_env(arguments: &[&str], environment: &[(&str, &str)]) -> 
     run_timed(arguments, command(arguments).envs(environment.iter().copied())).map(drop)
 }
 
-/// Runs a build and returns cargo's JSON messages, which include one per artifact.
-pub(crate) fn run_build(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
-    run_build_command(arguments, command(arguments))
-}
-
-/// Like `run_build`, with `tests/rustc.sh` as the rustc wrapper, which also lints. The user's `CARGO_INCREMENTAL`
-/// overrides `is_incremental`.
+/// Like `run_build_command`, with `tests/rustc.sh` as the rustc wrapper, which also lints. The user's
+/// `CARGO_INCREMENTAL` overrides `is_incremental`.
 pub(crate) fn run_build_with_lints(arguments: &[&str], is_incremental: bool) -> anyhow::Result<Vec<Value>> {
     let mut build = command(arguments);
     if env::var_os("CARGO_INCREMENTAL").is_none() {
@@ -63,7 +58,7 @@ pub(crate) fn run_build_with_lints(arguments: &[&str], is_incremental: bool) -> 
     run_build_command(arguments, build)
 }
 
-/// Like `run_build`, for a prepared command; `arguments` is only for the log.
+/// Runs a build and returns cargo's JSON messages, which include one per artifact. `arguments` is only for the log.
 pub(crate) fn run_build_command(arguments: &[&str], mut build: Command) -> anyhow::Result<Vec<Value>> {
     build.arg("--message-format=json").stdout(Stdio::piped());
     run_timed(arguments, &mut build)

@@ -1,13 +1,15 @@
 //! Runs `tests/hosts`: installs and uses the release artifacts on stock Debian VMs in QEMU.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 
-use crate::{cargo, package, packages};
+use crate::directories::{self, Scratch};
+use crate::package::{ReleaseArtifacts, run_checked};
+use crate::suite::sandbox;
+use crate::{cargo, packages, servers};
 
 /// The Debian releases to test, with the extra packages for their disk images.
 const DEBIAN_RELEASES: [(&str, &[&str]); 2] = [
@@ -51,79 +53,95 @@ const VM_TEST_CASES: [(&str, &[&str]); 5] = [
 const MACHINE_DRIVERS: [&str; 2] = ["generic", "qemu"];
 
 /// Packages that make the VM disk for the `berth machine` driver tests resemble Debian's cloud images.
-/// `python3-cffi-backend` is listed because debootstrap does not resolve that dependency.
-const CLOUD_IMAGE_PACKAGES: [&str; 6] = [
-    "cloud-init",
-    "python3-cffi-backend",
-    "netplan.io",
-    "openssh-server",
-    "sudo",
-    "libpam-systemd",
-];
+const CLOUD_IMAGE_PACKAGES: [&str; 5] = ["cloud-init", "netplan.io", "openssh-server", "sudo", "libpam-systemd"];
 
 /// Timeout for all scripts of one case, in seconds. An emulated host is five times slower.
 const CASE_TIMEOUT_SECS: &str = "2400";
 
-/// Runs every case on every release, or only the releases and cases named in `selected`.
-pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
+/// Runs every case on every release, or only those that the arguments name. `--prepare` only builds their disks.
+pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
+    ensure!(
+        std::env::consts::ARCH == "x86_64",
+        "the stock hosts need an x86-64 machine"
+    );
+    let (prepare, names): (Vec<&str>, Vec<&str>) = arguments
+        .iter()
+        .map(String::as_str)
+        .partition(|name| *name == "--prepare");
     let releases = DEBIAN_RELEASES.map(|(release, _)| release);
     let cases = [&VM_TEST_CASES.map(|(case, _)| case)[..], &MACHINE_DRIVERS].concat();
-    let is_known = |name: &&String| releases.contains(&name.as_str()) || cases.contains(&name.as_str());
-    if let Some(unknown) = selected.iter().find(|name| !is_known(name)) {
+    if let Some(unknown) = names
+        .iter()
+        .find(|name| !releases.contains(name) && !cases.contains(name))
+    {
         bail!("unknown release or case {unknown}");
     }
-    packages::install(packages::VM_TEST_PACKAGES)?;
-    let artifacts = package::build("release")?;
-    let newer = package::repack_with_higher_version(&artifacts.package)?;
-    let scripts = cargo::repository_root().join("tests/hosts");
-    let disks = cargo::repository_root().join("target/hosts");
-    let is_selected = |name: &str, kind: &[&str]| {
-        let mut of_kind = selected
-            .iter()
-            .filter(|selected| kind.contains(&selected.as_str()))
-            .peekable();
-        of_kind.peek().is_none() || of_kind.any(|selected| selected == name)
-    };
-    let build = |release: &str, disk: &Path, extras: &[&str]| {
-        package::run_checked(
-            Command::new(scripts.join("build.sh"))
-                .arg(release)
-                .arg(disk)
-                .args(extras),
-        )
-    };
+    let is_selected =
+        |name: &str, kind: &[&str]| names.contains(&name) || !kind.iter().any(|other| names.contains(other));
+    let artifacts = prepare.is_empty().then(ReleaseArtifacts::given_or_built).transpose()?;
+    let tools = servers::unpack_packages(packages::VM_TEST_PACKAGES, &directories::cache("tools")?)?;
+    sandbox::with_server_packages_mounted(&tools, || {
+        let mut runs = Vec::new();
+        for (release, extras) in DEBIAN_RELEASES
+            .into_iter()
+            .filter(|(release, _)| is_selected(release, &releases))
+        {
+            for case in cases.iter().copied().filter(|case| is_selected(case, &cases)) {
+                let disk = if MACHINE_DRIVERS.contains(&case) {
+                    build_cloud_image(release)?
+                } else {
+                    build_disk(release, release, extras)?
+                };
+                runs.push(Run { release, case, disk });
+            }
+        }
+        artifacts.map_or(Ok(()), |artifacts| run_all(&runs, &artifacts))
+    })
+}
+
+/// One case on one release.
+#[derive(Debug)]
+struct Run {
+    release: &'static str,
+    case: &'static str,
+    disk: PathBuf,
+}
+
+fn script(name: &str) -> PathBuf {
+    cargo::repository_root().join("tests/hosts").join(name)
+}
+
+/// Returns the directory of the cached disk `name`, building it if necessary.
+fn build_disk(name: &str, release: &str, extras: &[&str]) -> anyhow::Result<PathBuf> {
+    let dir = directories::cache("disks")?.join(name);
+    run_checked(Command::new(script("build.sh")).arg(release).arg(&dir).args(extras))?;
+    Ok(dir)
+}
+
+fn build_cloud_image(release: &str) -> anyhow::Result<PathBuf> {
+    let dir = build_disk(&format!("{release}-cloud"), release, &CLOUD_IMAGE_PACKAGES)?;
+    run_checked(Command::new(script("cloud.sh")).arg(&dir))?;
+    Ok(dir.join("image"))
+}
+
+fn run_all(runs: &[Run], artifacts: &ReleaseArtifacts) -> anyhow::Result<()> {
+    let scratch = Scratch::new()?;
+    let newer = scratch.path().join("berth-newer.deb");
+    artifacts.repack_with_higher_version(&newer)?;
     let mut failed = Vec::new();
-    for (release, extras) in DEBIAN_RELEASES
-        .into_iter()
-        .filter(|(release, _)| is_selected(release, &releases))
-    {
-        for (case, case_scripts) in VM_TEST_CASES.into_iter().filter(|(case, _)| is_selected(case, &cases)) {
-            let disk = disks.join(release);
-            build(release, &disk, extras)?;
-            let mut boot = vm_boot_command(&scripts, &disk, case_scripts);
-            boot.args([
-                &artifacts.package,
-                &newer,
-                &artifacts.archive,
-                &artifacts.image,
-                &scripts.join("cases/check.sh"),
-                &scripts.join("cases/cluster.sh"),
-            ]);
-            failed.extend(run_case(format!("{release}: {case}"), &mut boot)?);
+    for Run { release, case, disk } in runs {
+        let mut command;
+        if let Some((_, scripts)) = VM_TEST_CASES.iter().find(|(name, _)| name == case) {
+            command = vm_boot_command(disk, scripts);
+            command.args(artifacts.files()).arg(&newer);
+            command.args(["cases/check.sh", "cases/cluster.sh"].map(script));
+        } else {
+            command = Command::new(script("machines.sh"));
+            command.arg(case).arg(artifacts.binary()).arg(disk);
         }
-        for driver in MACHINE_DRIVERS.into_iter().filter(|driver| is_selected(driver, &cases)) {
-            let disk = disks.join(format!("{release}-cloud"));
-            build(release, &disk, &CLOUD_IMAGE_PACKAGES)?;
-            package::run_checked(Command::new(scripts.join("cloud.sh")).arg(&disk))?;
-            let mut create = Command::new(scripts.join("machines.sh"));
-            create.arg(driver).arg(&artifacts.binary).arg(disk.join("image"));
-            failed.extend(run_case(format!("{release}: {driver}"), &mut create)?);
-        }
+        failed.extend(run_case(format!("{release}: {case}"), &mut command)?);
     }
-    fs::remove_file(newer)?;
-    if !failed.is_empty() {
-        bail!("failed: {}", failed.join(", "));
-    }
+    ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
 }
 
@@ -137,10 +155,10 @@ fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String
 }
 
 /// Builds the command that boots a VM and runs `case_scripts`; the caller appends their input files.
-fn vm_boot_command(scripts: &Path, disk: &Path, case_scripts: &[&str]) -> Command {
-    let mut boot = Command::new(scripts.join("run.sh"));
+fn vm_boot_command(disk: &Path, case_scripts: &[&str]) -> Command {
+    let mut boot = Command::new(script("run.sh"));
     boot.args(["-t", CASE_TIMEOUT_SECS]);
-    let cases = scripts.join("cases");
+    let cases = script("cases");
     for later in case_scripts.iter().skip(1) {
         boot.arg("-r").arg(cases.join(later));
     }

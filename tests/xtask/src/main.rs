@@ -1,22 +1,24 @@
-//! Development tasks: `cargo xtask check|test|ci|bench|peers|package|hosts|doc`.
+//! Development tasks: `cargo xtask check|test|ci|bench|peers|package|release|demos|hosts|doc`.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod archives;
 mod baselines;
 mod cargo;
+mod demos;
+mod directories;
 mod hosts;
 mod package;
 mod packages;
 mod portable;
+mod release;
 mod servers;
 mod suite;
 
 use std::env;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, bail};
-
+use crate::package::ReleaseArtifacts;
 use crate::suite::TestSelection;
 
 /// The environment variable that enables the full, slow test run.
@@ -34,9 +36,15 @@ commands:
   package [PROFILE]
                 build this commit for glibc 2.28, with cargo's profile dist unless another one is named: a Debian package,
                 a plain archive, and an image that runs a store
-  hosts [NAME..]
-                boot stock Debian hosts in QEMU and test the packages and berth machine; NAME is a release or a case
-  doc           build the API documentation of every crate";
+  release       package an unmodified commit that the changelog describes, check the binary, and write SHA256SUMS
+  demos [package | cargo [FLAG..]]
+                run both demos outside the checkout, from the Debian package and from cargo install --git with the FLAGs
+  hosts [--prepare] [NAME..]
+                boot stock Debian hosts in QEMU and test the packages and berth machine; NAME is a release or a case;
+                --prepare only builds the disks
+  doc           build the API documentation of every crate
+
+With BERTH_PACKAGES=DIR, bench, demos and hosts use the packages in DIR instead of building them.";
 
 fn main() -> ExitCode {
     let mut arguments = env::args().skip(1);
@@ -49,12 +57,13 @@ fn main() -> ExitCode {
         "ci" => test().and_then(|()| run_cargo_deny()),
         "bench" => bench(&rest),
         "peers" => baselines::ensure_unpacked().map(|dir| println!("{}", dir.display())),
-        "package" => package::build(rest.first().map_or("dist", String::as_str)).map(|artifacts| {
-            println!();
-            for file in [artifacts.package, artifacts.archive, artifacts.image] {
+        "package" => package::build(rest.first().map_or(package::PROFILE, String::as_str)).map(|artifacts| {
+            for file in artifacts.files() {
                 println!("{}", file.display());
             }
         }),
+        "release" => release::run(),
+        "demos" => demos::run(&rest),
         "hosts" => hosts::run(&rest),
         "doc" => build_docs(),
         _ => {
@@ -105,32 +114,23 @@ fn run_cargo_deny() -> anyhow::Result<()> {
     cargo::run(&["deny", "check", "bans", "licenses", "sources"])
 }
 
-/// Benchmarks the release build (`dist` profile), building it once.
+/// Benchmarks the Debian package's binary, unless `BERTH_BENCH_PROGRAM` names another.
 fn bench(arguments: &[String]) -> anyhow::Result<()> {
-    packages::install(packages::BENCHMARK_PACKAGES)?;
-    let both = ["--package", "berth", "--package", "berth-bench"];
-    let built = cargo::run_build(&[&["build", "--profile", "dist"][..], &both].concat())?;
-    let program = built
-        .iter()
-        .filter(|message| message["target"]["name"] == "berth-bench")
-        .find_map(|message| message["executable"].as_str())
-        .context("cargo built no berth-bench")?;
-    let mut command = Command::new(program);
-    command.args(arguments);
-    let status = if arguments
-        .first()
-        .is_some_and(|name| name == "projects" || name == "backups")
-    {
-        // These benchmarks need no unpacked baseline, but the tests' sshd, restic and PostgreSQL.
-        let servers = servers::unpack(&cargo::repository_root().join("target"))?;
-        suite::sandbox::with_server_packages_mounted(&servers, || Ok(command.status()?))?
-    } else {
-        command.env("BERTH_PEERS", baselines::ensure_unpacked()?).status()?
-    };
-    if !status.success() {
-        bail!("berth-bench: {status}");
+    const PROGRAM_ENV: &str = "BERTH_BENCH_PROGRAM";
+    packages::install(&[packages::BENCHMARK_PACKAGES, packages::PACKAGING_PACKAGES].concat())?;
+    let artifacts = env::var_os(PROGRAM_ENV)
+        .is_none()
+        .then(ReleaseArtifacts::given_or_built)
+        .transpose()?;
+    let mut command = Command::new(portable::build_benchmarks(package::PROFILE)?);
+    command
+        .args(arguments)
+        .env("BERTH_PEERS", baselines::ensure_unpacked()?);
+    if let Some(artifacts) = &artifacts {
+        command.env(PROGRAM_ENV, artifacts.binary());
     }
-    Ok(())
+    let servers = servers::unpack(&cargo::repository_root().join("target"))?;
+    suite::sandbox::with_server_packages_mounted(&servers, || package::run_checked(&mut command))
 }
 
 fn build_docs() -> anyhow::Result<()> {

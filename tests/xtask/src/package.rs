@@ -1,31 +1,105 @@
 //! Builds the release artifacts. debhelper assembles the Debian package from the binary, the documentation
 //! that it generates, and `tests/xtask/debian`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::{env, fs};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
+use crate::directories::Scratch;
 use crate::{archives, cargo, packages, portable};
 
 /// The package version, which is the workspace version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The paths of one build's release artifacts.
+/// Cargo's profile for what is released, tested on stock hosts and measured.
+pub(crate) const PROFILE: &str = "dist";
+
+/// The environment variable that names a directory of packages to use instead of building them.
+const PACKAGES_ENV: &str = "BERTH_PACKAGES";
+
+/// The prefix of the environment variables that only test builds may read.
+const TEST_HOOK_PREFIX: &str = "BERTH_TEST_";
+
+/// One build's release artifacts.
 #[derive(Debug)]
 pub(crate) struct ReleaseArtifacts {
-    pub(crate) binary: PathBuf,
-    pub(crate) package: PathBuf,
-    pub(crate) archive: PathBuf,
-    pub(crate) image: PathBuf,
+    package: PathBuf,
+    archive: PathBuf,
+    image: PathBuf,
+    /// The contents of the Debian package.
+    pub(crate) unpacked: Scratch,
+}
+
+impl ReleaseArtifacts {
+    /// The artifacts in `BERTH_PACKAGES`, or else those of the working tree.
+    pub(crate) fn given_or_built() -> anyhow::Result<Self> {
+        match env::var_os(PACKAGES_ENV) {
+            Some(dir) => Self::open(Path::new(&dir)).context(PACKAGES_ENV),
+            None => build(PROFILE),
+        }
+    }
+
+    fn open(dir: &Path) -> anyhow::Result<Self> {
+        let artifacts = Self {
+            package: find_only_file(dir, ".deb")?,
+            archive: find_only_file(dir, ".tar.gz")?,
+            image: find_only_file(dir, "-image.tar")?,
+            unpacked: Scratch::new()?,
+        };
+        run_checked(
+            Command::new("dpkg-deb")
+                .arg("-R")
+                .arg(&artifacts.package)
+                .arg(artifacts.unpacked.path()),
+        )?;
+        let version = capture_stdout(Command::new(artifacts.binary()).arg("--version"))?;
+        print!("\n== {}: {version}", dir.display());
+        Ok(artifacts)
+    }
+
+    pub(crate) fn files(&self) -> [&Path; 3] {
+        [&self.package, &self.archive, &self.image]
+    }
+
+    /// The Debian package's binary, which exists until `self` is dropped.
+    pub(crate) fn binary(&self) -> PathBuf {
+        self.unpacked.path().join("usr/bin/berth")
+    }
+
+    /// Repacks the package with a higher version, for upgrade tests. Without compression, a VM installs it faster.
+    pub(crate) fn repack_with_higher_version(&self, to: &Path) -> anyhow::Result<()> {
+        let tree = self.unpacked.path();
+        run_checked(
+            Command::new("sed")
+                .args(["-i", "/^Version: /s/$/+newer/"])
+                .arg(tree.join("DEBIAN/control")),
+        )?;
+        run_checked(Command::new("dpkg-deb").args(["-Znone", "-b"]).args([tree, to]))
+    }
+}
+
+fn find_only_file(dir: &Path, suffix: &str) -> anyhow::Result<PathBuf> {
+    let entries = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
+    let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
+    let mut paths = paths.filter(|path| path.to_string_lossy().ends_with(suffix));
+    match (paths.next(), paths.next()) {
+        (Some(path), None) => Ok(path.canonicalize()?),
+        _ => bail!("{} must have exactly one file *{suffix}", dir.display()),
+    }
+}
+
+pub(crate) fn output_dir() -> PathBuf {
+    cargo::repository_root().join("target/package")
 }
 
 /// Builds berth with the given cargo profile, and all release artifacts from it.
 pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     packages::install(packages::PACKAGING_PACKAGES)?;
     let binary = portable::build(profile)?;
-    let out_dir = cargo::repository_root().join("target/package");
+    check_no_test_hooks(&binary)?;
+    let out_dir = output_dir();
     // Clear the output directory, including packages of other versions.
     drop(fs::remove_dir_all(&out_dir));
     let source = out_dir.join("berth");
@@ -37,59 +111,43 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     fs::copy(&binary, source.join("usr/bin/berth"))?;
     run_checked(Command::new(&binary).arg("__manual").arg(&source))?;
     copy_manual(&source.join("usr/share/doc/berth"))?;
-    let archive = archives::build_tarball(&source, &out_dir)?;
-    let image = archives::build_store_image(&binary, &out_dir)?;
+    archives::build_tarball(&source, &out_dir)?;
+    archives::build_store_image(&binary, &out_dir)?;
     fs::write(source.join("debian/changelog"), generate_debian_changelog()?)?;
-    run_checked(Command::new("debian/rules").arg("binary").current_dir(&source))?;
+    // Stripping it again would make the package's binary differ from the archive's.
+    run_checked(
+        Command::new("debian/rules")
+            .arg("binary")
+            .env("DEB_BUILD_OPTIONS", "nostrip")
+            .current_dir(&source),
+    )?;
     fs::remove_dir_all(&source)?;
-    let outputs = fs::read_dir(&out_dir)?.filter_map(Result::ok).map(|entry| entry.path());
-    let mut outputs = outputs.filter(|path| path.extension().is_some_and(|extension| extension == "deb"));
-    let package = outputs.next().context("debhelper produced no package")?;
-    Ok(ReleaseArtifacts {
-        binary,
-        package,
-        archive,
-        image,
-    })
+    ReleaseArtifacts::open(&out_dir)
 }
 
-/// Repacks the package with a higher version, for upgrade tests.
-pub(crate) fn repack_with_higher_version(package: &Path) -> anyhow::Result<PathBuf> {
-    let tree = package.with_extension("tree");
-    run_checked(Command::new("dpkg-deb").arg("-R").args([package, &tree]))?;
-    let control = tree.join("DEBIAN/control");
-    let version = format!("Version: {VERSION}");
-    let text = fs::read_to_string(&control)?.replace(&version, &format!("{version}+newer"));
-    fs::write(&control, text)?;
-    let newer = package.with_file_name("berth-newer.deb");
-    run_checked(Command::new("dpkg-deb").args(["-Zgzip", "-b"]).args([&tree, &newer]))?;
-    fs::remove_dir_all(&tree)?;
-    Ok(newer)
+/// Fails if the binary contains the name of a test hook.
+pub(crate) fn check_no_test_hooks(binary: &Path) -> anyhow::Result<()> {
+    let bytes = fs::read(binary).with_context(|| format!("cannot read {}", binary.display()))?;
+    ensure!(
+        !String::from_utf8_lossy(&bytes).contains(TEST_HOOK_PREFIX),
+        "{} contains {TEST_HOOK_PREFIX}: only test builds may have test hooks",
+        binary.display()
+    );
+    Ok(())
 }
 
 /// A minimal `debian/changelog` with only version and date. The real changes are in `CHANGELOG.md`.
 fn generate_debian_changelog() -> anyhow::Result<String> {
-    let date = Command::new("git")
-        .args(["log", "-1", "--format=%cD"])
-        .current_dir(cargo::repository_root())
-        .output()
-        .context("git")?;
-    let date = String::from_utf8(date.stdout)?;
-    if date.is_empty() {
-        bail!("cannot read the commit date: build the package from a git checkout");
-    }
+    let date = git(&["log", "-1", "--format=%cD"]).context("build the package from a git checkout")?;
     Ok(format!(
         "berth ({VERSION}) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n \
-         -- Berth <maintainers@berth.invalid>  {date}"
+         -- Berth <maintainers@berth.invalid>  {date}\n"
     ))
 }
 
 /// Copies only tracked files, because running an example leaves passwords in its directory.
 fn copy_manual(to: &Path) -> anyhow::Result<()> {
-    let mut list = Command::new("git");
-    list.args(["ls-files", "docs", ":(glob)*.md"])
-        .current_dir(cargo::repository_root());
-    let files = capture_stdout(&mut list)?;
+    let files = git(&["ls-files", "docs", ":(glob)*.md"])?;
     run_checked(
         Command::new("cp")
             .arg("--parents")
@@ -106,6 +164,16 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
         fs::copy(entry.path(), to.join(entry.file_name()))?;
     }
     Ok(())
+}
+
+/// Runs git in the repository, and returns its stdout without the final newline.
+pub(crate) fn git(arguments: &[&str]) -> anyhow::Result<String> {
+    let output = capture_stdout(
+        Command::new("git")
+            .args(arguments)
+            .current_dir(cargo::repository_root()),
+    )?;
+    Ok(output.trim_end().to_owned())
 }
 
 /// Runs a command and returns its stdout; fails on a non-zero exit status.
@@ -127,4 +195,30 @@ pub(crate) fn run_checked(command: &mut Command) -> anyhow::Result<()> {
         bail!("{command:?}: {status}");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_binary_with_a_test_hook_is_refused() -> anyhow::Result<()> {
+        let scratch = Scratch::new()?;
+        let binary = scratch.path().join("berth");
+        fs::write(&binary, b"\xe2BERTH_LOG\0")?;
+        check_no_test_hooks(&binary)?;
+        fs::write(&binary, b"\xe2BERTH_TEST_KEEPER\0")?;
+        assert!(check_no_test_hooks(&binary).is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn a_directory_must_have_exactly_one_package() -> anyhow::Result<()> {
+        let scratch = Scratch::new()?;
+        for (name, is_found) in [("a.tar", false), ("a.deb", true), ("b.deb", false)] {
+            fs::write(scratch.path().join(name), "")?;
+            assert_eq!(find_only_file(scratch.path(), ".deb").is_ok(), is_found, "{name}");
+        }
+        Ok(())
+    }
 }

@@ -117,7 +117,6 @@ pub(crate) const BENCHMARK_PACKAGES: &[Package] = &[
     BUSYBOX,
     IPROUTE2,
     NFT,
-    DOCKER_REGISTRY,
     SKOPEO,
     UMOCI,
     package("dnsmasq-base", "/usr/sbin/dnsmasq"),
@@ -136,13 +135,16 @@ pub(crate) const BENCHMARK_PACKAGES: &[Package] = &[
 /// Packages required by `cargo xtask package`.
 pub(crate) const PACKAGING_PACKAGES: &[Package] = &[PIP, package("binutils", "/usr/bin/readelf"), DEBHELPER];
 
-/// Additional packages required by `cargo xtask hosts`.
+/// Packages required by `cargo xtask demos`.
+pub(crate) const DEMO_PACKAGES: &[Package] = &[IPROUTE2];
+
+/// Packages required by `cargo xtask hosts`. They are unpacked, since installing Docker would enable its service.
 pub(crate) const VM_TEST_PACKAGES: &[Package] = &[
     BUSYBOX,
     CURL,
     DOCKER,
     IPROUTE2,
-    package("debootstrap", "/usr/sbin/debootstrap"),
+    package("mmdebstrap", "/usr/bin/mmdebstrap"),
     package("e2fsprogs", "/sbin/mke2fs"),
     package("syslinux", "/usr/bin/syslinux"),
     package("fdisk", "/sbin/sfdisk"),

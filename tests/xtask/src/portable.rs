@@ -2,13 +2,13 @@
 
 use std::env;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-use crate::cargo;
 use crate::package::{capture_stdout, run_checked};
+use crate::{cargo, directories};
 
 /// The oldest supported glibc, as in Debian 10 and RHEL 8.
 const MIN_GLIBC: [u32; 2] = [2, 28];
@@ -18,27 +18,49 @@ const ZIGBUILD_PIP_PACKAGES: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.
 
 /// Builds berth with the given cargo profile.
 pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
-    let tools = ensure_tools()?;
-    let target = format!("{}-unknown-linux-gnu", env::consts::ARCH);
-    let mut build = cargo::command_without_cargo_env(tools.join("bin/cargo-zigbuild").as_os_str());
-    build
-        .args(["zigbuild", "--profile", profile, "--package", "berth", "--target"])
-        .arg(format!("{target}.{}.{}", MIN_GLIBC[0], MIN_GLIBC[1]))
-        .env("PYTHONPATH", tools);
-    let built = cargo::run_build_command(&["zigbuild", "--profile", profile], build)?;
-    let binary = built.iter().find_map(|message| message["executable"].as_str());
-    let binary = Path::new(binary.context("cargo built no berth")?);
+    let binary = zigbuild(profile, &[])?;
     check_portability(&capture_stdout(
         Command::new("readelf")
             .args(["--wide", "--version-info", "--dynamic"])
-            .arg(binary),
+            .arg(&binary),
     )?)?;
-    Ok(binary.to_owned())
+    Ok(binary)
+}
+
+/// Builds only berth-bench. Berth's package is selected too, so that shared crates keep its features and are reused.
+/// A single build of both programs would add the benchmarks' features to berth.
+pub(crate) fn build_benchmarks(profile: &str) -> anyhow::Result<PathBuf> {
+    zigbuild(profile, &["--package", "berth-bench", "--bin", "berth-bench"])
+}
+
+fn zigbuild(profile: &str, selection: &[&str]) -> anyhow::Result<PathBuf> {
+    let tools = ensure_tools()?;
+    let target = format!(
+        "--target={}-unknown-linux-gnu.{}.{}",
+        env::consts::ARCH,
+        MIN_GLIBC[0],
+        MIN_GLIBC[1]
+    );
+    let mut arguments = vec![
+        "zigbuild",
+        "--locked",
+        "--profile",
+        profile,
+        &target,
+        "--package",
+        "berth",
+    ];
+    arguments.extend(selection);
+    let mut build = cargo::command_without_cargo_env(tools.join("bin/cargo-zigbuild").as_os_str());
+    build.args(&arguments).env("PYTHONPATH", tools);
+    let built = cargo::run_build_command(&arguments, build)?;
+    let program = built.iter().find_map(|message| message["executable"].as_str());
+    Ok(program.context("cargo built no program")?.into())
 }
 
 /// Returns the directory of the build tools, installing them if they are missing.
 fn ensure_tools() -> anyhow::Result<PathBuf> {
-    let dir = cargo::repository_root().join("target/zig");
+    let dir = directories::cache("zig")?;
     let (stamp_file, required) = (dir.join("made-from"), ZIGBUILD_PIP_PACKAGES.join(" "));
     if fs::read_to_string(&stamp_file).is_ok_and(|installed| installed == required) {
         return Ok(dir);

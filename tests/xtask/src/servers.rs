@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use nix::mount::{MsFlags, mount};
 
-use crate::packages::{SERVERS, apt_get, missing_packages};
+use crate::packages::{Package, SERVERS, apt_get, missing_packages};
 
 /// The subdirectories of `/usr` that packages install into.
 const USR_SUBDIRS: [&str; 5] = ["bin", "lib", "libexec", "sbin", "share"];
@@ -22,7 +22,7 @@ done"#;
 
 /// Unpacks the servers, and the programs for `/usr/lib/berth-tests`. Returns the directory that holds their files.
 pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
-    let dir = unpack_packages(target)?;
+    let dir = unpack_packages(SERVERS, &target.join("servers"))?;
     let status = Command::new(crate::cargo::repository_root().join("tests/xtask/programs.sh"))
         .arg(dir.join("usr/lib/berth-tests"))
         .status()?;
@@ -30,16 +30,16 @@ pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Unpacks the Debian packages in `SERVERS` that are not installed, with their missing dependencies. Returns
-/// the directory that holds their files.
-fn unpack_packages(target: &Path) -> anyhow::Result<PathBuf> {
-    let names = missing_packages(SERVERS);
-    let dir = target.join("servers").join(names.join("+"));
+/// Unpacks the Debian packages that are not installed, with their missing dependencies. Returns the directory in
+/// `parent` that holds their files.
+pub(crate) fn unpack_packages(packages: &[Package], parent: &Path) -> anyhow::Result<PathBuf> {
+    let names = missing_packages(packages);
+    let dir = parent.join(names.join("+"));
     if names.is_empty() || dir.exists() {
         return Ok(dir);
     }
     println!("== unpacking {}", names.join(", "));
-    let partial = target.join("servers/partial");
+    let partial = parent.join("partial");
     if partial.exists() {
         fs::remove_dir_all(&partial)?;
     }

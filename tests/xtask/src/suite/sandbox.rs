@@ -73,7 +73,7 @@ pub(crate) fn with_server_packages_mounted<T: Send>(
 }
 
 /// Starts a command in new mount and network namespaces; loopback is its only interface.
-pub(super) fn spawn_isolated(command: &mut Command) -> anyhow::Result<Child> {
+pub(crate) fn spawn_isolated(command: &mut Command) -> anyhow::Result<Child> {
     run_in_new_namespaces(CloneFlags::CLONE_NEWNET, || {
         // Remount sysfs, which shows the interfaces of the namespace that mounted it, and move the cgroup
         // mounts over to the new one.

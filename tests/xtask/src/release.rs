@@ -1,0 +1,89 @@
+//! Builds the packages of a release, which must be traceable to one commit.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::ensure;
+
+use crate::cargo;
+use crate::package::{self, ReleaseArtifacts, VERSION, capture_stdout, git};
+
+/// The length of git's shortest abbreviation of a commit. A shorter token could match by chance.
+const MIN_COMMIT_DIGITS: usize = 7;
+
+/// Builds the packages. Their checksums are written only if every check passes.
+pub(crate) fn run() -> anyhow::Result<()> {
+    unmodified_commit()?;
+    check_changelog(
+        &fs::read_to_string(cargo::repository_root().join("CHANGELOG.md"))?,
+        VERSION,
+    )?;
+    let artifacts = package::build(package::PROFILE)?;
+    let reported = capture_stdout(Command::new(artifacts.binary()).arg("--version"))?;
+    // The tree may have changed during the build.
+    check_version(&reported, VERSION, &unmodified_commit()?)?;
+    write_checksums(&artifacts)
+}
+
+fn unmodified_commit() -> anyhow::Result<String> {
+    let changes = git(&["status", "--porcelain", "--untracked-files=normal"])?;
+    ensure!(changes.is_empty(), "commit or remove these changes first:\n{changes}");
+    git(&["rev-parse", "HEAD"])
+}
+
+fn check_changelog(changelog: &str, version: &str) -> anyhow::Result<()> {
+    let heading = format!("## {version}");
+    ensure!(
+        changelog.lines().any(|line| line == heading),
+        "CHANGELOG.md has no section {heading:?}"
+    );
+    Ok(())
+}
+
+fn check_version(reported: &str, version: &str, commit: &str) -> anyhow::Result<()> {
+    let tokens = || reported.split([' ', '(', ')', ',', '+', '\n']);
+    ensure!(
+        tokens().any(|token| token == version)
+            && tokens().any(|token| token.len() >= MIN_COMMIT_DIGITS && commit.starts_with(token)),
+        "berth --version prints {:?}, but this is version {version} at commit {commit}",
+        reported.trim_end()
+    );
+    Ok(())
+}
+
+fn write_checksums(artifacts: &ReleaseArtifacts) -> anyhow::Result<()> {
+    let dir = package::output_dir();
+    let names = artifacts.files().into_iter().filter_map(|file| file.file_name());
+    let sums = capture_stdout(Command::new("sha256sum").args(names).current_dir(&dir))?;
+    fs::write(dir.join("SHA256SUMS"), &sums)?;
+    print!("\n== {}/SHA256SUMS\n{sums}", dir.display());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_changelog_needs_a_section_of_exactly_this_version() {
+        assert!(check_changelog("# Changelog\n\n## 1.2.3\n\nNews.\n", "1.2.3").is_ok());
+        for changelog in ["## Unreleased\n1.2.3", "## 1.2.30", "### 1.2.3"] {
+            assert!(check_changelog(changelog, "1.2.3").is_err(), "{changelog}");
+        }
+    }
+
+    #[test]
+    fn the_binary_must_name_the_version_and_the_commit() {
+        let check = |reported| check_version(reported, "1.2.3", "0123abcd4567");
+        assert!(check("berth 1.2.3 (0123abcd)\n").is_ok());
+        for reported in [
+            "berth 1.2.3",
+            "berth 1.2.3 (0)",
+            "berth 1.2.3 (0123abce)",
+            "berth 1.2.3 (0123abcd-modified)",
+            "berth 1.2.30 (0123abcd)",
+        ] {
+            assert!(check(reported).is_err(), "{reported}");
+        }
+    }
+}
