@@ -1,5 +1,5 @@
 # Sourced by the network case: three hosts in one VM. Host a is the VM with the packaged service; b and c are network
-# namespaces. a and b use the kernel's WireGuard, and c runs it in user space.
+# namespaces. a and b use the kernel's WireGuard, and c runs it in user space until the reboot.
 
 # on HOST ARGUMENT...: runs berth against a host's own socket.
 on() (
@@ -16,20 +16,20 @@ start_peers() {
     ip -n outside address add 192.0.2.1/24 dev lan
     ip -n outside address del 192.0.2.1/24 dev up1
     ip neighbour flush dev up0
-    start_peer b 192.0.2.3 0
-    start_peer c 192.0.2.4 1
+    start_peer b 192.0.2.3
+    start_peer c 192.0.2.4
     check "b starts" soon on b ps
     check "c starts" soon on c ps
 }
 
-# start_peer HOST ADDRESS USER_SPACE
+# start_peer HOST ADDRESS
 start_peer() {
     ip netns add "$1"
     ip -n outside link add "to-$1" master lan up type veth peer name eth0 netns "$1"
     printf '%s\n' "address add $2/24 dev eth0" 'link set eth0 up' 'link set lo up' 'route add default via 192.0.2.1' |
         ip -n "$1" -batch -
     mkdir -p "/run/berth-$1"
-    systemd-run --quiet --unit "berth-$1" --setenv "BERTH_TEST_USERSPACE_TUNNEL=$3" \
+    systemd-run --quiet --unit "berth-$1" \
         nsenter "--net=/run/netns/$1" unshare --uts sh -c "hostname $1 && exec berth serve --bridge berth-$1 \
         --cgroup-parent berth-$1 --data-dir /var/lib/berth-$1 --run-dir /run/berth-$1 --socket /run/berth-$1/berth.sock"
 }
@@ -82,10 +82,11 @@ replies() {
     "$@" busybox ping -c 1 -W 2 "$address" | sed -n 's/.* \([0-9]*\) packets received.*/\1/p'
 }
 
-check_tunnels() {
-    berth network check > report
-    check_output "a and b use the kernel's WireGuard, at the full MTU" "a 1390 kernel b 1390 kernel c 1390 user space" \
-        sed -nE 's/^([abc]) .* ([0-9]+) +(kernel|user space).*/\1 \2 \3/p' report
+# has_tunnels EXPECTED: prints each host's MTU and kind of WireGuard, and compares them.
+has_tunnels() {
+    found=$(berth network check | sed -nE 's/^([abc]) .* ([0-9]+) +(kernel|user space).*/\1 \2 \3/p' | sort | xargs)
+    echo "$found"
+    [ "$found" = "$1" ]
 }
 
 # The PID of a's tunnel process, which holds the namespace of its WireGuard device.

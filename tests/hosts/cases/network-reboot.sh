@@ -9,7 +9,7 @@ check "and so is the tunnel" tunnel_pid
 make_outside
 start_peers
 check_paths "firewalld and docker"
-check_tunnels
+check "all use the kernel's WireGuard, at the full MTU" soon has_tunnels "a 1390 kernel b 1390 kernel c 1390 kernel"
 check "firewalld reloads" firewall-cmd --reload
 check_paths "firewalld reloaded"
 check_output "docker's containers get out" 1 replies 192.0.2.1 docker run --rm app

@@ -8,14 +8,17 @@ echo a > /etc/hostname
 echo '127.0.1.1 a' >> /etc/hosts
 hostname a
 sysctl -qw net.ipv4.conf.all.rp_filter=1
+# A tunnel that starts while the kernel cannot load WireGuard stays in user space.
+echo 'blacklist wireguard' > /etc/modprobe.d/no-wireguard.conf
 check "the package installs" dpkg -i ./berth_*.deb
 check "the service starts" systemctl enable --now berth
 start_peers
-join=$(berth cluster init --network encrypted | sed 's/^ *berth //')
-for peer in b c; do
-    # shellcheck disable=SC2086  # several arguments
-    check "$peer joins" on "$peer" $join
-done
+join=$(berth cluster init --network encrypted | sed -n 's/^berth join //p')
+check "c joins" on c join "$join"
+check "without the module, tunnels run in user space" soon has_tunnels "a 1390 user space c 1390 user space"
+rm /etc/modprobe.d/no-wireguard.conf
+check "a loses its tunnel" kill -KILL "$(tunnel_pid)"
+check "b joins" on b join "$join"
 check "the hosts reach each other" soon berth network check
 check "an overlay is created" berth network create -d overlay shop
 serve='head -c 100000 /bin/busybox > /tmp/file; exec httpd -f -h /tmp'
@@ -28,7 +31,7 @@ for peer in a b c; do
     done
 done
 [ "$failed" -eq 0 ] || finish
-check_tunnels
+check "a and b use the kernel's WireGuard, at the full MTU" soon has_tunnels "a 1390 kernel b 1390 kernel c 1390 user space"
 check_output "wg sees a handshake with both peers" 2 handshakes
 check_output "the host has no VXLAN port" "" ss -Hlun 'sport = 4789'
 check_paths "no firewall"

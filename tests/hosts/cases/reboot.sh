@@ -8,14 +8,16 @@ check "a container with --restart always is back" eventually ip netns exec outsi
 check_output "keys are kept" yes berth get /kept
 check "no overlayfs error in the kernel's log" sh -c '! dmesg | grep -i "overlayfs.*\(error\|invalid\|fail\)"'
 
-image=app
+image=app containers=
 for layer in $(seq 60); do
     container=$(berth create "$image" true)
     echo "$layer" > layer
     berth cp layer "$container:/layer$layer"
     image=$(berth commit "$container")
-    berth rm "$container" > /dev/null
+    containers="$containers $container"
 done
+# shellcheck disable=SC2086  # several arguments
+berth rm $containers > /dev/null
 check_output "an image of 60 layers starts" "1 60 61" berth run --rm "$image" sh -c 'cat /layer1 /layer60; ls / | grep -c layer | sed "s/60/61/"'
 
 berth rm -f keep > /dev/null
