@@ -132,6 +132,7 @@ fn only_the_upgrade_page_and_changelog_mention_older_versions() {
     let exempt = [
         "docs/reference/commands.md",
         "CHANGELOG.md",
+        "docs/changes",
         "docs/operate/upgrade.md",
         "docs/internals",
         "docs/adr",
