@@ -110,9 +110,10 @@ fn free_a_full_member_and_repeat_its_drain(site: &mut Site) {
     site.ok(0, PAUSE_HOST0);
     site.hosts.set_free_space(home, 0);
     let (name, filler) = (format!("host{home}"), format!("value={}", "x".repeat(200_000)));
-    // The store's log has space in reserve, which these writes use up.
+    // The store's log has up to 24 MiB in reserve, which these writes use up.
+    let write = || crate::store_request(&site.hosts, home, "PUT", "/v2/keys/filler", &filler);
     berth_harness::eventually("the full member to be lost", 4 * crate::TIMEOUT, || {
-        let _ = crate::store_request(&site.hosts, home, "PUT", "/v2/keys/filler", &filler);
+        (0..20).map_while(|_| write()).for_each(drop);
         let rows = site.list(0, "/berth/hosts");
         rows.iter().find(|row| row["host"]["name"] == name)?["silent"].as_u64()
     });
