@@ -148,6 +148,7 @@ fn generate_debian_changelog() -> anyhow::Result<String> {
 /// Copies only tracked files, because running an example leaves passwords in its directory.
 fn copy_manual(to: &Path) -> anyhow::Result<()> {
     let files = git(&["ls-files", "docs", ":(glob)*.md"])?;
+    fs::create_dir_all(to)?;
     run_checked(
         Command::new("cp")
             .arg("--parents")
