@@ -169,10 +169,11 @@ fn service_names() -> Vec<(String, Ipv4Addr)> {
 }
 
 fn wait_for_names(socket: &UdpSocket, questions: &[Vec<u8>]) {
-    until("all names at a member", TIMEOUT, || {
-        let mut all = questions.iter().map(|question| name_resolves(socket, question));
-        all.all(|known| known.unwrap_or(false)).then_some(())
-    });
+    for question in questions {
+        until("a name at a member", TIMEOUT, || {
+            name_resolves(socket, question).ok()?.then_some(())
+        });
+    }
 }
 
 /// Prints the rows of the performance page.

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use anyhow::Context;
+
 /// Kernel clock ticks per second in `/proc/PID/stat`; 100 on every Linux that Berth runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// The default rounds of [`compare_in_turns`]: the median then survives two outliers.
@@ -85,7 +87,7 @@ pub(crate) fn sample_in_turns(mut measure: impl FnMut(usize) -> anyhow::Result<f
     let mut samples = [Vec::new(), Vec::new()];
     for round in 0..configured_rounds(COMPARISON_ROUNDS) {
         for side in [round % 2, 1 - round % 2] {
-            samples[side].push(measure(side)?);
+            samples[side].push(measure(side).context(["Berth", "its peer"][side])?);
         }
     }
     Ok(samples)

@@ -77,7 +77,7 @@ pub(super) fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyh
 
 async fn next_message<M: Message + Default>(messages: &mut MessageReader<Incoming>) -> anyhow::Result<M> {
     let message = messages.next().await.map_err(anyhow::Error::msg)?;
-    message.context("a call has failed")
+    message.with_context(|| format!("a call ended without {}", std::any::type_name::<M>()))
 }
 
 pub(super) async fn populate_keys(address: SocketAddr, keys: usize) -> anyhow::Result<()> {
