@@ -62,9 +62,7 @@ make_outside() {
 make_image() {
     mkdir -p rootfs/bin rootfs/tmp
     cp /bin/busybox rootfs/bin/
-    for name in $(busybox --list); do
-        [ -e "rootfs/bin/$name" ] || ln -s busybox "rootfs/bin/$name"
-    done
+    chroot rootfs /bin/busybox --install -s /bin
     tar -C rootfs -cf app.tar .
 }
 
