@@ -17,6 +17,8 @@ const MEASURED_ROUNDS: usize = 3;
 /// The number of layers in the benchmark image, and the size of each. Layers are filled with files from this machine.
 const LAYER_COUNT: usize = 12;
 const LAYER_BYTES: u64 = 25 << 20;
+/// Larger files are left out, so that no layer is much larger than stated.
+const MAX_FILE_BYTES: u64 = 2 << 20;
 /// The layers of the image that the performance page pulls.
 const REPORTED_LAYER_COUNT: usize = 4;
 /// The size of the disk that both daemons use. Its backing file is sparse.
@@ -106,7 +108,7 @@ fn push_test_image(scratch: &Scratch, registry: &str, layers: usize) -> anyhow::
     let image = format!("{}:1", layout.display());
     run_tool("umoci", &["init", "--layout", &layout.to_string_lossy()])?;
     run_tool("umoci", &["new", "--image", &image])?;
-    let mut files = files_below(Path::new("/usr"))?.into_iter();
+    let mut files = files_below(Path::new("/usr"), layers as u64 * (LAYER_BYTES + MAX_FILE_BYTES))?.into_iter();
     for number in 0..layers {
         let (list, archive) = (scratch.join("list"), scratch.join("layer.tar"));
         let mut bytes = 0;
@@ -151,11 +153,13 @@ fn push_test_image(scratch: &Scratch, registry: &str, layers: usize) -> anyhow::
     )
 }
 
-/// The regular files under `root` with their sizes, in a deterministic order.
-fn files_below(root: &Path) -> anyhow::Result<Vec<(PathBuf, u64)>> {
+/// Regular files under `root` with their sizes, in a deterministic order, until they have `missing` bytes.
+fn files_below(root: &Path, mut missing: u64) -> anyhow::Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     let mut pending = vec![root.to_owned()];
-    while let Some(directory) = pending.pop() {
+    while missing > 0
+        && let Some(directory) = pending.pop()
+    {
         let entries: Result<Vec<_>, _> = std::fs::read_dir(&directory)?.collect();
         let mut paths: Vec<PathBuf> = entries?.iter().map(std::fs::DirEntry::path).collect();
         paths.sort();
@@ -163,7 +167,8 @@ fn files_below(root: &Path) -> anyhow::Result<Vec<(PathBuf, u64)>> {
             let metadata = path.symlink_metadata()?;
             if metadata.is_dir() {
                 pending.push(path);
-            } else if metadata.is_file() {
+            } else if metadata.is_file() && metadata.len() <= MAX_FILE_BYTES {
+                missing = missing.saturating_sub(metadata.len());
                 files.push((path, metadata.len()));
             }
         }
