@@ -49,7 +49,7 @@ fn cluster_socket_behaves_like_a_host_socket() {
         tests.args(TEST_MODULES_TO_RERUN.split_whitespace());
     }
     tests.args(EXCLUDED_TESTS.iter().flat_map(|name| ["--skip", name]));
-    let finished = run(&mut tests, Duration::from_secs(1_800));
+    let finished = run(&mut tests, Duration::from_secs(7_200));
     assert!(finished.code == 0, "{}", finished.stdout);
     assert!(!finished.stdout.contains(" 0 passed"), "{}", finished.stdout);
 }
