@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 use crate::terminal::{PtyClient, TIMEOUT};
 use crate::{TestBench, with_each_client};
 
+/// Waits for a nonzero terminal size, because the Docker CLI sends it only after the process has started.
+const WAIT_FOR_SIZE: &str = "until busybox stty size | busybox grep -v '^0 0'; do busybox usleep 20000; done\r";
+
 fn spawn_in_pty(bench: &TestBench, arguments: &[&str]) -> PtyClient {
     PtyClient::start(&bench.docker.command(arguments))
 }
@@ -41,8 +44,7 @@ fn container_can_have_a_tty() {
         assert_eq!(docker.ok(&["logs", "plain"]), output);
         let mut shell = spawn_in_pty(bench, &["run", "--rm", "-it", "--name", "shell", "app", "sh"]);
         shell.expect_output("#");
-        // Wait for a nonzero terminal size, because the Docker CLI sends it only after the container has started.
-        shell.send_keys("until busybox stty size | busybox grep -v '^0 0'; do busybox usleep 20000; done\r");
+        shell.send_keys(WAIT_FOR_SIZE);
         shell.send_keys("echo size: $(busybox stty size) on $(busybox tty)\r");
         shell.expect_output("size: 31 97 on /dev/pts/0\r");
         // Wait for the child to print `go`, which shows that it is the terminal's foreground process. A
@@ -225,6 +227,7 @@ fn exec_supports_stdin_tty_and_detach() {
         assert_eq!(child.wait_with_output().unwrap().stdout.len(), 300_000);
         let mut shell = spawn_in_pty(bench, &["exec", "-it", "box", "sh"]);
         shell.expect_output("#");
+        shell.send_keys(WAIT_FOR_SIZE);
         shell.send_keys("echo size: $(busybox stty size) on $(busybox tty) $TERM\r");
         shell.expect_output("size: 31 97 on /dev/pts/0 xterm\r");
         shell.send_keys("exit 9\r");
