@@ -76,7 +76,7 @@ impl ExportLine {
             dir: node.dir,
             // Export a TTL of at least one second for a key that is about to expire; without a TTL it would
             // be imported as permanent.
-            ttl: node.ttl.map(|ttl| u64::try_from(ttl).unwrap_or(1).max(1)),
+            ttl: node.expires().then(|| node.ttl.unwrap_or(0).max(1).unsigned_abs()),
             created_index: node.created_index,
             modified_index: node.modified_index,
         }

@@ -46,6 +46,14 @@ pub struct Node {
     pub created_index: u64,
 }
 
+impl Node {
+    /// Whether the node has a TTL or lease. `ttl` alone is absent at the moment of expiry.
+    #[must_use]
+    pub fn expires(&self) -> bool {
+        self.ttl.is_some() || self.expiration.is_some()
+    }
+}
+
 /// The body of a keys API error response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

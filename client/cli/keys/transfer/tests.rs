@@ -74,3 +74,16 @@ fn reading_continues_after_oversized_line() {
     let next = next_line(&mut input).expect("bytes").expect("a line");
     assert_eq!(next, Ok("next".to_owned()));
 }
+
+#[test]
+fn a_key_that_is_expiring_is_not_exported_as_permanent() {
+    for (ttl, exported) in [(Some(5), 5), (None, 1), (Some(-2), 1)] {
+        let node = Node {
+            expiration: Some("1970-01-01T00:00:20Z".to_owned()),
+            ttl,
+            ..Node::default()
+        };
+        assert_eq!(ExportLine::from_node(&node).ttl, Some(exported));
+    }
+    assert_eq!(ExportLine::from_node(&Node::default()).ttl, None);
+}

@@ -108,7 +108,7 @@ pub(super) async fn restore_directory_ttls(
         let mut response = session.client().send(&KeysCall::get(key, false, false, true)).await;
         if response
             .as_ref()
-            .is_ok_and(|found| found.event.node.dir && found.event.node.ttl.is_none())
+            .is_ok_and(|found| found.event.node.dir && !found.event.node.expires())
         {
             print_diagnostic(&format!(
                 "directory {key:?} expired during the import and has only its later keys"

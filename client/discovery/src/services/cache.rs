@@ -381,7 +381,7 @@ impl Services {
         let name = name.to_ascii_lowercase().into_bytes();
         if let Some(mut endpoint) = parse_endpoint(key_name, node.value.as_deref()) {
             self.journal.touch(key);
-            endpoint.expires = node.ttl.is_some();
+            endpoint.expires = node.expires();
             endpoint.written = LastWrite::new(action.unwrap_or("set"), node);
             // Engines never write a primary key unconditionally.
             if endpoint.expires && (action != Some("set") || container_id_in_key(key_name).is_some()) {

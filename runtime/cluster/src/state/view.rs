@@ -205,7 +205,7 @@ pub(super) async fn last_modified_index(store: &EtcdClient) -> Result<u64, Failu
     let mut last = 0;
     while let Some(node) = nodes.pop() {
         // Skip keys with a TTL: refreshing them produces no watch event.
-        if node.value.is_some() && node.ttl.is_none() {
+        if node.value.is_some() && !node.expires() {
             last = last.max(node.modified_index);
         }
         nodes.extend(node.nodes);
