@@ -5,9 +5,6 @@ rustc=$1
 shift
 line=" $* "
 
-# Huge pages for rustc's allocator save 5 to 15 % of its time.
-export _RJEM_MALLOC_CONF=thp:always,metadata_thp:always
-
 # One unit of code generation has no duplicates of inlined functions. Without symbols the binary has half the size, and
 # tests copy and hash it. Incremental builds keep both their units and their backtraces.
 case $line in

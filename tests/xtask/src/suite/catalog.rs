@@ -55,6 +55,8 @@ impl TestBinary {
             // `cargo run` sets `LD_LIBRARY_PATH`, which would slow down library lookup in every process that
             // a test starts.
             .env_remove("LD_LIBRARY_PATH")
+            // `.cargo/config.toml` sets it for rustc, but Redis reads it too.
+            .env_remove("MALLOC_CONF")
             .stdin(Stdio::null());
         command
     }
