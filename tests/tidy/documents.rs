@@ -18,6 +18,8 @@ const MAX_TOTAL_WORDS: usize = 15_000;
 const MAX_OPENING_WORDS: usize = 100;
 /// Words in a table cell. More than that reads better as a paragraph.
 const MAX_CELL_WORDS: usize = 40;
+/// Words on the performance page, all of which is measured again for each release.
+const MAX_PERFORMANCE_WORDS: usize = 2_000;
 
 fn markdown_files() -> Vec<PathBuf> {
     repository_files()
@@ -108,6 +110,23 @@ fn task_pages_are_short_and_open_with_a_command() {
     }
     assert_no_violations("task pages that are too long", &violations);
     assert!(total <= MAX_TOTAL_WORDS, "the task pages have {total} words");
+}
+
+#[test]
+fn the_performance_page_is_short_and_of_one_commit() {
+    let text = read_repository_file(Path::new("docs/reference/performance.md"));
+    let words = text.split_whitespace().count();
+    assert!(words <= MAX_PERFORMANCE_WORDS, "the page has {words} words");
+    let binaries: Vec<&str> = text.lines().filter(|line| line.starts_with("- Binary: ")).collect();
+    assert_eq!(binaries.len(), 1, "the page must name one binary");
+    // Dots stay inside a word, since a peer's version may end in a date.
+    let others: Vec<String> = text
+        .split(|c: char| !c.is_alphanumeric() && c != '.')
+        .map(|word| word.trim_end_matches('.').to_owned())
+        .filter(|word| word.len() >= 7 && word.chars().all(|c| c.is_ascii_hexdigit()))
+        .filter(|commit| !binaries[0].contains(commit.as_str()))
+        .collect();
+    assert_no_violations("commits other than the binary's", &others);
 }
 
 #[test]
