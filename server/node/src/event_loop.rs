@@ -264,7 +264,8 @@ impl EventLoop {
         self.effects.is_host_store = self.odd_voters.is_some();
         loop {
             let mut batch = Batch::default();
-            if self.written.is_some() && self.should_wait_to_fill_batch() {
+            let is_sole_voter = self.replica.status().sole_voter;
+            if is_sole_voter && self.written.is_some() && self.should_wait_to_fill_batch() {
                 // Send the last batch's replies before waiting for the next batch.
                 self.step();
             }
@@ -272,10 +273,14 @@ impl EventLoop {
                 if self.shutdown_stage() == stage::STOPPING && self.is_drained(&mut batch) {
                     break;
                 }
-                self.wait_for_request(&mut batch);
+                self.wait_for_request(&batch);
             }
-            self.collect_queued_requests(&mut batch);
-            self.wait_to_fill_batch(&mut batch);
+            if is_sole_voter {
+                self.collect_queued_requests(&mut batch);
+                self.wait_to_fill_batch(&mut batch);
+            } else {
+                self.fill_batch_while_replicating(&mut batch);
+            }
             if self.shutdown_stage() >= stage::CLOSING_WATCHES {
                 self.effects.hub.shutdown();
                 self.effects.shared.v3.set_serving_state(ServingState::Stopped);
@@ -311,7 +316,7 @@ impl EventLoop {
     }
 
     /// Waits for a request, at most until the next tick is due.
-    fn wait_for_request(&mut self, batch: &mut Batch) {
+    fn wait_for_request(&mut self, batch: &Batch) {
         if batch.requests > 0 {
             return;
         }
@@ -322,9 +327,7 @@ impl EventLoop {
             .unwrap_or(self.next_tick)
             .min(self.next_tick);
         let left = due.saturating_sub(self.clock.now());
-        if let Some(request) = self.requests.pop_within(Duration::from_millis(left)) {
-            self.handle_request(request, batch);
-        }
+        self.requests.wait(Duration::from_millis(left));
     }
 
     /// Collects queued input without waiting. Peer messages come first, so that client requests cannot delay them.
@@ -338,13 +341,8 @@ impl EventLoop {
         }
     }
 
-    /// Whether group commit will wait for more requests. Never in a multi-member cluster, where the
-    /// replication round trip already batches them.
+    /// Whether a sole voter's group commit will wait for more requests.
     fn should_wait_to_fill_batch(&mut self) -> bool {
-        if !self.replica.status().sole_voter {
-            self.group_commit = GroupCommit::default();
-            return false;
-        }
         let waiting = self.requests.count(MAX_CLIENTS);
         self.group_commit.record_queued(waiting);
         waiting < self.group_commit.target_batch_size(self.clock.now())
@@ -363,6 +361,25 @@ impl EventLoop {
             std::thread::sleep(POLL_INTERVAL);
             self.collect_queued_requests(batch);
         }
+        self.group_commit.record_batch(batch.requests, self.clock.now());
+    }
+
+    /// Group commit with several voters: requests stay queued, so that earlier writes can commit meanwhile.
+    fn fill_batch_while_replicating(&mut self, batch: &mut Batch) {
+        let queued = self.requests.count(MAX_CLIENTS);
+        self.group_commit
+            .record_replicating(self.effects.proposals.len(), queued);
+        for _ in 0..MAX_POLLS {
+            if self.requests.count(MAX_CLIENTS) >= self.group_commit.target_batch_size(self.clock.now()) {
+                break;
+            }
+            self.drain_peer_inbox();
+            self.step();
+            if self.written.is_none() {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        }
+        self.collect_queued_requests(batch);
         self.group_commit.record_batch(batch.requests, self.clock.now());
     }
 

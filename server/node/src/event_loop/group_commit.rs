@@ -46,7 +46,17 @@ impl GroupCommit {
     /// Updates the estimated number of concurrent writers from the size of the last batch plus the `requests`
     /// queued behind it.
     pub(super) fn record_queued(&mut self, requests: usize) {
-        let in_flight = (self.last.0 + requests).min(MAX_CLIENTS);
+        self.record_in_flight(self.last.0 + requests);
+    }
+
+    /// Updates the estimate from the `writes` that are not committed yet. Without any, the `queued` requests may all
+    /// be reads, which need no fsync.
+    pub(super) fn record_replicating(&mut self, writes: usize, queued: usize) {
+        self.record_in_flight(if writes == 0 { 0 } else { writes + queued });
+    }
+
+    fn record_in_flight(&mut self, requests: usize) {
+        let in_flight = requests.min(MAX_CLIENTS);
         self.scaled_clients = self
             .scaled_clients
             .saturating_sub(1)
@@ -85,6 +95,16 @@ mod tests {
         let goals = [(1, 0), (6, 5), (6, 6), (20, 44), (256, 128)]
             .map(|(one, other)| state_after_batch(one, other).target_batch_size(100));
         assert_eq!(goals, [0, 0, 6, 32, 64]);
+    }
+
+    #[test]
+    fn several_voters_wait_only_behind_writes() {
+        let goals = [(0, 64), (1, 1), (40, 24)].map(|(writes, queued)| {
+            let mut group = state_after_batch(1, 0);
+            group.record_replicating(writes, queued);
+            group.target_batch_size(100)
+        });
+        assert_eq!(goals, [0, 0, 32]);
     }
 
     #[test]

@@ -31,10 +31,10 @@ impl Queue {
         self.counted.pop_front().or_else(|| self.channel.try_recv().ok())
     }
 
-    /// Waits up to `timeout` for the next request. The event loop holds a sender, so the channel never closes.
-    pub(super) fn pop_within(&mut self, timeout: Duration) -> Option<Request> {
-        self.counted
-            .pop_front()
-            .or_else(|| self.channel.recv_timeout(timeout).ok())
+    /// Waits up to `timeout` until a request is queued. The event loop holds a sender, so the channel never closes.
+    pub(super) fn wait(&mut self, timeout: Duration) {
+        if self.counted.is_empty() {
+            self.counted.extend(self.channel.recv_timeout(timeout).ok());
+        }
     }
 }
