@@ -21,7 +21,7 @@ pub(crate) fn description() -> &'static str {
 }
 
 /// The built-in attribute in which a host publishes its [`COMMIT`].
-pub(crate) const COMMIT_ATTRIBUTE: &str = "commit";
+pub(crate) const COMMIT_ATTRIBUTE: &str = "berth.commit";
 
 /// A host's version and commit as one word, so that a table keeps its columns. Older hosts publish no commit.
 pub(crate) fn of_host(host: &HostDocument) -> String {
@@ -39,6 +39,9 @@ mod tests {
     fn a_host_without_a_commit_shows_only_its_version() {
         let shown = |text| of_host(&serde_json::from_str(text).unwrap());
         assert_eq!(shown(r#"{"version":"1.2.3"}"#), "1.2.3");
-        assert_eq!(shown(r#"{"version":"1.2.3","facts":{"commit":"ab"}}"#), "1.2.3+ab");
+        assert_eq!(
+            shown(r#"{"version":"1.2.3","facts":{"berth.commit":"ab"}}"#),
+            "1.2.3+ab"
+        );
     }
 }

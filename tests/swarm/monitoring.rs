@@ -197,7 +197,7 @@ fn a_host_names_its_build() {
     let hosts = crate::start_cluster(1);
     let row = eventually("the host", TIMEOUT, || crate::host_list(&hosts, 0).pop());
     assert_eq!(row["host"]["version"], version);
-    assert_eq!(row["host"]["facts"]["commit"], commit);
+    assert_eq!(row["host"]["facts"]["berth.commit"], commit);
     let table = hosts.run_berth(0, &["hosts"]).stdout;
     assert!(table.contains(&format!(" {version}+{commit} ")), "{table}");
     let format = "{{.Server.Version}} {{.Server.GitCommit}}";

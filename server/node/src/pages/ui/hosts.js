@@ -93,7 +93,7 @@ function hostDetails(row) {
   const labels = labelsOf(row).map((label) => untrusted(label, 'tag'));
   const description = [
     detail('Address', untrusted(address, 'mono')),
-    detail('Berth', untrusted(facts.commit ? `${version}+${facts.commit}` : version), ` · ${row.role} of the store`),
+    detail('Berth', untrusted([version, facts['berth.commit']].filter(Boolean).join('+')), ` · ${row.role} of the store`),
     system && detail('System', untrusted(system)),
     detail('Joined', new Date(1000 * since).toLocaleString()),
     labels.length > 0 && detail('Labels', labels),
