@@ -16,7 +16,7 @@
 //! write for the next one, and the replies are sent first. Non-quorum reads bypass the loop and read the last
 //! published state.
 //!
-//! When many clients write to a cluster with a single voter, the loop sends the pending replies and then
+//! When many clients write, the loop sends the pending replies and then
 //! waits briefly so that more requests share the next fsync ([`group_commit`]).
 
 mod group_commit;
