@@ -416,8 +416,10 @@ impl KeyImporter<'_> {
             )));
         }
         let nodes = documents::parse_nodes(&unmarked(text)).map_err(Failure::usage)?;
-        for node in nodes {
+        for mut node in nodes {
             self.bar.inc(1);
+            // Users delete `ttl` from a saved response to keep a key.
+            node.expiration = None;
             match ExportLine::from_node(&node).validate_with_prefix(prefix) {
                 Ok(line) => self.import_entry(NO_LINE_NUMBER, line).await?,
                 Err(reason) => self.record_failure(NO_LINE_NUMBER, &reason),
