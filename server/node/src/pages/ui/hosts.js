@@ -90,10 +90,11 @@ const COLUMNS = [
 function hostDetails(row) {
   const { name, address, version, facts, since } = row.host;
   const system = [facts.operatingsystem, facts.kernelversion, facts.architecture].filter(Boolean).join(' · ');
+  const build = [version, facts['berth.commit']].filter(Boolean).join('+');
   const labels = labelsOf(row).map((label) => untrusted(label, 'tag'));
   const description = [
     detail('Address', untrusted(address, 'mono')),
-    detail('Berth', untrusted([version, facts['berth.commit']].filter(Boolean).join('+')), ` · ${row.role} of the store`),
+    detail('Berth', untrusted(build), ` · ${row.role} of the store`),
     system && detail('System', untrusted(system)),
     detail('Joined', new Date(1000 * since).toLocaleString()),
     labels.length > 0 && detail('Labels', labels),
