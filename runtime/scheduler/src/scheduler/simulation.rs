@@ -15,6 +15,7 @@ use crate::model::{self, ContainerReport, ContainerStatus, Placement, Request, S
 use crate::services::constraints::task_volumes;
 use crate::services::jobs::cron_of;
 use crate::services::{Desired, Service, TaskReport, TaskState, keys};
+use crate::volumes::records::Records;
 
 /// As the least generation that a deploy keeps, it gives each slot a new task, as a schedule does.
 pub(crate) const NEXT_RUN: u64 = u64::MAX;
@@ -54,6 +55,7 @@ impl Simulation {
 
     /// Takes a service's deploy as far as it gets now. Returns its slots, and whether a task has started or stopped.
     pub(crate) fn deploy(&mut self, service: &Stored<Service>, min_generation: u64) -> (Vec<SlotOutcome>, bool) {
+        Records::preview_succession(&mut self.state);
         let preview = SchedulingRound::new(&self.state, &mut Timers::default(), HostLosses::default())
             .preview_deploy(service, min_generation);
         let has_progress = !preview.started.is_empty() || !preview.stopped.is_empty();

@@ -11,7 +11,7 @@ use berth_wire::transaction::Transaction;
 use super::{MovePhase, SlotVolumes, VolumeCopy};
 use crate::model::restores::VolumeRestore;
 use crate::model::slot_volumes::user_key;
-use crate::model::{Feature, State, TransactionBuilder};
+use crate::model::{Feature, State, Stored, TransactionBuilder};
 use crate::services::constraints::{pinning_volumes, task_volumes};
 use crate::services::template::{expand, is_per_task, slot_in_name, volume_pattern};
 use crate::services::{Service, TaskRef, TaskState};
@@ -71,6 +71,20 @@ impl<'a> Records<'a> {
             }
         }
         records
+    }
+
+    /// Updates the records in a copy of the state, as a round does before it places tasks. Only the records of removed
+    /// hosts need that: a deploy can give their copies an heir.
+    pub(crate) fn preview_succession(state: &mut State) {
+        if state.slot_volumes.keys().all(|host| state.hosts.contains_key(host)) {
+            return;
+        }
+        let index = state.index;
+        let hosts = Records::current(state).hosts.into_iter();
+        state.slot_volumes = hosts
+            .filter(|(_, record)| !record.volumes.is_empty())
+            .map(|(host, value)| (host, Stored { index, value }))
+            .collect();
     }
 
     /// The stored records, in which the slots of a restore's source have the new copies.

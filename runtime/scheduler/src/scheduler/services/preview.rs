@@ -11,6 +11,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::{HostLosses, Timers};
 use crate::services::{Desired, Service, Task};
+use crate::volumes::records::Records;
 
 /// What becomes of a wanted slot. Hosts are given by ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,11 +45,13 @@ impl Scheduler {
     /// For the service with this ID: per wanted slot, the name of the host that it has or would get, or why none fits.
     #[must_use]
     pub fn preview_hosts(state: &State, service: &str) -> Vec<Result<String, String>> {
+        let mut state = state.clone();
+        Records::preview_succession(&mut state);
         let Ok(service) = state.services.find(service) else {
             return Vec::new();
         };
         let mut timers = Timers::default();
-        let preview = SchedulingRound::new(state, &mut timers, HostLosses::default()).preview_deploy(service, 0);
+        let preview = SchedulingRound::new(&state, &mut timers, HostLosses::default()).preview_deploy(service, 0);
         let hosts = preview.slots.into_iter().map(|slot| match slot {
             SlotOutcome::Runs(host) | SlotOutcome::Finished(host) | SlotOutcome::GaveUp(host) => {
                 Ok(state.host_name(&host).to_owned())

@@ -9,7 +9,7 @@ use crate::volumes::orders::{
 };
 use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::{MAX_INVENTORY_ITEMS, hash_further_volumes};
-use crate::{FORMER_IDS_ATTRIBUTE, Feature, StoredStatus};
+use crate::{FORMER_IDS_ATTRIBUTE, Feature, Scheduler, StoredStatus};
 
 const OLD_COPY: &str = "data.moved-0123456789ab";
 const HAS_LEFT: &str = "volume data is on a, which has left the cluster";
@@ -302,7 +302,15 @@ fn volume_that_is_named_after_its_host_is_not_replaced_after_a_rejoin() {
         report(&mut web, "c", &["data-a"]);
         assert_waits(&web, "volume data-a is on c, which has joined again");
         assert!(abandon_volume(&web.cluster.state, "data-a", None).is_ok());
-        web.update(|spec| spec.task.volumes = ["data-a".to_owned()].into());
+        assert!(Scheduler::preview_hosts(&web.cluster.state, "web")[0].is_err());
+        web.spec.task.volumes = ["data-a".to_owned()].into();
+        let update = update_service(&web.cluster.state, "web", web.service().generation, &web.deploy());
+        assert!(web.cluster.write(&update.unwrap()));
+        assert_eq!(
+            Scheduler::preview_hosts(&web.cluster.state, "web"),
+            [Ok("c".to_owned())]
+        );
+        web.settle();
         assert_eq!(web.hosts(), ["c"]);
     }
 }
