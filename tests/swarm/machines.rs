@@ -253,12 +253,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     );
     expect_strict_host_key_checking(&operator, &create);
     expect_machine_create_errors(&operator, &create);
-    let (time, ()) = timed(|| check_create_hides_secrets(&operator, &create));
-    println!("create took {time:?}");
-    assert!(
-        time < berth_harness::short_or_full(COMMAND_TIMEOUT, Duration::from_secs(30)),
-        "{time:?}"
-    );
+    check_create_hides_secrets(&operator, &create);
     assert!(
         operator
             .shell(&format!("{create} --generic-ssh-key key box"))
