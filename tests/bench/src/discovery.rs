@@ -186,7 +186,7 @@ pub(crate) fn report() -> anyhow::Result<()> {
     wait_for_names(&connect_udp_socket(ours)?, &questions);
     for start in [ReferenceServer::unbound, ReferenceServer::dnsmasq] {
         let peer = start(&scratch, &names)?;
-        row::compare("DNS answers among 10,000 names", peer.name, PER_SECOND, |side| {
+        row::compare("DNS responses among 10,000 names", peer.name, PER_SECOND, |side| {
             let (address, process) = [(ours, store.id()), (peer.address, peer.process.id())][side];
             Ok(run_dns_load(address, process, &questions)?.per_second)
         })?;
