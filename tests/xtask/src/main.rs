@@ -44,7 +44,8 @@ commands:
                 --prepare only builds the disks
   doc           build the API documentation of every crate
 
-With BERTH_PACKAGES=DIR, bench, demos and hosts use the packages in DIR instead of building them.";
+With BERTH_PACKAGES=DIR, bench, demos and hosts use the packages in DIR instead of building them, and test runs
+their binary wherever it needs no hook.";
 
 fn main() -> ExitCode {
     let mut arguments = env::args().skip(1);

@@ -35,10 +35,13 @@ pub(crate) struct ReleaseArtifacts {
 impl ReleaseArtifacts {
     /// The artifacts in `BERTH_PACKAGES`, or else those of the working tree.
     pub(crate) fn given_or_built() -> anyhow::Result<Self> {
-        match env::var_os(PACKAGES_ENV) {
-            Some(dir) => Self::open(Path::new(&dir)).context(PACKAGES_ENV),
-            None => build(PROFILE),
-        }
+        Self::given()?.map_or_else(|| build(PROFILE), Ok)
+    }
+
+    /// The artifacts in `BERTH_PACKAGES`, if it is set.
+    pub(crate) fn given() -> anyhow::Result<Option<Self>> {
+        let open = |dir| Self::open(&PathBuf::from(dir)).context(PACKAGES_ENV);
+        env::var_os(PACKAGES_ENV).map(open).transpose()
     }
 
     fn open(dir: &Path) -> anyhow::Result<Self> {

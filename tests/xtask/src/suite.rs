@@ -18,6 +18,7 @@ use std::{env, fs};
 
 use anyhow::{Context, bail, ensure};
 
+use crate::package::ReleaseArtifacts;
 use crate::{packages, servers};
 use catalog::Test;
 use machine::ResourceSnapshot;
@@ -51,6 +52,7 @@ pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
     if crate::is_full_run() {
         packages::install(packages::FULL_RUN_PACKAGES)?;
     }
+    let artifacts = ReleaseArtifacts::given()?;
     let (setup, tests) = select_tests(catalog::build_and_list_tests(selection)?, selection)?;
     // Derive the target directory from a test binary's path, `TARGET/PROFILE/deps/PROGRAM`.
     let target = tests.first().and_then(|test| test.program.path.ancestors().nth(3));
@@ -68,6 +70,10 @@ pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
         cache: logs.join("cache"),
         path: path_with_docker(&logs.join("bin"))?,
         logs: logs.clone(),
+        packaged_binary: artifacts.as_ref().map(|artifacts| sandbox::BindMount {
+            source: artifacts.binary(),
+            target: binary,
+        }),
     };
     fs::create_dir(&shared.cache)?;
 

@@ -53,6 +53,8 @@ pub(super) struct RunContext {
     /// The path of the sealed memfd copy of the berth binary that all tests share; see
     /// [`sandbox::copy_to_sealed_memfd`].
     pub(super) sealed_copy: String,
+    /// Puts the binary of `BERTH_PACKAGES` in the place of the test build.
+    pub(super) packaged_binary: Option<sandbox::BindMount>,
 }
 
 #[derive(Debug)]
@@ -150,7 +152,11 @@ fn spawn_test(test: &Test, group: SchedulingGroup, shared: &RunContext) -> anyho
     let child = if schedule::is_in_section("pure", test) {
         command.env_remove("TMPDIR").spawn().map_err(Into::into)
     } else {
-        sandbox::spawn_isolated(&mut command)
+        let needs_test_build = schedule::is_in_section("test build", test);
+        sandbox::spawn_isolated(
+            &mut command,
+            shared.packaged_binary.as_ref().filter(|_| !needs_test_build),
+        )
     };
     let child = child.with_context(|| format!("cannot start {name}"))?;
     if group == SchedulingGroup::Heavy {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::{fs, thread};
 
@@ -72,9 +72,19 @@ pub(crate) fn with_server_packages_mounted<T: Send>(
     })
 }
 
+/// A file that appears in the place of another.
+#[derive(Debug)]
+pub(crate) struct BindMount {
+    pub(super) source: PathBuf,
+    pub(super) target: PathBuf,
+}
+
 /// Starts a command in new mount and network namespaces; loopback is its only interface.
-pub(crate) fn spawn_isolated(command: &mut Command) -> anyhow::Result<Child> {
+pub(crate) fn spawn_isolated(command: &mut Command, bind: Option<&BindMount>) -> anyhow::Result<Child> {
     run_in_new_namespaces(CloneFlags::CLONE_NEWNET, || {
+        if let Some(BindMount { source, target }) = bind {
+            mount(Some(source), target, NO_MOUNT_ARG, MsFlags::MS_BIND, NO_MOUNT_ARG)?;
+        }
         // Remount sysfs, which shows the interfaces of the namespace that mounted it, and move the cgroup
         // mounts over to the new one.
         mount(
