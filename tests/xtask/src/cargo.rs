@@ -47,6 +47,11 @@ pub(crate) fn run_with_env(arguments: &[&str], environment: &[(&str, &str)]) -> 
     run_timed(arguments, command(arguments).envs(environment.iter().copied())).map(drop)
 }
 
+/// Like `run_build_command`, with plain cargo.
+pub(crate) fn run_build(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
+    run_build_command(arguments, command(arguments))
+}
+
 /// Like `run_build_command`, with `tests/rustc.sh` as the rustc wrapper, which also lints. The user's
 /// `CARGO_INCREMENTAL` overrides `is_incremental`.
 pub(crate) fn run_build_with_lints(arguments: &[&str], is_incremental: bool) -> anyhow::Result<Vec<Value>> {

@@ -53,7 +53,10 @@ pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
         packages::install(packages::FULL_RUN_PACKAGES)?;
     }
     let artifacts = ReleaseArtifacts::given()?;
-    let (setup, tests) = select_tests(catalog::build_and_list_tests(selection)?, selection)?;
+    let (setup, mut tests) = select_tests(catalog::build_and_list_tests(selection)?, selection)?;
+    if crate::is_full_run() {
+        catalog::optimize_simulator(&mut tests)?;
+    }
     // Derive the target directory from a test binary's path, `TARGET/PROFILE/deps/PROGRAM`.
     let target = tests.first().and_then(|test| test.program.path.ancestors().nth(3));
     let target = target.context("no test is selected")?.to_owned();

@@ -124,6 +124,29 @@ pub(super) fn build_and_list_tests(selection: &TestSelection) -> anyhow::Result<
     Ok(tests)
 }
 
+/// Gives the cluster simulator's tests an optimized program. Only the seeds of a full run repay its build.
+pub(super) fn optimize_simulator(tests: &mut [Test]) -> anyhow::Result<()> {
+    let is_simulated = |test: &Test| test.program.name == "berth-cluster-sim/seeds";
+    if !tests.iter().any(is_simulated) {
+        return Ok(());
+    }
+    let arguments = [
+        "test",
+        "--no-run",
+        "--profile=simulator",
+        "--package=berth-cluster-sim",
+        "--test=seeds",
+    ];
+    let program = cargo::run_build(&arguments)?
+        .iter()
+        .find_map(TestBinary::from_cargo_message);
+    let program = Arc::new(program.context("cargo built no simulator")?);
+    for test in tests.iter_mut().filter(|test| is_simulated(test)) {
+        test.program = Arc::clone(&program);
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
