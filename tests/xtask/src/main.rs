@@ -29,7 +29,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 commands:
   check         quick feedback after an edit: formatting, lints, tidy, unit tests, simulators and a smoke test of each API
   test          formatting, lints and every test; with BERTH_TEST_FULL=1 also rustdoc, and long tests with all their rounds
-  test NAME..   only the tests whose full name contains a NAME, such as swarm, berth-store or docker_api::exec
+  test [NAME..] [--except NAME..]
+                select tests by parts of their full names, such as swarm, berth-store or docker_api::exec
   ci            test, plus the dependency rules where cargo-deny is installed
   bench [ARGS]  benchmark Berth against the newest etcd, crun, runc and docker that Debian has, and print the ratios
   peers         unpack the benchmark baselines without installing, and print the directory: BERTH_PEERS for berth-bench
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
     let result = match command.as_str() {
         "check" => check(),
         "test" if rest.is_empty() => test(),
-        "test" => suite::run(&TestSelection::Named(rest)),
+        "test" => suite::run(&TestSelection::named(&rest)),
         "ci" => test().and_then(|()| run_cargo_deny()),
         "bench" => bench(&rest),
         "peers" => baselines::ensure_unpacked().map(|dir| println!("{}", dir.display())),

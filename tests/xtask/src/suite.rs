@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{env, fs};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 use crate::package::ReleaseArtifacts;
 use crate::{packages, servers};
@@ -33,8 +33,22 @@ pub(crate) enum TestSelection {
     All,
     /// The tests that `cargo xtask check` runs.
     Quick,
-    /// The tests whose full name contains one of these strings.
-    Named(Vec<String>),
+    /// The tests whose full name contains one of `wanted`, if there are any, and none of `excluded`.
+    Named {
+        wanted: Vec<String>,
+        excluded: Vec<String>,
+    },
+}
+
+impl TestSelection {
+    /// Parses `[NAME..] [--except NAME..]`.
+    pub(crate) fn named(arguments: &[String]) -> Self {
+        let mut groups = arguments.split(|argument| argument == "--except");
+        Self::Named {
+            wanted: groups.next().unwrap_or_default().to_vec(),
+            excluded: groups.flatten().cloned().collect(),
+        }
+    }
 }
 
 /// Builds and lints the test programs, and runs the selected tests.
@@ -121,14 +135,42 @@ fn select_tests(all: Vec<Test>, selection: &TestSelection) -> anyhow::Result<(Ve
     match selection {
         TestSelection::All => schedule::check_rules(&tests)?,
         TestSelection::Quick => tests.retain(|test| schedule::is_in_section("quick", test)),
-        TestSelection::Named(names) => {
-            let matches = |test: &Test, name: &String| test.full_name().contains(name);
-            if let Some(name) = names.iter().find(|name| !tests.iter().any(|test| matches(test, name))) {
-                bail!("no test has {name:?} in its name");
+        TestSelection::Named { wanted, excluded } => {
+            let names: Vec<String> = tests.iter().map(Test::full_name).collect();
+            for part in wanted.iter().chain(excluded) {
+                ensure!(
+                    names.iter().any(|name| name.contains(part)),
+                    "no test has {part:?} in its name"
+                );
             }
-            tests.retain(|test| names.iter().any(|name| matches(test, name)));
+            tests.retain(|test| {
+                let name = test.full_name();
+                let has_any = |parts: &[String]| parts.iter().any(|part| name.contains(part));
+                (wanted.is_empty() || has_any(wanted)) && !has_any(excluded)
+            });
         }
     }
     setup.retain(|step| tests.iter().any(|test| test.program == step.program));
     Ok((setup, tests))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn select(line: &str) -> anyhow::Result<String> {
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let all = ["cli", "clients", "swarm"].map(Test::example).into();
+        let (_, tests) = select_tests(all, &TestSelection::named(&arguments))?;
+        Ok(Vec::from_iter(tests.iter().map(|test| &*test.program.name)).join(" "))
+    }
+
+    #[test]
+    fn a_part_and_its_exception_cover_all_tests() -> anyhow::Result<()> {
+        assert_eq!(select("cli")?, "cli clients");
+        assert_eq!(select("--except cli")?, "swarm");
+        assert_eq!(select("cli --except clients swarm")?, "cli");
+        assert!(select("typo").is_err() && select("--except typo").is_err());
+        Ok(())
+    }
 }

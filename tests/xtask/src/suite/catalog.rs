@@ -81,6 +81,18 @@ pub(super) struct Test {
 }
 
 impl Test {
+    #[cfg(test)]
+    pub(super) fn example(program: &str) -> Self {
+        Self {
+            program: Arc::new(TestBinary {
+                name: program.to_owned(),
+                path: PathBuf::new(),
+                directory: PathBuf::new(),
+            }),
+            name: "test".to_owned(),
+        }
+    }
+
     pub(super) fn full_name(&self) -> String {
         format!("{}::{}", self.program.name, self.name)
     }
@@ -112,7 +124,7 @@ pub(super) fn build_and_list_tests(selection: &TestSelection) -> anyhow::Result<
         incremental::is_worthwhile(is_whole_run, &cargo::repository_root(), &target.join(CARGO_PROFILE));
     let arguments = ["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE];
     let messages = cargo::run_build_with_lints(&arguments, is_incremental)?;
-    let denies_warnings = !matches!(selection, TestSelection::Named(_));
+    let denies_warnings = !matches!(selection, TestSelection::Named { .. });
     // Cargo replays cached warnings, so this also covers crates that were not recompiled.
     let has_warnings = messages.iter().any(|message| message["message"]["level"] == "warning");
     ensure!(!(denies_warnings && has_warnings), "rustc or clippy has warnings");

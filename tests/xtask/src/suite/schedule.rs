@@ -142,22 +142,10 @@ impl TestQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-    use std::sync::Arc;
-
-    use super::super::catalog::TestBinary;
     use super::*;
 
     fn queue_for_binaries(programs: &[&str]) -> TestQueue {
-        let test = |name: &&str| Test {
-            program: Arc::new(TestBinary {
-                name: (*name).to_owned(),
-                path: PathBuf::new(),
-                directory: PathBuf::new(),
-            }),
-            name: "test".to_owned(),
-        };
-        TestQueue::new(programs.iter().map(test).collect(), 2)
+        TestQueue::new(programs.iter().copied().map(Test::example).collect(), 2)
     }
 
     fn next(queue: &mut TestQueue, running: &[SchedulingGroup], load: f32) -> Option<SchedulingGroup> {
