@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Cluster, Scratch, short_or_full, until};
 
-use crate::workload::run_under_load;
+use crate::workload::{run_under_load, run_with_writers};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Number of leader kills in a normal run, and in a run with `BERTH_TEST_FULL`.
@@ -44,7 +44,8 @@ fn killed_leaders_lose_no_acknowledged_write() {
     cluster.wait_all_healthy();
     let clients = cluster.clients();
     let mut timestamps = Vec::new();
-    let report = run_under_load(&clients, || {
+    // A member's group commit needs twelve concurrent writers.
+    let report = run_with_writers(short_or_full(4, 64), &clients, || {
         for round in 0..kills {
             let leader = cluster.leader();
             sleep_for(Duration::from_millis(200 + 37 * round as u64));

@@ -91,10 +91,15 @@ fn run_reader(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
 
 /// Keeps four writers and a reader busy while `faults` runs.
 pub(crate) fn run_under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> WorkloadResults {
+    run_with_writers(4, clients, faults)
+}
+
+/// Like `run_under_load`, with any number of writers.
+pub(crate) fn run_with_writers(writers: usize, clients: &[SocketAddr], faults: impl FnOnce()) -> WorkloadResults {
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
         let (stop, count) = (&stop, &count);
-        let writers: Vec<_> = (0..4)
+        let writers: Vec<_> = (0..writers)
             .map(|writer| scope.spawn(move || run_writer(clients, writer, stop, count)))
             .collect();
         let reader = scope.spawn(move || run_reader(clients, stop));

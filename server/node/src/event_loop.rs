@@ -38,14 +38,14 @@ use crate::tls::Tls;
 use crate::v3_shared::ServingState;
 use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
 use berth_store::Command;
-use group_commit::{GroupCommit, MAX_CLIENTS, MAX_POLLS, POLL_INTERVAL};
+use group_commit::{GroupCommit, MAX_CLIENTS, MAX_POLLS, MAX_WAIT, POLL_INTERVAL};
 use queue::Queue;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// Maximum requests per batch; the rest wait for the next batch.
@@ -369,8 +369,10 @@ impl EventLoop {
         let queued = self.requests.count(MAX_CLIENTS);
         self.group_commit
             .record_replicating(self.effects.proposals.len(), queued);
+        let started = Instant::now();
         for _ in 0..MAX_POLLS {
-            if self.requests.count(MAX_CLIENTS) >= self.group_commit.target_batch_size(self.clock.now()) {
+            let is_full = self.requests.count(MAX_CLIENTS) >= self.group_commit.target_batch_size(self.clock.now());
+            if is_full || started.elapsed() >= MAX_WAIT {
                 break;
             }
             self.drain_peer_inbox();

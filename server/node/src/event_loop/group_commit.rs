@@ -11,6 +11,8 @@ use std::time::Duration;
 /// Waking up for each request instead would cost the CPU that batching saves.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(100);
 pub(super) const MAX_POLLS: usize = 5;
+/// Ends the polls early, since each can include an fsync for other members' writes.
+pub(super) const MAX_WAIT: Duration = Duration::from_millis(1);
 
 /// Range for the estimated number of concurrent writers. With fewer than the minimum, batches are committed
 /// without waiting. At the maximum, the fsync cost per request is already small.
