@@ -92,6 +92,7 @@ fi
 check "it is running" eventually is_running
 check_output "it has its name, and a service" "box active enabled" \
     berth machine ssh box 'uname -n; systemctl is-active berth; systemctl is-enabled berth'
+check_output "its neighbour limit is raised" 65536 berth machine ssh box cat /proc/sys/net/ipv4/neigh/default/gc_thresh3
 check "the cluster places a container there" cluster_docker run -d --name web --restart always --stop-signal KILL \
     -e constraint:storage==ssd -p 8000:80 app httpd -f -h /bin
 check "its port is reached" eventually curl -fs --noproxy '*' -o /dev/null "$(berth machine ip box):8000/busybox"

@@ -31,9 +31,6 @@ After=network-online.target firewalld.service
 [Service]
 Type=notify
 TimeoutStartSec=10min
-# Raises the kernel's neighbour and conntrack limits, and lowers none.
-ExecStartPre=-/sbin/modprobe -q nf_conntrack
-ExecStartPre=-/usr/local/bin/berth __raise-limits
 ExecStart=/usr/local/bin/berth dev --config /etc/berth/berth.toml
 Restart=on-failure
 

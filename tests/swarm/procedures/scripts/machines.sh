@@ -26,6 +26,7 @@ upgrade_the_cluster() {
     eventually on a berth ls --quorum /
     undisturbed on a 'berth machine upgrade $(berth machine ls -q)'
     for host in a b c; do expect_binary $host /srv/berth; done
+    says __raise-limits on b systemctl show -p ExecStartPre berth
 }
 
 open_the_cluster_port() {
