@@ -12,7 +12,7 @@ cat > syslinux.cfg <<'END'
 default linux
 label linux
     kernel /vmlinuz
-    append initrd=/initrd root=/dev/vda2 rw console=ttyS0 mitigations=off cryptomgr.notests
+    append initrd=/initrd root=/dev/vda2 rw console=ttyS0 mitigations=off cryptomgr.notests norandmaps clearcpuid=erms,fsrm,smap
 END
 truncate -s 99M boot
 mformat -i boot -H 2048 ::

@@ -68,7 +68,7 @@ boot_by_hand() {
     echo 'instance-id: box' > seed/meta-data
     printf '#cloud-config\nssh_genkeytypes: [ed25519]\nssh_authorized_keys: ["%s"]\n' "$(cat key.pub)" > seed/user-data
     echo '{version: 2, ethernets: {wire: {match: {name: "e*"}, addresses: [192.0.2.2/24]}}}' > seed/network-config
-    TMPDIR=$work qemu-system-x86_64 -accel tcg -cpu max -m 1024 -nodefaults -display none -serial file:console \
+    TMPDIR=$work qemu-system-x86_64 -accel tcg -cpu Westmere,+rdrand -m 1024 -nodefaults -display none -serial file:console \
         -device virtio-rng-pci -drive "file=$image,format=raw,if=virtio,snapshot=on" \
         -drive driver=vvfat,dir=seed,label=CIDATA,readonly=on,if=virtio \
         -netdev tap,id=net,ifname=wire,script=no,downscript=no -device virtio-net-pci,netdev=net < /dev/null &
