@@ -89,6 +89,10 @@ check_output "docker's containers get out" 1 replies 192.0.2.1 docker run --rm a
 check_output "but not into the overlay" 0 replies "$receiver" docker run --rm app
 check "ufw reloads" ufw reload
 check_paths "ufw reloaded"
+for mode in plain encrypted; do
+    check "the network becomes $mode" berth cluster set --network "$mode"
+    check_paths "$mode beside ufw"
+done
 
 ufw disable > /dev/null
 check "firewalld opens the cluster's ports" firewall-offline-cmd --add-port 2380/tcp --add-port 2377/tcp --add-port 2377/udp
