@@ -121,12 +121,10 @@ fn every_command_matches_real_etcdctl() {
     ];
     // Raise the etcd index above every literal number in the test commands, so that output normalization does
     // not mistake those numbers for indexes.
-    until("an index above 500", TIMEOUT, || {
-        for _ in 0..50 {
-            berth_harness::request(etcd.address(), "PUT", "/v2/keys/pad?value=1", &[], b"").unwrap();
-        }
-        (fetch_etcd_index(&etcd) > 500).then_some(())
-    });
+    for _ in 0..=500 {
+        berth_harness::request(etcd.address(), "PUT", "/v2/keys/pad?value=1", &[], b"").unwrap();
+    }
+    assert!(fetch_etcd_index(&etcd) > 500);
     let lines = || {
         COMMAND_TABLE
             .lines()

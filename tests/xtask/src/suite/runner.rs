@@ -89,7 +89,7 @@ pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut TestRunRep
     } else {
         TIMEOUT
     };
-    let mut queue = TestQueue::new(tests, thread::available_parallelism()?.get());
+    let mut queue = TestQueue::new(tests, thread::available_parallelism()?.get(), crate::is_full_run());
     let mut load = CpuLoadAverage::new();
     let mut running: BTreeMap<Pid, RunningTest> = BTreeMap::new();
     while !(queue.is_empty() && running.is_empty()) {

@@ -15,6 +15,8 @@ const SCHEDULE_FILE_TEXT: &str = include_str!("../../../schedule.txt");
 const TARGET_LOAD: f32 = 3.5;
 /// Maximum number of concurrent tests per CPU, however idle the machine is.
 const MAX_TESTS_PER_CPU: usize = 12;
+/// The same in the full run. Its tests begin by waiting for the disk, which the load does not show.
+const FULL_RUN_MAX_TESTS_PER_CPU: usize = 4;
 /// How long a newly started test takes to show in the measured CPU load. Until then it is counted as one busy thread.
 const TEST_WARM_UP_TIME: Duration = Duration::from_millis(500);
 
@@ -74,10 +76,16 @@ pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
 pub(super) struct TestQueue {
     tests: Vec<(Test, SchedulingGroup)>,
     processors: usize,
+    max_running: usize,
 }
 
 impl TestQueue {
-    pub(super) fn new(tests: Vec<Test>, processors: usize) -> Self {
+    pub(super) fn new(tests: Vec<Test>, processors: usize, is_full_run: bool) -> Self {
+        let max_per_cpu = if is_full_run {
+            FULL_RUN_MAX_TESTS_PER_CPU
+        } else {
+            MAX_TESTS_PER_CPU
+        };
         let groups = [
             ("alone", SchedulingGroup::Alone),
             ("heavy", SchedulingGroup::Heavy),
@@ -96,6 +104,7 @@ impl TestQueue {
         Self {
             tests: tests.collect(),
             processors,
+            max_running: max_per_cpu * processors,
         }
     }
 
@@ -119,9 +128,7 @@ impl TestQueue {
         // Exclude CPU-bound (`Heavy`) tests from the load, because they run at low priority.
         let has_capacity = (load + warming_up as f32 - heavy as f32) < TARGET_LOAD * self.processors as f32;
         // Ignore the load while only a few tests are running, because unrelated programs may keep it high.
-        if running.len() - heavy > self.processors && !has_capacity
-            || running.len() >= MAX_TESTS_PER_CPU * self.processors
-        {
+        if running.len() - heavy > self.processors && !has_capacity || running.len() >= self.max_running {
             return None;
         }
         // Tests in the `Election` group use the CPU only in bursts, so run a few mostly idle tests alongside them.
@@ -145,7 +152,7 @@ mod tests {
     use super::*;
 
     fn queue_for_binaries(programs: &[&str]) -> TestQueue {
-        TestQueue::new(programs.iter().copied().map(Test::example).collect(), 2)
+        TestQueue::new(programs.iter().copied().map(Test::example).collect(), 2, false)
     }
 
     fn next(queue: &mut TestQueue, running: &[SchedulingGroup], load: f32) -> Option<SchedulingGroup> {
