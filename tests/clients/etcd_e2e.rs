@@ -24,6 +24,8 @@ const V3_TEST_PATTERN: &str = "^Test(CtlV3|V3|Issue6361)";
 const EXPECTED_TEST_COUNT: usize = 200;
 /// Number of parallel tests. They are mostly idle, but have 15 s internal timeouts.
 const CONCURRENCY: usize = 4;
+/// Part of the names of tests that give 100 curl processes 3 s to connect, and so need idle cores.
+const STREAM_TESTS: &str = "MaxStreams";
 /// Per-test timeout, because some tests hang when a response never arrives.
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Text in `exceptions.txt` (the list of expected failures) that marks a test as failing on real etcd too.
@@ -109,11 +111,12 @@ fn run_and_collect_failures<'a>(
     suites: &GoTestBinaries,
     names: &[&'a str],
     exceptions: &BTreeSet<String>,
+    concurrency: usize,
 ) -> BTreeSet<&'a str> {
     let (waiting, failed) = (Mutex::new(names.iter()), Mutex::new(BTreeSet::new()));
     let next = || waiting.lock().unwrap().next();
     std::thread::scope(|scope| {
-        for _ in 0..CONCURRENCY {
+        for _ in 0..concurrency {
             scope.spawn(|| {
                 while let Some(name) = next() {
                     let finished = run_test(suites, name);
@@ -132,6 +135,15 @@ fn run_and_collect_failures<'a>(
 
 #[test]
 fn etcds_own_end_to_end_tests_pass() {
+    run_suite(|name| !name.contains(STREAM_TESTS), CONCURRENCY);
+}
+
+#[test]
+fn etcds_own_tests_of_many_streams_pass() {
+    run_suite(|name| name.contains(STREAM_TESTS), 1);
+}
+
+fn run_suite(is_selected: fn(&&str) -> bool, concurrency: usize) {
     if !is_full_run_or_skip("etcd's end-to-end tests") {
         return;
     }
@@ -145,11 +157,12 @@ fn etcds_own_end_to_end_tests_pass() {
         command_with_clean_env(&suites.with_server_version, Path::new("/")).args(["-test.list", pattern]),
         SHORT_TIMEOUT,
     );
-    let names: Vec<&str> = listed.ok().lines().collect();
+    let mut names: Vec<&str> = listed.ok().lines().collect();
     assert!(names.len() >= filter.map_or(EXPECTED_TEST_COUNT, |_| 1), "{names:?}");
+    names.retain(is_selected);
 
     let exceptions = expected_failures();
-    let failed = run_and_collect_failures(&suites, &names, &exceptions);
+    let failed = run_and_collect_failures(&suites, &names, &exceptions, concurrency);
     println!("{} of {} tests passed", names.len() - failed.len(), names.len());
     let expected = names.into_iter().filter(|name| exceptions.contains(*name));
     let expected: BTreeSet<&str> = expected.collect();
