@@ -107,6 +107,7 @@ secure_the_store_and_the_engine() {
 }
 
 purge_a_data_disk() {
+    on a useradd -g docker ci
     on a "$apt purge berth"
     same "$(on a ls -A /var/lib/berth)" ''
     rows=0
@@ -162,6 +163,19 @@ use_a_minimal_unit() {
     undisturbed on a 'systemctl daemon-reload; systemctl restart berth; systemctl restart berth'
 }
 
+return_to_the_package() {
+    says 'berth.service hides' on a "$apt install /srv/new.deb"
+    on a 'rm /usr/local/bin/berth /usr/local/lib/systemd/system/berth*.service /etc/systemd/system/berth.service'
+    undisturbed on a 'systemctl reenable berth; systemctl restart berth'
+    on a '[ /usr/bin/berth -ef /proc/$(systemctl show --value -p MainPID berth)/exe ]'
+}
+
+# The package recognizes systemd by that directory.
+refuse_a_purge_under_a_running_server() {
+    on a rm -r /run/systemd/system
+    fails 'still runs' on a "$apt purge berth"
+}
+
 mkdir old new
 git -C "$repository" archive "$RELEASED_COMMIT:tests/xtask" debian | tar -xC old
 cp -r "$repository/tests/xtask/debian" new
@@ -173,4 +187,5 @@ perform install_the_released_package upgrade_the_package change_a_setting reboot
     join_a_packaged_host remove_the_package_for_a_machine purge_and_run_separate_units \
     secure_the_store_and_the_engine purge_a_data_disk downgrade_and_upgrade_again \
     move_the_directory_of_a_standalone_store unite_the_units_for_a_cluster replace_the_package_with_the_archive \
-    upgrade_from_the_archive purge_the_replaced_package use_a_minimal_unit
+    upgrade_from_the_archive purge_the_replaced_package use_a_minimal_unit return_to_the_package \
+    refuse_a_purge_under_a_running_server
