@@ -69,13 +69,22 @@ pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<()> 
 }
 
 /// Builds the `berth/store` image for `docker load`, containing the binary and this system's C library.
-pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn build_store_image(binary: &Path, notices: &Path, out_dir: &Path) -> anyhow::Result<()> {
     let staging = out_dir.join("image");
     let (root, layer) = (staging.join("root"), staging.join("layer.tar"));
     fs::copy(binary, ensure_parent_dir(root.join("usr/bin/berth"))?)?;
     let libraries = capture_stdout(Command::new("ldd").arg(binary))?;
     for library in libraries.split_whitespace().filter_map(|word| word.strip_prefix('/')) {
         fs::copy(Path::new("/").join(library), ensure_parent_dir(root.join(library))?)?;
+    }
+    for (from, to) in [
+        (&*cargo::repository_root().join("LICENSE"), "berth/LICENSE"),
+        (notices, "berth/THIRD-PARTY"),
+        (Path::new("/usr/share/doc/libc6/copyright"), "libc6/copyright"),
+        (Path::new("/usr/share/common-licenses/LGPL-2.1"), "libc6/LGPL-2.1"),
+    ] {
+        let to = ensure_parent_dir(root.join("usr/share/doc").join(to))?;
+        fs::copy(from, to).with_context(|| format!("cannot copy {}", from.display()))?;
     }
     let data = staging.join("data");
     fs::create_dir_all(root.join("var/lib"))?;

@@ -8,6 +8,7 @@ mod cargo;
 mod demos;
 mod directories;
 mod hosts;
+mod notices;
 mod package;
 mod packages;
 mod portable;

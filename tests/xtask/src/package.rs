@@ -8,7 +8,7 @@ use std::{env, fs};
 use anyhow::{Context, bail, ensure};
 
 use crate::directories::Scratch;
-use crate::{archives, cargo, packages, portable};
+use crate::{archives, cargo, notices, packages, portable};
 
 /// The package version, which is the workspace version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -100,7 +100,7 @@ pub(crate) fn output_dir() -> PathBuf {
 /// Builds berth with the given cargo profile, and all release artifacts from it.
 pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     packages::install(packages::PACKAGING_PACKAGES)?;
-    let binary = portable::build(profile)?;
+    let (binary, messages) = portable::build(profile)?;
     check_no_test_hooks(&binary)?;
     let out_dir = output_dir();
     // Clear the output directory, including packages of other versions.
@@ -114,8 +114,10 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     fs::copy(&binary, source.join("usr/bin/berth"))?;
     run_checked(Command::new(&binary).arg("__manual").arg(&source))?;
     copy_manual(&source.join("usr/share/doc/berth"))?;
+    let notices = source.join("usr/share/doc/berth/THIRD-PARTY");
+    fs::write(&notices, notices::render(&messages)?)?;
     archives::build_tarball(&source, &out_dir)?;
-    archives::build_store_image(&binary, &out_dir)?;
+    archives::build_store_image(&binary, &notices, &out_dir)?;
     fs::write(source.join("debian/changelog"), generate_debian_changelog()?)?;
     // Stripping it again would make the package's binary differ from the archive's.
     run_checked(

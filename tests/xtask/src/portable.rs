@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use serde_json::Value;
 
 use crate::package::{capture_stdout, run_checked};
 use crate::{cargo, directories};
@@ -16,24 +17,24 @@ const MIN_GLIBC: [u32; 2] = [2, 28];
 /// The pip packages that provide zig and `cargo zigbuild`.
 const ZIGBUILD_PIP_PACKAGES: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
 
-/// Builds berth with the given cargo profile.
-pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
-    let binary = zigbuild(profile, &[])?;
+/// Builds berth with the given cargo profile. Returns the binary and cargo's messages.
+pub(crate) fn build(profile: &str) -> anyhow::Result<(PathBuf, Vec<Value>)> {
+    let (binary, messages) = zigbuild(profile, &[])?;
     check_portability(&capture_stdout(
         Command::new("readelf")
             .args(["--wide", "--version-info", "--dynamic"])
             .arg(&binary),
     )?)?;
-    Ok(binary)
+    Ok((binary, messages))
 }
 
 /// Builds only berth-bench. Berth's package is selected too, so that shared crates keep its features and are reused.
 /// A single build of both programs would add the benchmarks' features to berth.
 pub(crate) fn build_benchmarks(profile: &str) -> anyhow::Result<PathBuf> {
-    zigbuild(profile, &["--package", "berth-bench", "--bin", "berth-bench"])
+    Ok(zigbuild(profile, &["--package", "berth-bench", "--bin", "berth-bench"])?.0)
 }
 
-fn zigbuild(profile: &str, selection: &[&str]) -> anyhow::Result<PathBuf> {
+fn zigbuild(profile: &str, selection: &[&str]) -> anyhow::Result<(PathBuf, Vec<Value>)> {
     let tools = ensure_tools()?;
     let target = format!(
         "--target={}-unknown-linux-gnu.{}.{}",
@@ -55,7 +56,7 @@ fn zigbuild(profile: &str, selection: &[&str]) -> anyhow::Result<PathBuf> {
     build.args(&arguments).env("PYTHONPATH", tools);
     let built = cargo::run_build_command(&arguments, build)?;
     let program = built.iter().find_map(|message| message["executable"].as_str());
-    Ok(program.context("cargo built no program")?.into())
+    Ok((program.context("cargo built no program")?.into(), built))
 }
 
 /// Returns the directory of the build tools, installing them if they are missing.
