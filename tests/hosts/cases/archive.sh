@@ -12,6 +12,7 @@ check "the image loads" berth load -i ./berth-*-image.tar
 store() { berth run -d --name store -v keys:/var/lib/berth -p 127.0.0.1:12379:2379 berth/store; }
 check "it runs" store
 check "its store takes a key" eventually curl -fs -X PUT 127.0.0.1:12379/v2/keys/kept -d value=yes
+check "it can write a backup" berth exec store berth backup /tmp/backup
 berth stop store > /dev/null
 berth rm store > /dev/null
 check "another container runs on the same volume" store

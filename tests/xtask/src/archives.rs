@@ -9,7 +9,7 @@ use anyhow::Context;
 use serde_json::json;
 
 use crate::cargo;
-use crate::package::{VERSION, capture_stdout, run_checked};
+use crate::package::{VERSION, capture_stdout, git, run_checked};
 
 /// Maps the systemd files in `tests/xtask/debian` to their paths under `usr/lib` in the tarball.
 const SYSTEMD_FILES: [(&str, &str); 5] = [
@@ -89,21 +89,24 @@ pub(crate) fn build_store_image(binary: &Path, notices: &Path, out_dir: &Path) -
     let data = staging.join("data");
     fs::create_dir_all(root.join("var/lib"))?;
     fs::create_dir_all(data.join("var/lib/berth"))?;
+    fs::create_dir_all(data.join("tmp"))?;
     run_checked(tar_create_command(&root, &layer).args(["--owner=0", "--group=0", "--mode=a+rX", "."]))?;
     let mut append = Command::new("tar");
     append
         .args(["--numeric-owner", "--owner=65534", "--group=65534", "-C"])
         .arg(&data);
-    run_checked(append.arg("-rf").arg(&layer).arg("./var/lib/berth"))?;
+    run_checked(append.arg("-rf").arg(&layer).args(["./tmp", "./var/lib/berth"]))?;
     let sum = capture_stdout(Command::new("sha256sum").arg(&layer))?;
     let config = json!({
         "architecture": capture_stdout(Command::new("dpkg").arg("--print-architecture"))?.trim(),
         "os": "linux",
+        "created": git(&["log", "-1", "--format=%cI"])?,
         "config": {
             "Entrypoint": ["berth"],
             "Cmd": ["store"],
             "User": IMAGE_USER_ID,
-            "Env": ["PATH=/usr/bin", "BERTH_LISTEN_CLIENT=0.0.0.0:2379"],
+            // etcd's variables have the lowest precedence, so any setting of the user overrides it.
+            "Env": ["PATH=/usr/bin", "ETCD_LISTEN_CLIENT_URLS=0.0.0.0:2379"],
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
             "Volumes": { "/var/lib/berth": {} },
         },
