@@ -55,8 +55,8 @@ const MACHINE_DRIVERS: [&str; 2] = ["generic", "qemu"];
 /// Packages that make the VM disk for the `berth machine` driver tests resemble Debian's cloud images.
 const CLOUD_IMAGE_PACKAGES: [&str; 5] = ["cloud-init", "netplan.io", "openssh-server", "sudo", "libpam-systemd"];
 
-/// Timeout for all scripts of one case, in seconds. An emulated host is five times slower.
-const CASE_TIMEOUT_SECS: &str = "2400";
+/// Timeout for all scripts of one case, in seconds. `network` can take half an hour under emulation.
+const CASE_TIMEOUT_SECS: &str = "4800";
 
 /// Runs every case on every release, or only those that the arguments name. `--prepare` only builds their disks.
 pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
