@@ -14,7 +14,7 @@ mod sets;
 mod transaction;
 mod userdata;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
@@ -28,7 +28,7 @@ pub(crate) use own_commits::OwnCommits;
 pub use published::PortForward;
 use published::{ADDRESS_MAP, ADDRESS_MAP6, PORT_MAPS, WILDCARD_MAP, WILDCARD_MAP6};
 pub(crate) use redirect::{redirect_dns, redirect_keys, redirect_services, redirected_keys_port};
-use transaction::{Hook, TableOwner, Transaction, list_elements, open_netfilter_socket, table_owner};
+use transaction::{Hook, TableOwner, Transaction, find_element, list_elements, open_netfilter_socket, table_owner};
 
 use crate::netlink::{BridgeConfig, NetworkError, Protocol, Socket, check_interface, flush_udp_flows, validate_name};
 
@@ -279,16 +279,13 @@ fn publish_batch(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
         return Ok(());
     };
     if matches!(error.raw_os_error(), Some(libc::EEXIST | libc::EBUSY)) {
-        let existing = list_port_forwards(&mut socket, table, &PORT_MAPS)?.into_iter();
-        let existing: BTreeMap<_, PortForward> = existing.map(|port| (host_binding(&port), port)).collect();
-        let taken = ports
-            .iter()
-            .find(|port| existing.get(&host_binding(port)).is_some_and(|other| other != *port));
-        if let Some(port) = taken {
-            return Err(NetworkError::PortTaken {
-                address: port.host_address,
-                port: port.host_port,
-            });
+        for port in ports {
+            if find_port_forward(&mut socket, table, port)?.is_some_and(|other| other != *port) {
+                return Err(NetworkError::PortTaken {
+                    address: port.host_address,
+                    port: port.host_port,
+                });
+            }
         }
     }
     Err(NetworkError::kernel(format!(
@@ -296,9 +293,15 @@ fn publish_batch(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
     ))(error))
 }
 
-/// The host side of a port mapping, which must be unique.
-fn host_binding(port: &PortForward) -> (Protocol, IpAddr, u16) {
-    (port.protocol, port.host_address, port.host_port)
+/// The mapping that has the host side of `port`. Unlike a listing, this is reliable while other ports change.
+fn find_port_forward(
+    socket: &mut Socket,
+    table: &str,
+    port: &PortForward,
+) -> Result<Option<PortForward>, NetworkError> {
+    let element = find_element(socket, table, port.nft_map().name, &port.map_element().key)
+        .map_err(NetworkError::kernel(format!("reading the nftables table {table:?}")))?;
+    Ok(element.as_ref().and_then(PortForward::from_map_element))
 }
 
 fn elements_for_map<'a>(ports: impl Iterator<Item = &'a PortForward>, map: &str) -> Vec<transaction::Element> {
@@ -317,16 +320,15 @@ pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
         return Ok(());
     }
     let mut socket = open_netfilter_socket()?;
-    let maps: Vec<_> = PORT_MAPS
-        .into_iter()
-        .filter(|map| ports.iter().any(|port| port.nft_map().name == map.name))
-        .collect();
-    let mut existing = list_port_forwards(&mut socket, table, &maps)?;
-    let ports: BTreeSet<&PortForward> = ports.iter().collect();
-    existing.retain(|port| ports.contains(port));
+    let mut existing = Vec::new();
+    for port in BTreeSet::from_iter(ports) {
+        if find_port_forward(&mut socket, table, port)? == Some(*port) {
+            existing.push(*port);
+        }
+    }
     for batch in existing.chunks(MAX_PORTS_PER_BATCH) {
         let mut transaction = Transaction::new(table);
-        for map in &maps {
+        for map in PORT_MAPS {
             transaction.remove_map_elements(map, &elements_for_map(batch.iter(), map.name));
         }
         transaction.commit(&mut socket).map_err(NetworkError::kernel(format!(
@@ -341,17 +343,9 @@ pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
 /// # Errors
 /// When a netlink request fails.
 pub fn list_published(table: &str) -> Result<Vec<PortForward>, NetworkError> {
-    list_port_forwards(&mut open_netfilter_socket()?, table, &PORT_MAPS)
-}
-
-fn list_port_forwards(
-    socket: &mut Socket,
-    table: &str,
-    maps: &[&transaction::Map],
-) -> Result<Vec<PortForward>, NetworkError> {
-    let mut found = Vec::new();
-    for map in maps {
-        match list_elements(socket, table, map.name) {
+    let (mut socket, mut found) = (open_netfilter_socket()?, Vec::new());
+    for map in PORT_MAPS {
+        match list_elements(&mut socket, table, map.name) {
             Ok(elements) => found.extend(elements.iter().filter_map(PortForward::from_map_element)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {

@@ -94,7 +94,10 @@ impl PublishedPorts {
 
     /// Unpublishes all ports forwarded to these container addresses and stops tracking them.
     pub(crate) fn unpublish_addresses(&self, addresses: &[IpAddr]) -> Result<(), NetworkError> {
-        self.lock().retain(|range| !addresses.contains(&range.first.address));
+        let is_affected = |range: &PublishedRange| addresses.contains(&range.first.address);
+        let tracked: Vec<_> = self.lock().iter().copied().filter(is_affected).collect();
+        // The search for untracked ports can miss some.
+        self.unpublish(&tracked)?;
         nft::unpublish_addresses(&self.table, addresses)
     }
 

@@ -428,26 +428,30 @@ fn berth_table_name(payload: &[u8]) -> Option<String> {
     find_attribute(parts, TABLE_NAME).map(read_string)
 }
 
-/// Whether a set exists and has this key.
-pub(super) fn has_element(socket: &mut Socket, table: &str, set: Set, key: &[u8]) -> io::Result<bool> {
+/// The element with this key, if the set or map exists and has it.
+pub(super) fn find_element(socket: &mut Socket, table: &str, set: &str, key: &[u8]) -> io::Result<Option<Element>> {
     let request = new_table_message(GET_ELEMENTS, 0, table)
-        .string_attribute(2, &set.name())
+        .string_attribute(2, set)
         .nested(NFTA_SET_ELEM_LIST_ELEMENTS, |list| {
             list.nested(NFTA_LIST_ELEM, |one| {
                 one.nested(NFTA_SET_ELEM_KEY, |part| part.attribute(NFTA_DATA_VALUE, key))
             })
         });
     match socket.get(request) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        found => found.map(|_| true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        replies => Ok(parse_elements(&replies?).pop()),
     }
 }
 
-/// The elements of a set or a map.
+/// The elements of a set or a map. While it changes or is resized, the kernel can silently skip or repeat others.
 pub(super) fn list_elements(socket: &mut Socket, table: &str, set: &str) -> io::Result<Vec<Element>> {
     let replies = socket.dump(|| new_table_message(GET_ELEMENTS, 0, table).string_attribute(2, set))?;
+    Ok(parse_elements(&replies))
+}
+
+fn parse_elements(replies: &[berth_netlink::socket::Reply]) -> Vec<Element> {
     let mut found = Vec::new();
-    for reply in &replies {
+    for reply in replies {
         let list = reply
             .payload
             .get(4..)
@@ -465,7 +469,7 @@ pub(super) fn list_elements(socket: &mut Socket, table: &str, set: &str) -> io::
             }
         }
     }
-    Ok(found)
+    found
 }
 
 /// The chain that an element of a verdict map leads to.

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::process::Command;
+use std::thread;
 
 use super::{
     BridgeConfig, TABLE, create_bridged_namespace, ensure_bridge, in_host_netns, is_unreachable, nft, run_in_netns,
@@ -160,5 +161,31 @@ fn detects_interfaces_named_in_foreign_rules() {
         assert_eq!(named("berth0"), Some(false));
         run_command("nft", "add rule inet firewalld forward iifname berth0 accept");
         assert_eq!((named("berth0"), named("berth")), (Some(true), Some(false)));
+    });
+}
+
+/// A port that stayed would lead to the next container with that address.
+#[test]
+fn concurrent_removals_leave_no_port_published() {
+    in_host_netns(|| {
+        nft::ensure_table(TABLE, &test_bridge_config()).unwrap();
+        let ports = &PublishedPorts::new(TABLE);
+        let range = |number: u8| PublishedRange {
+            first: tcp_port_forward(
+                Ipv4Addr::LOCALHOST,
+                1_000 + 100 * u16::from(number),
+                [172, 29, 0, number],
+                80,
+            ),
+            more: 99,
+        };
+        ports.publish(&Vec::from_iter((0..64).map(range))).unwrap();
+        thread::scope(|scope| {
+            for number in 0..32 {
+                scope.spawn(move || ports.unpublish(&[range(number)]).unwrap());
+                scope.spawn(move || ports.unpublish_addresses(&[range(32 + number).first.address]).unwrap());
+            }
+        });
+        assert_eq!(nft::list_published(TABLE).unwrap(), []);
     });
 }

@@ -12,7 +12,7 @@ use crate::netlink::{self, Flow, NetworkError};
 use crate::nft::OwnCommits;
 use crate::nft::expression::routing::{UDP, UDP_USER_MASK};
 use crate::nft::sets::{Elements, Set};
-use crate::nft::transaction::{Transaction, has_element, open_netfilter_socket};
+use crate::nft::transaction::{Transaction, find_element, open_netfilter_socket};
 
 /// The result of the last scan. The default knows nothing.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl UdpUsers {
             let key = (address & UDP_USER_MASK).octets();
             self.is_recorded(address)
                 && !self.addresses.contains(&address)
-                && matches!(has_element(&mut socket, table, Set::UdpUsers, &key), Ok(false))
+                && matches!(find_element(&mut socket, table, &Set::UdpUsers.name(), &key), Ok(None))
         };
         self.generation.is_some()
             && addresses.iter().all(is_unused)
