@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{CommandOutput, Process, run, until};
+use berth_harness::{Berth, CommandOutput, Process, Scratch, Store, run, until};
 use serde_json::Value;
 
 use crate::network::run_in_new_netns;
@@ -249,5 +249,25 @@ fn etcdctl_sees_a_healthy_cluster() {
         );
         let health = ctl.run_ok(&["cluster-health"]);
         assert!(health.ends_with("cluster is healthy"), "{health}");
+    });
+}
+
+/// etcdctl follows the member list, where `0.0.0.0:2379` would lead it to the store of its own host.
+#[test]
+fn etcdctl_keeps_using_a_published_port() {
+    const PUBLISH: &str = "/sbin/ip address add 192.0.2.1/32 dev lo
+        /usr/sbin/nft 'table nat { chain out { type nat hook output priority 0; tcp dport 12379 dnat to 192.0.2.1:2379; }; }'";
+    run_in_new_netns(|| {
+        let (scratch, berth) = (Scratch::new(), Berth::new(env!("CARGO_BIN_EXE_berth")));
+        run(Command::new("sh").args(["-ec", PUBLISH]), SHORT_TIMEOUT).ok();
+        let _store = Store::start_at(&berth, &scratch.join("data"), "0.0.0.0:2379", &[]);
+        let mut list = command_with_clean_env("/usr/bin/etcdctl", scratch.path());
+        list.env("ETCDCTL_API", "2")
+            .args(["--endpoints", "http://127.0.0.1:12379", "member", "list"]);
+        let members = run(&mut list, SHORT_TIMEOUT);
+        assert!(
+            members.ok().contains("clientURLs=http://127.0.0.1:12379 "),
+            "{members:?}"
+        );
     });
 }

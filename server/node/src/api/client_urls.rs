@@ -18,6 +18,8 @@ pub(crate) fn members_for(app: &AppState, request: RequestCredentials<'_>) -> Ve
     let (mut members, links) = (cluster.members_for_clients(), cluster.links());
     let used = used_url(client, request.headers);
     let reaches_peers = used == client.url && used != KEYS_URL && is_cluster_address(app, &members, &used);
+    // A client of a container's published port also says `127.0.0.1`, but arrives at another address.
+    let is_on_this_machine = is_local(&used) && is_local(&client.url);
     for member in &mut members {
         // Health checks of a member that is down must not reach one that is up.
         let is_down = links.get(&member.id).is_some_and(|link| !link.is_up());
@@ -39,7 +41,7 @@ pub(crate) fn members_for(app: &AppState, request: RequestCredentials<'_>) -> Ve
         match client.identity {
             Identity::Container(_) => (member.client_urls, member.peer_urls) = (vec![client.url.clone()], Vec::new()),
             Identity::Person(_) => member.client_urls = vec![replacement],
-            _ if app.advertises_client_urls || client.url.is_empty() || is_local(&used) && !is_elsewhere => {}
+            _ if app.advertises_client_urls || client.url.is_empty() || is_on_this_machine && !is_elsewhere => {}
             Identity::Anonymous | Identity::Host | Identity::Certified(_) => {
                 for url in member.client_urls.iter_mut().filter(|url| is_local(url)) {
                     url.clone_from(&replacement);
