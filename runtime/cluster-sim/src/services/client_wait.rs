@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use berth_scheduler::State;
 use berth_scheduler::report::docker::{Filters, list_tasks, service_document};
-use berth_scheduler::services::Service;
+use berth_scheduler::services::{Service, TaskState};
 use serde_json::Value;
 
 use super::bugs::ServiceBug;
@@ -150,12 +150,11 @@ impl World {
     /// With timely reports, the image tells whether a deploy has failed. Otherwise only the host's view can.
     fn check_success(&self, view: &State, service: &Service, wait: &Wait) -> CheckResult {
         let revision = &service.current.revision;
-        let has_broken_task = is_broken(view, revision)
-            && view
-                .services
-                .tasks
-                .values()
-                .any(|task| task.revision == *revision && !task.is_retired());
+        let tasks = view
+            .services
+            .tasks_where(|task| task.revision == *revision && !task.is_retired());
+        // A fault can end a task with exit code 0 before its image crashes.
+        let has_broken_task = is_broken(view, revision) && tasks.iter().any(|one| one.state() != TaskState::Complete);
         let must_fail = self.scenario == Scenario::Timely
             && wait.command.new_image.is_some()
             && has_broken_task

@@ -30,6 +30,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use berth_scheduler::State;
+use berth_scheduler::services::constraints::task_volumes;
 use berth_scheduler::services::{
     Desired, FailureAction, RestartCondition, Revision, Service, Task, TaskRef, TaskState, keys,
 };
@@ -136,8 +137,9 @@ pub(super) fn check_revision_is_stored(state: &State, id: &str) -> CheckResult {
 fn check_progress(state: &State, old: TaskRef<'_>, new: TaskRef<'_>) -> CheckResult {
     // A restore does not wait for the tasks of a lost host to end.
     let mut restores = state.restores.unfinished.values();
-    let may_follow =
-        old.has_ended() || new.task.is_retired() && restores.any(|one| one.unreleased.contains(&old.task.host));
+    let is_left_behind =
+        !old.task.volumes_moved_to.is_empty() || restores.any(|one| one.unreleased.contains(&old.task.host));
+    let may_follow = old.has_ended() || new.task.is_retired() && is_left_behind;
     let expected = Task {
         desired: new.task.desired,
         volumes_moved_to: if may_follow { new } else { old }.task.volumes_moved_to.clone(),
@@ -148,6 +150,15 @@ fn check_progress(state: &State, old: TaskRef<'_>, new: TaskRef<'_>) -> CheckRes
         && (old.task.host.is_empty() || *new.task.value == expected)
         && (!old.has_ended() || old.report == new.report);
     check_invariant(holds, 4, || format!("{old:?} became {new:?}"))
+}
+
+fn is_restored_elsewhere(state: &State, task: &Task) -> bool {
+    state.restores.unfinished.values().any(|restore| {
+        restore.is_committed()
+            && restore.is_source_lost
+            && restore.source == task.host
+            && !task_volumes(state, task).is_disjoint(&restore.as_move().volumes)
+    })
 }
 
 fn check_registration(state: &State, request: &Request, id: &str) -> CheckResult {
@@ -280,8 +291,12 @@ impl World {
                 format!("a replacement without a cause: {new:?}")
             }));
         }
-        let result = self.check_volume(after, new);
-        self.record(result);
+        // A lost host that returns can report on a task before the scheduler has let its slot follow a restore.
+        let is_report = old.is_some_and(|old| old.task.index == new.task.index);
+        if !(is_report && is_restored_elsewhere(after, new.task)) {
+            let result = self.check_volume(after, new);
+            self.record(result);
+        }
     }
 
     fn check_volume(&mut self, state: &State, one: TaskRef<'_>) -> CheckResult {
