@@ -7,7 +7,7 @@ use berth_wire::transaction::Transaction;
 use super::commands::check_not_restoring;
 use super::records::Records;
 use super::users::users_of;
-use super::{VolumeCopy, original_name};
+use super::{MovePhase, VolumeCopy, VolumeMove, original_name};
 use crate::model::backups::record_key;
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::binds::stopped_writer_on;
@@ -237,12 +237,33 @@ fn volumes_on(state: &State, host: &str) -> BTreeSet<String> {
 pub fn record_removal(state: &State, host: &str) -> Option<Transaction> {
     state.hosts.get(host)?;
     let (mut records, mut names) = (Records::current(state), volumes_on(state, host));
-    // No host lists a volume from when its old copy is set aside until the restored one is installed.
-    for restore in state.restores.unfinished.values() {
-        if restore.is_committed() && restore.target == host && !restore.source.is_empty() {
-            let is_hidden =
-                |name: &&String| restore.source == host || state.reports_volume(&restore.source, name) != Some(true);
-            names.extend(restore.volumes.keys().filter(is_hidden).cloned());
+    // No host lists a volume from when its old copy is set aside until the moved or restored one is installed.
+    let moves = state
+        .volume_moves
+        .values()
+        .filter(|moving| moving.phase >= MovePhase::Committed);
+    let restores = state
+        .restores
+        .unfinished
+        .values()
+        .filter(|restore| restore.is_committed());
+    for arriving in moves
+        .map(|moving| VolumeMove::clone(moving))
+        .chain(restores.map(|restore| restore.as_move()))
+    {
+        let VolumeMove {
+            source,
+            target,
+            mut volumes,
+            containers,
+            ..
+        } = arriving;
+        if target == host && !source.is_empty() {
+            let is_hidden = |name: &String| source == host || state.reports_volume(&source, name) != Some(true);
+            for anonymous in containers.values().flat_map(|mounts| mounts.values()) {
+                volumes.remove(anonymous);
+            }
+            names.extend(volumes.into_iter().filter(is_hidden));
         }
     }
     for name in names {
