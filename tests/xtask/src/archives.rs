@@ -105,8 +105,7 @@ pub(crate) fn build_store_image(binary: &Path, notices: &Path, out_dir: &Path) -
             "Entrypoint": ["berth"],
             "Cmd": ["store"],
             "User": IMAGE_USER_ID,
-            // etcd's variables have the lowest precedence, so any setting of the user overrides it.
-            "Env": ["PATH=/usr/bin", "ETCD_LISTEN_CLIENT_URLS=0.0.0.0:2379"],
+            "Env": ["PATH=/usr/bin", "BERTH_LISTEN_CLIENT=0.0.0.0:2379"],
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
             "Volumes": { "/var/lib/berth": {} },
         },
