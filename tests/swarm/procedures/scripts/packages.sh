@@ -165,7 +165,7 @@ use_a_minimal_unit() {
 
 return_to_the_package() {
     says 'berth.service hides' on a "$apt install /srv/new.deb"
-    on a 'rm /usr/local/bin/berth /usr/local/lib/systemd/system/berth*.service /etc/systemd/system/berth.service'
+    grep -oP '\S+(?= hides)' <<< "$message" | on a xargs rm
     undisturbed on a 'systemctl reenable berth; systemctl restart berth'
     on a '[ /usr/bin/berth -ef /proc/$(systemctl show --value -p MainPID berth)/exe ]'
 }
@@ -173,6 +173,8 @@ return_to_the_package() {
 # The package recognizes systemd by that directory.
 refuse_a_purge_under_a_running_server() {
     on a rm -r /run/systemd/system
+    fails 'still runs' on a "$apt purge berth"
+    on a dpkg -i /srv/new.deb
     fails 'still runs' on a "$apt purge berth"
 }
 
