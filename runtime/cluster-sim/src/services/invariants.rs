@@ -137,8 +137,11 @@ pub(super) fn check_revision_is_stored(state: &State, id: &str) -> CheckResult {
 fn check_progress(state: &State, old: TaskRef<'_>, new: TaskRef<'_>) -> CheckResult {
     // A restore does not wait for the tasks of a lost host to end.
     let mut restores = state.restores.unfinished.values();
-    let is_left_behind =
-        !old.task.volumes_moved_to.is_empty() || restores.any(|one| one.unreleased.contains(&old.task.host));
+    let is_target = |host: &String| *host == new.task.volumes_moved_to;
+    let follows_again = !old.task.volumes_moved_to.is_empty()
+        && (state.restores.unfinished.values().any(|one| is_target(&one.target))
+            || state.volume_moves.values().any(|one| is_target(&one.target)));
+    let is_left_behind = follows_again || restores.any(|one| one.unreleased.contains(&old.task.host));
     let may_follow = old.has_ended() || new.task.is_retired() && is_left_behind;
     let expected = Task {
         desired: new.task.desired,
