@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::Context;
 use serde_json::Value;
 
+use crate::cargo;
 use crate::package::capture_stdout;
 
 /// Also finds the licences of C libraries that a crate includes.
@@ -32,13 +33,20 @@ pub(crate) fn render(messages: &[Value]) -> anyhow::Result<String> {
         let name = directory.file_name().and_then(|name| name.to_str());
         let name = name.context("a crate's directory has no name")?;
         writeln!(notices, "\n{name}")?;
-        for line in fs::read_to_string(manifest)?.lines() {
-            if line.starts_with("license = ") || line.starts_with("repository = ") {
-                writeln!(notices, "  {line}")?;
-            }
+        let manifest = fs::read_to_string(manifest)?;
+        let field = |start: &str| manifest.lines().find(|line| line.starts_with(start));
+        for line in ["license = ", "repository = "].into_iter().filter_map(field) {
+            writeln!(notices, "  {line}")?;
         }
-        for file in licence_files(directory)? {
-            let text = String::from_utf8_lossy(&fs::read(file)?).trim().to_owned();
+        let mut files = licence_files(directory)?;
+        // Berth's own licence file has the text of Apache-2.0.
+        if files.is_empty() && !field("license = ").is_some_and(|line| line.contains("Apache-2.0")) {
+            files.push(cargo::repository_root().join("tests/xtask/licences").join(name));
+        }
+        for file in files {
+            let bytes =
+                fs::read(&file).with_context(|| format!("the licence of {name} is not in {}", file.display()))?;
+            let text = String::from_utf8_lossy(&bytes).trim().to_owned();
             users.entry(text).or_default().insert(name);
         }
     }
@@ -79,6 +87,8 @@ mod tests {
         let expected = "sources.\n\na-1\n  license = 'MIT'\n\nb-2\n  license = 'MIT'\n\n==== a-1, b-2\n\nTerms\n";
         let notices = render(&messages)?;
         assert!(notices.ends_with(expected), "{notices}");
+        fs::remove_file(scratch.path().join("a-1/LICENSE-MIT"))?;
+        assert!(render(&messages).is_err());
         Ok(())
     }
 }
