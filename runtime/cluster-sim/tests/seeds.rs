@@ -288,6 +288,16 @@ fn services_keep_the_invariants() {
     simulate_workload(Workload::Updates, 24, &events);
 }
 
+/// A start-first replacement is superseded while the drained host of its predecessor is silent.
+#[test]
+fn rare_seed_with_updates_keeps_a_serving_task() {
+    assert!(
+        run_services(with_services(1_858, Workload::Updates, None))
+            .violation
+            .is_none()
+    );
+}
+
 #[test]
 fn services_run_each_job_slot_and_cron_minute_once() {
     let events = ["clock jumps", "cron runs", "job slots completed", "tasks on lost hosts"];

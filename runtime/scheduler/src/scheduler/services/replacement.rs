@@ -45,7 +45,13 @@ impl Slot<'_> {
         } else if old.is_gone() || old.host.is_empty() {
             Some(old_index)
         } else if is_cancelled(rollout, old, new) {
-            Some(new_index)
+            // Such an old task is restarted in this round, and the slot would have none that serves.
+            let is_old_leaving = old.is_misplaced && !old.serves;
+            Some(if is_old_leaving && new.serves {
+                old_index
+            } else {
+                new_index
+            })
         } else {
             can_take_over(rollout, old, new).then_some(old_index)
         }
