@@ -241,6 +241,8 @@ fn patroni_fails_over_and_clients_find_the_new_primary() {
     example.follow("compose up").ok();
     example.follow("insert into").ok();
     assert_eq!(example.follow_until_ok("select count"), "1");
+    // Once the store is gone, Patroni needs its whole grace period to stop.
+    example.follow("compose down -v").ok();
     example.assert_all_blocks_ran();
 }
 
