@@ -48,6 +48,9 @@ impl World {
         }
         for (id, step) in steps {
             let container = state.containers.get(&id).cloned().unwrap_or_default();
+            if let (ReconcileStep::Claim(_), Some(placement)) = (&step, &container.placement) {
+                self.hosts[host].local.claimed.insert(id.clone(), placement.index);
+            }
             let step = self.start_step(host, &id, step);
             self.daemon_mut(host)
                 .tasks
@@ -57,6 +60,7 @@ impl World {
 
     fn start_step(&mut self, host: usize, id: &str, step: ReconcileStep) -> Option<ReconcileStep> {
         if let ReconcileStep::Write(transaction)
+        | ReconcileStep::Claim(transaction)
         | ReconcileStep::Release(transaction)
         | ReconcileStep::Confirm(transaction) = step
         {
@@ -68,6 +72,7 @@ impl World {
         let mut delay = match step {
             ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => self.rng.u64(50..600),
             ReconcileStep::Write(_)
+            | ReconcileStep::Claim(_)
             | ReconcileStep::Release(_)
             | ReconcileStep::Confirm(_)
             | ReconcileStep::Fail(_)
@@ -108,7 +113,10 @@ impl World {
             self.now >= self.hosts[host].broken_until && !self.should_inject_fault(self.scenario.step_failure_percent);
         let image = container.request.as_ref().map_or("", |request| &request.image.id);
         let is_done = match step {
-            ReconcileStep::Write(_) | ReconcileStep::Release(_) | ReconcileStep::Confirm(_) => true,
+            ReconcileStep::Write(_)
+            | ReconcileStep::Claim(_)
+            | ReconcileStep::Release(_)
+            | ReconcileStep::Confirm(_) => true,
             ReconcileStep::Fail(failure) => {
                 return drop(self.hosts[host].local.failures.insert(id.to_owned(), failure.clone()));
             }

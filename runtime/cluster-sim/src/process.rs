@@ -92,6 +92,7 @@ impl World {
         let lease = lease_value(number);
         machine.local.failures.clear();
         machine.local.completed.clear();
+        machine.local.claimed.clear();
         machine
             .local
             .instances

@@ -154,6 +154,8 @@ struct StepOutcome {
     /// After a container was successfully started or stopped, the store index of the placement decision that
     /// requested it.
     completed: Option<u64>,
+    /// After a claim was sent, the store index of its placement.
+    claimed: Option<u64>,
     warnings: Vec<String>,
 }
 
@@ -252,6 +254,7 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
         ReconcileStep::Write(transaction) => {
             return commit_transaction(&agent, &id, &transaction, is_evicted(&agent, &id)).await;
         }
+        ReconcileStep::Claim(transaction) => return send_claim(&agent, &id, &transaction, placement).await,
         ReconcileStep::Release(transaction) => return commit_transaction(&agent, &id, &transaction, true).await,
         ReconcileStep::Confirm(transaction) => return confirm_restore(&agent, &transaction).await,
         ReconcileStep::Prefetch(image) => {
@@ -310,6 +313,13 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
         is_soft: false,
     });
     outcome
+}
+
+async fn send_claim(agent: &AgentState, id: &str, transaction: &Transaction, placement: u64) -> StepOutcome {
+    StepOutcome {
+        claimed: Some(placement),
+        ..commit_transaction(agent, id, transaction, false).await
+    }
 }
 
 /// Warns if the store assigns a container to this host but the host has no record of it, which happens only

@@ -65,6 +65,9 @@ impl EngineObserver {
         self.local
             .completed
             .extend(outcome.completed.map(|index| (id.to_owned(), index)));
+        self.local
+            .claimed
+            .extend(outcome.claimed.map(|index| (id.to_owned(), index)));
         if !outcome.warnings.is_empty() {
             self.warnings.insert(id.to_owned(), outcome.warnings);
         }
@@ -78,6 +81,7 @@ impl EngineObserver {
         let is_placed = |id: &String| state.containers.contains_key(id);
         self.local.failures.retain(|id, _| is_placed(id));
         self.local.completed.retain(|id, _| is_placed(id));
+        self.local.claimed.retain(|id, _| is_placed(id));
         let strays: BTreeSet<String> = self
             .local_containers
             .keys()

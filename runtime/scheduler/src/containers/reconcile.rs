@@ -57,6 +57,9 @@ pub struct LocalState {
     /// By container id: the store index of the host assignment for which this host last started or stopped
     /// the container successfully.
     pub completed: BTreeMap<String, u64>,
+    /// By container id: the store index of the placement for which this host last sent a [`ReconcileStep::Claim`].
+    /// It need not survive the daemon, since a new lease rejects the writes of the old one.
+    pub claimed: BTreeMap<String, u64>,
     /// The ids of the engine's images.
     pub images: BTreeSet<String>,
 }
@@ -103,6 +106,9 @@ impl LocalState {
 pub enum ReconcileStep {
     /// Send this transaction to the store.
     Write(Transaction),
+    /// Send this transaction, which makes a move to this host final. Record that in [`LocalState::claimed`] whatever
+    /// the response is.
+    Claim(Transaction),
     /// Fetch the image of a container that is moving here.
     Fetch,
     /// Prefetch the image of a container that may move here. Failures are retried later.
@@ -186,8 +192,12 @@ impl Agent<'_> {
             .into_iter()
             .filter_map(|id| Some((id.clone(), self.next_step(state, local, id)?)))
             .collect();
-        let is_correction =
-            |(_, step): &(String, ReconcileStep)| matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_));
+        let is_correction = |(_, step): &(String, ReconcileStep)| {
+            matches!(
+                step,
+                ReconcileStep::Write(_) | ReconcileStep::Claim(_) | ReconcileStep::Release(_)
+            )
+        };
         if state.restored.contains_key(self.host) && self.sees_own_lease(state) && !steps.iter().any(is_correction) {
             // After a restore from backup, confirm that the store's records of this host's containers are
             // correct again. The step applies to the whole host, so its container id is empty.

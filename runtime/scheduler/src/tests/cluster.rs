@@ -284,6 +284,11 @@ impl Cluster {
                 ReconcileStep::Write(transaction)
                 | ReconcileStep::Release(transaction)
                 | ReconcileStep::Confirm(transaction) => _ = self.write(transaction),
+                ReconcileStep::Claim(transaction) => {
+                    let placement = self.state.containers[id].placement.as_ref().unwrap().index;
+                    self.local_state_mut(host).claimed.insert(id.clone(), placement);
+                    self.write(transaction);
+                }
                 ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => self.fetch_image(host, id),
                 ReconcileStep::Create => self.create(host, id),
                 ReconcileStep::Start | ReconcileStep::Stop => {

@@ -4,7 +4,9 @@ use berth_wire::cluster::Availability;
 use serde_json::json;
 
 use super::cluster::{Cluster, request_in_network, request_preferring_host, request_with};
-use crate::{Health, HostFaults, LocalResource, Request, RunState, force_remove_container, keys};
+use crate::{
+    Health, HostFaults, LocalResource, PlacementFailure, ReconcileStep, Request, RunState, force_remove_container, keys,
+};
 
 fn drain(cluster: &mut Cluster) {
     cluster.set_availability("a", Availability::Drain);
@@ -64,6 +66,44 @@ fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
             .iter()
             .any(|step| step.starts_with("a Remove") || step.starts_with("a Create"))
     );
+}
+
+#[test]
+fn a_target_that_has_not_seen_its_claim_neither_removes_nor_recreates() {
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
+    for name in ["db", "web"] {
+        cluster.run_container(&request_in_network(name, "a"));
+    }
+    cluster.stalled.insert("b");
+    drain(&mut cluster);
+    let claims_both = |cluster: &Cluster| {
+        matches!(
+            cluster.next_steps("b")[..],
+            [(_, ReconcileStep::Claim(_)), (_, ReconcileStep::Claim(_))]
+        )
+    };
+    while !claims_both(&cluster) {
+        assert!(cluster.run_agent("b"));
+        cluster.wait(0);
+    }
+    let stale = cluster.state.clone();
+    cluster.run_agent("b");
+    let local = cluster.locals.get_mut("b").unwrap();
+    local.instances.get_mut("web").unwrap().observed = None;
+    let failure = PlacementFailure {
+        placement: local.claimed["web"],
+        status: 500,
+        message: "no start".to_owned(),
+        is_soft: false,
+    };
+    local.failures.insert("web".to_owned(), failure);
+    let current = std::mem::replace(&mut cluster.state, stale);
+    assert!(claims_both(&cluster), "{:?}", cluster.next_steps("b"));
+    cluster.state = current;
+    cluster.stalled.clear();
+    cluster.wait(0);
+    assert_eq!(cluster.hosts_running("db"), ["b"]);
+    assert!(!cluster.state.containers.contains_key("web"));
 }
 
 #[test]

@@ -63,6 +63,7 @@ impl PlacedContainers {
     pub(in crate::services) fn reload(&mut self) {
         self.local.failures.clear();
         self.local.completed.clear();
+        self.local.claimed.clear();
         self.local.instances.retain(|_, one| one.observed.is_some());
     }
 
@@ -99,6 +100,10 @@ impl World {
                 continue;
             }
             if let ReconcileStep::Write(transaction) | ReconcileStep::Release(transaction) = step {
+                self.send(host, origin, transaction);
+            } else if let ReconcileStep::Claim(transaction) = step {
+                let placement = view.containers[&id].placement.as_ref().expect("a placement");
+                self.hosts[host].engine.placed.local.claimed.insert(id, placement.index);
                 self.send(host, origin, transaction);
             } else if let ReconcileStep::Confirm(transaction) = step {
                 if self.reaches_store(host) && self.write_status(host) {
@@ -154,7 +159,10 @@ impl World {
         let engine = &mut self.hosts[host].engine;
         let instance = engine.placed.local.instances.get_mut(id);
         match &one.step {
-            ReconcileStep::Write(_) | ReconcileStep::Release(_) | ReconcileStep::Confirm(_) => {
+            ReconcileStep::Write(_)
+            | ReconcileStep::Claim(_)
+            | ReconcileStep::Release(_)
+            | ReconcileStep::Confirm(_) => {
                 unreachable!("writes go to the store")
             }
             ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => unreachable!("every host has the image"),

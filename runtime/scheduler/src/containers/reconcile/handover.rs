@@ -13,6 +13,8 @@
 //! In a volume move (ADR 30), the new host waits for the volumes and claims before it starts, since a container that
 //! has written to them can never return.
 
+use berth_wire::transaction::Transaction;
+
 use super::{Agent, Instance, LocalState, ReconcileStep};
 use crate::model::volumes::MovePhase;
 use crate::model::{
@@ -110,6 +112,27 @@ impl Agent<'_> {
         id: &str,
         container: &Container,
     ) -> Option<ReconcileStep> {
+        // `state` may not show a claim that the store has applied, so this can be the only instance. It is neither
+        // removed for a failure nor recreated after a client's removal. After a restore, the move may start over.
+        let is_claimed = local.claimed.get(id) == Some(&container.placement.as_ref()?.index)
+            && container.is_old_instance_stopped()
+            && !local.needs_start(id, container);
+        match local.instances.get(id).filter(|_| is_claimed) {
+            Some(instance) => {
+                let observed = instance.observed.as_ref().or(container.reported_status())?;
+                self.claim(id, container, observed).map(ReconcileStep::Claim)
+            }
+            None => self.next_step_before_claim(state, local, id, container),
+        }
+    }
+
+    fn next_step_before_claim(
+        &self,
+        state: &State,
+        local: &LocalState,
+        id: &str,
+        container: &Container,
+    ) -> Option<ReconcileStep> {
         let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
         let is_incoming = |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
         let group: Vec<(&str, &Container)> = state.containers_in_same_move(container).filter(is_incoming).collect();
@@ -151,7 +174,8 @@ impl Agent<'_> {
             state
                 .volume_move(move_id)
                 .filter(|moving| moving.phase == MovePhase::Arrived)?;
-            return self.claim(id, container, observed);
+            // The instance has not run, so it can still be recreated without loss.
+            return self.claim(id, container, observed).map(ReconcileStep::Write);
         }
         if !container.is_old_instance_stopped() {
             let host = &old.placement.host;
@@ -173,11 +197,11 @@ impl Agent<'_> {
         {
             return None;
         }
-        self.claim(id, container, observed)
+        self.claim(id, container, observed).map(ReconcileStep::Claim)
     }
 
     /// Ends a handover on its target, and evicts the old instance.
-    fn claim(&self, id: &str, container: &Container, observed: &ContainerStatus) -> Option<ReconcileStep> {
+    fn claim(&self, id: &str, container: &Container, observed: &ContainerStatus) -> Option<Transaction> {
         let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
         let mut observed = observed.clone();
         if !container.plan.as_ref()?.starts {
@@ -195,6 +219,6 @@ impl Agent<'_> {
             .if_unchanged(id, container)
             .evict_from_previous_host(id, old)
             .set(keys::container(id, "report"), &report);
-        Some(ReconcileStep::Write(writes.end_handover(id, container).build()))
+        Some(writes.end_handover(id, container).build())
     }
 }
