@@ -94,10 +94,11 @@ fn small_clusters_keep_the_invariants() {
 
 /// Regression seeds. In the first, the target host is lost after only one of two colocated containers has
 /// moved to it. In the second, a container's move waits for a host that shut down gracefully. In the next three, a
-/// backup is restored just after a move. Then a group fails on a target that has not seen its own claim.
+/// backup is restored just after a move. Then a group fails on a target that has not seen its own claim. In the
+/// last two, a dead host is removed while it is still registered.
 #[test]
 fn rare_seeds_keep_the_invariants() {
-    for seed in [5_162, 9_701, 2_107, 2_784, 4_107, 6_958] {
+    for seed in [5_162, 9_701, 2_107, 2_784, 4_107, 6_958, 1_074, 5_453] {
         run_seeds(seed..seed + 1, Options::default());
     }
 }

@@ -176,6 +176,10 @@ impl<'a> SchedulingRound<'a, '_> {
     /// cluster. If that host is still running, it keeps the containers.
     fn delete_group_records(&mut self, group: &ColocationGroup<'a>) {
         let current_host = group.current_host();
+        // Otherwise lookups would return containers that the cluster no longer lists.
+        if !self.unregister_host_services(current_host) {
+            return;
+        }
         for member in group
             .members
             .iter()
