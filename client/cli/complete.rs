@@ -22,7 +22,10 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// If the shell requested completions, prints them and exits.
 pub(crate) fn handle_request() {
-    if std::env::var_os(COMPLETE_ENV_VAR).is_some() {
+    // A script may use so common a name for something else. A shell sets it to its name or path.
+    let value = std::env::var_os(COMPLETE_ENV_VAR).unwrap_or_default();
+    let shell = std::path::Path::new(&value).file_stem().unwrap_or_default();
+    if Shells::builtins().completer(&shell.to_string_lossy()).is_some() {
         clap_complete::CompleteEnv::with_factory(command_with_completers)
             .var(COMPLETE_ENV_VAR)
             .complete();

@@ -98,6 +98,18 @@ fn generates_completion_for_common_shells() {
 }
 
 #[test]
+fn a_variable_named_complete_acts_only_if_it_names_a_shell() {
+    for (value, expected) in [("1", "Usage"), ("/bin/bash", "_clap_complete_berth")] {
+        let mut command = std::process::Command::new(berth().program());
+        let output = berth_harness::run(
+            command.arg("--help").env("COMPLETE", value),
+            std::time::Duration::from_secs(30),
+        );
+        assert!(output.ok().contains(expected), "{value}");
+    }
+}
+
+#[test]
 fn invalid_arguments_are_rejected_with_usage() {
     let unknown = berth().run(&["frobnicate"]);
     assert_eq!(unknown.code, 2);
