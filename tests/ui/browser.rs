@@ -5,11 +5,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Process, Response, Scratch, request, until};
+use berth_harness::{Process, Response, Scratch, request_within, until};
 use serde_json::{Value, json};
 
 /// Timeout for a process to start or the page to update; allows for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Longer than chromedriver waits for the browser's start or for a script, so that a failure shows its reason.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The JSON key of an element reference in WebDriver.
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
@@ -44,6 +47,9 @@ impl Browser {
         let profile = format!("--user-data-dir={}", scratch.join("profile").display());
         let arguments = [
             "--headless",
+            // Otherwise Chromium takes a free port of 127.0.0.1, and chromedriver first tries that port of ::1,
+            // where a server of the test may listen.
+            "--remote-debugging-pipe",
             "--disable-gpu",
             "--disable-quic",
             "--no-first-run",
@@ -77,7 +83,7 @@ impl Browser {
     fn send(&self, method: &str, path: &str, body: &str) -> Response {
         let host = self.address.to_string();
         let headers = [("Host", host.as_str()), ("Content-Type", "application/json")];
-        request(self.address, method, path, &headers, body.as_bytes()).unwrap()
+        request_within(self.address, method, path, &headers, body.as_bytes(), DRIVER_TIMEOUT).unwrap()
     }
 
     /// Executes a WebDriver command and returns its value.
