@@ -307,6 +307,18 @@ impl Agent<'_> {
         if (is_later && is_in_use || is_aborted) && container.is_created_on_assigned_host() {
             return ReconcileStep::Remove;
         }
+        ReconcileStep::Write(self.reclaim(state, (id, container), instance, observed))
+    }
+
+    /// Records a local instance as the container, and evicts all others.
+    fn reclaim(
+        &self,
+        state: &State,
+        (id, container): (&str, &Container),
+        instance: &Instance,
+        observed: &ContainerStatus,
+    ) -> Transaction {
+        let other = container.report.as_ref().map(|report| &report.placement);
         let placement = Placement {
             host: self.host.to_owned(),
             generation: instance.generation,
@@ -315,6 +327,17 @@ impl Agent<'_> {
         writes
             .if_unchanged(id, container)
             .if_missing(keys::eviction(self.host, id));
+        // Once the other host returns or confirms its containers, this one may remove its instance. A delayed
+        // write must then not evict the other one too.
+        if let Some(Placement { host, .. }) = other.filter(|other| other.host != self.host) {
+            match state.leases.get(host) {
+                Some(lease) => writes.if_lease(host, lease),
+                None => writes.if_missing(keys::document_key("leases", host)),
+            };
+            if state.restored.contains_key(host) {
+                writes.if_exists(keys::document_key("restored", host));
+            }
+        }
         // Order other hosts again to remove their older copies of the container. Restoring the backup lost
         // any such orders written after it, and an offline host has not carried them out.
         let mut evicted = BTreeMap::new();
@@ -361,7 +384,7 @@ impl Agent<'_> {
         writes
             .set(keys::container(id, "report"), &report)
             .set(keys::container(id, "request"), &*instance.request);
-        ReconcileStep::Write(writes.build())
+        writes.build()
     }
 
     /// Deletes the store records of a container that is no longer on this host: a client removed it, or it

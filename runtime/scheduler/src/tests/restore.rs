@@ -4,7 +4,7 @@
 use berth_wire::cluster::Availability;
 
 use super::cluster::{Cluster, request_preferring_host};
-use crate::{force_remove_container, keys, submit_create_request, submit_move_order};
+use crate::{ReconcileStep, force_remove_container, keys, submit_create_request, submit_move_order};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
@@ -159,6 +159,24 @@ fn the_instance_of_an_aborted_move_does_not_replace_the_original() {
     revive_hosts_and_wait(&mut cluster, &["a", "c"]);
     revive_hosts_and_wait(&mut cluster, &["b"]);
     assert_eq!(cluster.hosts_running("web"), ["a"]);
+}
+
+#[test]
+fn a_delayed_reclaim_does_not_evict_the_instance_that_has_won() {
+    for early in [&["b"][..], &["a", "b"]] {
+        let mut cluster = cluster_with_web_on_host_a();
+        let backup = cluster.backup();
+        abort_a_move(&mut cluster);
+        cluster.restore(backup);
+        early.iter().for_each(|host| cluster.revive(host));
+        let Some((_, ReconcileStep::Write(reclaim))) = cluster.next_steps("b").pop() else {
+            panic!("b does not reclaim its instance");
+        };
+        cluster.revive("a");
+        cluster.run_agent("a");
+        assert_eq!(cluster.next_steps("b")[0].1, ReconcileStep::Remove);
+        assert!(!cluster.write(&reclaim), "{early:?}");
+    }
 }
 
 #[test]
