@@ -185,19 +185,38 @@ services:
     });
 }
 
-#[test]
-fn moved_containers_awaiting_health_check_are_listed_on_new_host_and_block_leave() {
+/// Drains `source`, one of two hosts. The move waits with `db` started on the other, until that has `/tmp/ready`.
+fn start_waiting_move(source: u8) -> berth_harness::Hosts {
     let hosts = start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);
-    hosts.docker(1)[0].ok(&["network", "create", "back"]);
+    hosts.docker(source)[0].ok(&["network", "create", "back"]);
     let service = "--network back -l com.docker.compose.project=shop -l com.docker.compose.service";
     let check = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
     run_sleep_container(&docker, "db", &format!("{service}=db {check}")).ok();
     let order = "-l com.docker.compose.depends_on=db:service_healthy:false";
     run_sleep_container(&docker, "web", &format!("{service}=web {order}")).ok();
     crate::expect_recorded_as_running(&hosts, "web");
-    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    expect_berth_why_contains(&hosts, 0, "web", "waits until its group has started on host0");
+    docker.ok(&["node", "update", "--availability", "drain", &format!("host{source}")]);
+    let reason = format!("waits until its group has started on host{}", 1 - source);
+    expect_berth_why_contains(&hosts, 0, "web", &reason);
+    hosts
+}
+
+#[test]
+fn target_that_leaves_without_the_store_keeps_what_it_may_have_claimed() {
+    let mut hosts = start_waiting_move(0);
+    until("db to start", TIMEOUT, || {
+        (containers_running_on(&hosts, 1) == ["db"]).then_some(())
+    });
+    hosts.process(0).kill();
+    hosts.run_berth(1, &["leave", "--force"]).ok();
+    assert_eq!(containers_running_on(&hosts, 1), ["db"]);
+}
+
+#[test]
+fn moved_containers_awaiting_health_check_are_listed_on_new_host_and_block_leave() {
+    let hosts = start_waiting_move(1);
+    let docker = cluster_docker_cli(&hosts, 0);
     crate::wait_until_ps_contains(
         &docker,
         &["--format", "{{.Names}} {{.Label \"berth.host\"}}"],

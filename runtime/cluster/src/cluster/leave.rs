@@ -224,7 +224,10 @@ impl Cluster {
 
     /// Switches to a standalone store. The last host keeps the cluster's keys.
     async fn become_standalone(&self, joined: &JoinedHost, was_last: bool) -> Result<(), ClusterError> {
-        joined.remove_foreign_containers(&joined.store.snapshot()).await?;
+        // If this host is cut off, a move to it may have ended unseen, and the old instance is gone.
+        joined
+            .remove_foreign_containers(&joined.store.snapshot(), Container::active_host)
+            .await?;
         let holds_member = joined.identity.local_config().is_member
             || self.store_control.has_saved_store()
             || self.store_control.was_removed();
@@ -292,7 +295,7 @@ impl Cluster {
         }
         // Remove local containers that belong to other hosts while this host still holds its lease, so that
         // they are gone before another host starts them.
-        if let Err(error) = joined.remove_foreign_containers(latest).await {
+        if let Err(error) = joined.remove_foreign_containers(latest, Container::instance_host).await {
             tracing::warn!(reason = %error, "cannot remove a container that belongs to another host");
         }
         let deleted = joined.delete_records(&state, is_last).await;
@@ -355,8 +358,13 @@ impl JoinedHost {
     }
 
     /// Removes local containers that would otherwise run on two hosts: all of them if this machine is a
-    /// clone, those created for an unfinished move to this host, and those evicted from it.
-    async fn remove_foreign_containers(&self, view: &State) -> Result<(), ClusterError> {
+    /// clone, those created for an unfinished move to this host, and those evicted from it. `owner` decides
+    /// whom a moving container belongs to.
+    async fn remove_foreign_containers(
+        &self,
+        view: &State,
+        owner: fn(&Container) -> Option<&str>,
+    ) -> Result<(), ClusterError> {
         for id in self.agent.records.ids() {
             let Some(record) = self.agent.records.get(&id) else {
                 continue;
@@ -367,7 +375,7 @@ impl JoinedHost {
             let is_elsewhere = view
                 .containers
                 .get(&id)
-                .is_some_and(|container| container.instance_host() != Some(&self.identity.id));
+                .is_some_and(|container| owner(container) != Some(&self.identity.id));
             if self.identity.is_cloned_host() || is_evicted || record.staged.is_some() && is_elsewhere {
                 crate::agent::steps::remove_container(&self.agent, &id).await?;
             }
