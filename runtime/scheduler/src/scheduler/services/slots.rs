@@ -11,7 +11,9 @@ use crate::model::{State, Stored, TransactionBuilder};
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::Timer;
 use crate::services::constraints::restart::{Restart, has_succeeded, next_restart, restart_delay_ms};
-use crate::services::constraints::{SlotId, is_bound, meets_constraints, sort_by_slot, wanted_slots};
+use crate::services::constraints::{
+    SlotId, is_bound, meets_constraints, sort_by_slot, uses_replaced_volume, wanted_slots,
+};
 use crate::services::{Desired, Service, Task, TaskRef, TaskState, keys};
 
 /// A task, with what held for it at the start of the round.
@@ -228,11 +230,22 @@ impl<'a> SchedulingRound<'a, '_> {
         sort_by_slot(&mut tasks);
         for tasks in tasks.chunk_by(|one, next| SlotId::of(one.task) == SlotId::of(next.task)) {
             let id = SlotId::of(tasks[0].task);
-            // Nothing could replace the global task of a lost host, so it is neither changed nor counted.
-            if matches!(id, SlotId::Global(host) if is_awaited(state, host)) && !service.is_removed() {
+            // Nothing could replace the global task of a lost host, so it is neither changed nor counted. Only a
+            // restore of its volume retires it, or it would serve the old copy when the host returns.
+            let is_away = matches!(id, SlotId::Global(host) if is_awaited(state, host)) && !service.is_removed();
+            let is_outdated = |one: &TaskRef<'_>| {
+                !one.task.is_retired()
+                    && !one.task.host.is_empty()
+                    && !one.has_ended()
+                    && uses_replaced_volume(state, one.task)
+            };
+            if is_away && !tasks.iter().any(is_outdated) {
                 continue;
             }
-            let demand = if vacant.remove(&id) {
+            let is_wanted = vacant.remove(&id);
+            let demand = if is_away {
+                Demand::AwaitsVolume
+            } else if is_wanted {
                 Demand::Wanted
             } else {
                 Demand::Unwanted

@@ -261,7 +261,7 @@ fn volume_beyond_a_full_inventory_is_found() {
 }
 
 /// A global service that runs only on `a`, with the volume `data`.
-fn global_database() -> Web {
+pub(super) fn global_database() -> Web {
     let mut web = Web::create(|spec| {
         (spec.settings.replicas, spec.task.volumes) = (None, ["data".to_owned()].into());
         spec.settings.constraints = vec![parse_constraint("node.id==a").unwrap()];

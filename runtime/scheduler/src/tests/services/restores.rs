@@ -3,7 +3,7 @@
 use berth_wire::transaction::Transaction;
 use serde_json::json;
 
-use super::lost_volumes::{abandon, remove_host};
+use super::lost_volumes::{abandon, global_database, remove_host};
 use super::recovery::{recover, volume_snapshot};
 use super::*;
 use crate::services::Job;
@@ -205,6 +205,27 @@ fn a_returning_host_gives_up_its_copy_and_its_late_snapshot_is_no_default() {
     site.finish();
     assert!(site.web.hosts() == ["b"] && !site.disks["a"].copies.contains_key("data"));
     assert_eq!(site.default_snapshot(), "1");
+}
+
+#[test]
+fn a_global_task_on_a_replaced_volume_is_retired_before_its_host_returns() {
+    let mut site = Site {
+        web: global_database(),
+        ..Site::new(0)
+    };
+    site.create("a", "data", "a");
+    site.save("a", "data", "a", None);
+    let task = Task::clone(site.web.active()[0].task);
+    site.web.cluster.lose_hosts(&["a"]);
+    site.start(&named(Some("b")));
+    assert_eq!(site.finish(), [RestorePhase::Done]);
+    assert_eq!(
+        crate::services::agent::registration_fence(&site.web.cluster.state, &task),
+        None
+    );
+    site.web.cluster.revive("a");
+    site.finish();
+    assert!(!site.disks["a"].copies.contains_key("data"));
 }
 
 #[test]
