@@ -106,6 +106,32 @@ fn host_is_reachable_after_an_address_change() {
 }
 
 #[test]
+fn only_host_does_not_advertise_its_tunnel_between_two_addresses() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 1);
+    hosts.run_berth(0, &["cluster", "init", "--network", "plain"]).ok();
+    until("the tunnel's address", TIMEOUT, || {
+        let list = ["-n", &hosts.lan.host_netns(0), "-4", "-o", "address"];
+        run(Command::new("ip").args(list), TIMEOUT)
+            .ok()
+            .contains(": bx")
+            .then_some(())
+    });
+    crate::run_shell_on_host(&hosts, 0, "ip addr del 192.0.2.1/24 dev eth0");
+    until("the host to detect the loss of its address", TIMEOUT, || {
+        hosts.log(0).contains("has lost its address").then_some(())
+    });
+    crate::run_shell_on_host(&hosts, 0, "ip addr add 192.0.2.99/24 dev eth0");
+    until("the host's new address", TIMEOUT, || {
+        hosts
+            .run_berth(0, &["hosts"])
+            .stdout
+            .contains("192.0.2.99")
+            .then_some(())
+    });
+}
+
+#[test]
 fn a_gateway_finds_members_that_have_all_got_new_addresses() {
     let mut hosts = crate::start_cluster(4);
     hosts.power_off(3);

@@ -55,7 +55,8 @@ const MIN_PREFIX_LEN: u8 = 8;
 pub(crate) const TUNNEL_ROUTE_PROTOCOL: u8 = 98;
 
 /// Whether this is the name of some engine's VXLAN device.
-pub(crate) fn is_tunnel_device(name: &str) -> bool {
+#[must_use]
+pub fn is_tunnel_device(name: &str) -> bool {
     name.strip_prefix("bx")
         .is_some_and(|hash| hash.len() == 8 && hash.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

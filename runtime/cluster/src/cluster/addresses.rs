@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use berth_exec::netlink::is_tunnel_device;
 use nix::ifaddrs::getifaddrs;
 use tokio::net::lookup_host;
 
@@ -98,6 +99,7 @@ pub(super) async fn resolve(
     })
 }
 
+/// Leaves out the tunnel of the cluster network, which itself needs the host's address.
 fn interfaces() -> Vec<(String, IpAddr)> {
     let found = getifaddrs().into_iter().flatten().filter_map(|interface| {
         let address = interface.address?;
@@ -107,7 +109,7 @@ fn interfaces() -> Vec<(String, IpAddr)> {
             .or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))?;
         Some((interface.interface_name, address))
     });
-    found.collect()
+    found.filter(|(name, _)| !is_tunnel_device(name)).collect()
 }
 
 /// The addresses of the interfaces that other machines may reach.
