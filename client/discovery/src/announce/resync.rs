@@ -107,6 +107,11 @@ impl Announcer {
             self.save_confirmed_writes();
         }
         self.remove_empty_directories().await;
+        if self.write_mode == WriteMode::Unknown {
+            // A transaction may be in flight. An event or listing from before it would make this engine forget a key
+            // that its lease then keeps alive. The next round rejects that transaction, and lists all keys.
+            return std::future::pending().await;
+        }
         if std::mem::take(&mut self.is_resync_due) {
             self.save_confirmed_writes();
             if self.resync_next_batch().await.is_ok() {

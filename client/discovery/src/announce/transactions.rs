@@ -245,8 +245,12 @@ impl Announcer {
         let undo: Vec<WriteRollback> = writes.iter().map(|write| self.known.mark_unconfirmed(write)).collect();
         let keys = writes.iter().map(|write| write.key.as_str());
         self.registered.append_to_journal(&self.known, keys);
+        // If a transaction without a response were applied after the next read, its keys would look like another
+        // writer's and never be removed. This mode reacquires the lease with a new token, so that it fails instead.
+        self.write_mode = WriteMode::Unknown;
         match self.store.transaction(&transaction).await {
             Ok(TransactionAnswer { events, .. }) => {
+                self.write_mode = WriteMode::Transactions;
                 let mut indexes = events.iter().map(|event| event.node.modified_index);
                 for write in writes {
                     self.known.confirm(write, indexes.next().unwrap_or_default());
@@ -258,6 +262,7 @@ impl Announcer {
                 Ok(None)
             }
             Err(error) if error.is_store_refusal() || error.knows_no_transactions() => {
+                self.write_mode = WriteMode::Transactions;
                 for undo in undo.into_iter().rev() {
                     self.known.undo(undo);
                 }
@@ -266,13 +271,7 @@ impl Announcer {
                 }
                 Ok(Some(error))
             }
-            Err(error) => {
-                // The transaction's outcome is unknown. If it were applied late, after our next read, its
-                // keys would look like another writer's and never be removed. Reacquire the lease with a new
-                // token, so that a late transaction fails.
-                self.write_mode = WriteMode::Unknown;
-                Err(StoreUnavailable(error))
-            }
+            Err(error) => Err(StoreUnavailable(error)),
         }
     }
 

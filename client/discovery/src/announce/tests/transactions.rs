@@ -364,3 +364,28 @@ async fn large_directory_is_listed_again_only_when_an_own_key_is_missing() {
     assert!(store.value(&document).await.is_some());
     store.shutdown().await;
 }
+
+/// An announcer that the test drives round by round.
+fn manual_announcer(store: &RealStore, keys_path: &Path) -> Announcer {
+    let client = EtcdClient::from_list(&store.address.to_string()).expect("an address");
+    let registered = RegisteredKeys::open(keys_path).expect("the registered keys file");
+    Announcer::new(client, "services/", 600, None, registered)
+}
+
+#[tokio::test]
+async fn an_old_delete_event_does_not_orphan_a_key_whose_response_was_lost() {
+    let (store, keys_path) = (RealStore::start("orphan").await, TempStateFile::new("orphan"));
+    let mut announcer = manual_announcer(&store, &keys_path.0);
+    let running = [Arc::new(test_container("web", "10.0.0.2"))];
+    assert!(announcer.reconcile(&running).await.is_ok());
+    assert!(announcer.reconcile(&[]).await.is_ok());
+    // The proxy looks only at the first request of a connection.
+    announcer.store = EtcdClient::from_list(&store.address.to_string()).expect("an address");
+    store.mode.store(PROXY_DROP_ONE_RESPONSE, Ordering::SeqCst);
+    assert!(announcer.reconcile(&running).await.is_err());
+    assert!(store.value(WEB_SERVICE_KEY).await.is_some());
+    drop(timeout(Duration::from_millis(300), announcer.wait_for_external_change()).await);
+    assert!(announcer.reconcile(&[]).await.is_ok());
+    assert_eq!(store.value(WEB_SERVICE_KEY).await, None);
+    store.shutdown().await;
+}
