@@ -393,7 +393,7 @@ impl Announcer {
         self.reconcile(containers).await?;
         self.save_confirmed_writes();
         if self.known.ours.is_empty() && self.write_mode == WriteMode::Transactions {
-            self.revoke_lease().await?;
+            self.revoke_lease(self.registered.lease.value.clone()).await?;
         }
         self.remove_empty_directories().await;
         Ok(())

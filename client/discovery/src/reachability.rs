@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use berth_netlink::route_lookup::{RouteKind, routes_to};
 
 /// The boot ID: changes on every boot and is shared by all processes on the same kernel.
-const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+pub(crate) const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The `/proc` link to this process's network namespace.
 const NETNS_PATH: &str = "/proc/self/ns/net";

@@ -177,6 +177,14 @@ impl KnownKeys {
         self.ours.retain(|_, ours| !ours.leased);
     }
 
+    /// Has all keys read and attached again. They expire shortly after their lease, so they may still exist.
+    pub(super) fn on_lease_revoked(&mut self) {
+        for ours in self.ours.values_mut() {
+            ours.leased = false;
+            ours.unconfirmed.get_or_insert_default();
+        }
+    }
+
     /// Updates the cache from a recursive directory listing. Returns this engine's keys that no longer exist.
     pub(super) fn apply_listing(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) -> Vec<String> {
         self.detect_promotions(directory, found);

@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
+use crate::reachability::BOOT_ID_PATH;
 
 /// Format version of the state file. Older Berth versions read only its `version` and `keys` fields.
 const STATE_FILE_VERSION: u32 = 1;
@@ -87,6 +88,8 @@ pub struct RegisteredKeys {
     keys: BTreeMap<String, WrittenKey>,
     /// The file's generation: how many times it has been written.
     saves: u64,
+    /// Whether the lease may have keys that the list lacks. Nothing would delete them while it is renewed.
+    pub(super) may_lack_keys: bool,
 }
 
 impl Lease {
@@ -162,6 +165,22 @@ fn journal_path(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
 
+/// The file that names the boot in which the list is complete: the list is not synced, so a power failure can lose
+/// its end. Older Berth versions have no such file.
+fn boot_path(path: &Path) -> PathBuf {
+    path.with_extension("boot")
+}
+
+fn current_boot() -> Vec<u8> {
+    fs::read(BOOT_ID_PATH).unwrap_or_else(|_| b"unknown".to_vec())
+}
+
+/// Empties the boot file, which works on a full disk too.
+fn mark_incomplete(path: &Path, error: &io::Error) {
+    tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
+    drop(File::create(boot_path(path)));
+}
+
 fn append_journal_entries(path: &Path, lines: impl Iterator<Item = JournalEntry>) -> io::Result<()> {
     let mut text = Vec::new();
     for line in lines {
@@ -180,6 +199,7 @@ impl RegisteredKeys {
             lease: Lease::default(),
             keys: BTreeMap::new(),
             saves: 0,
+            may_lack_keys: false,
         }
     }
 
@@ -218,6 +238,7 @@ impl RegisteredKeys {
         registered.keys = keys.collect();
         registered.lease = document.lease;
         registered.saves = document.saves;
+        registered.may_lack_keys = fs::read(boot_path(path)).is_ok_and(|boot| boot != current_boot());
         registered.read_journal(path);
         Ok(registered)
     }
@@ -240,11 +261,11 @@ impl RegisteredKeys {
         std::mem::take(&mut self.keys)
     }
 
-    /// Saves the state file. A failure is only logged: at worst a stale key remains until its TTL expires.
+    /// Saves the state file. If that fails, the next process registers all keys again.
     pub(super) fn save(&mut self, known: &KnownKeys) {
         let Some(path) = self.path.clone() else { return };
         if let Err(error) = self.write(&path, known) {
-            tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
+            mark_incomplete(&path, &error);
         }
     }
 
@@ -261,7 +282,7 @@ impl RegisteredKeys {
             }
         });
         if let Err(error) = append_journal_entries(&journal_path(path), lines) {
-            tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
+            mark_incomplete(path, &error);
         }
     }
 
@@ -282,6 +303,10 @@ impl RegisteredKeys {
         fs::write(&next, serde_json::to_vec(&document)?)?;
         fs::rename(&next, path)?;
         self.saves = saves;
+        let boot = current_boot();
+        if !self.may_lack_keys && !fs::read(boot_path(path)).is_ok_and(|saved| saved == boot) {
+            fs::write(boot_path(path), boot)?;
+        }
         match fs::remove_file(journal_path(path)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(()),

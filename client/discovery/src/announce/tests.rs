@@ -260,7 +260,9 @@ impl TempStateFile {
 
 impl Drop for TempStateFile {
     fn drop(&mut self) {
-        drop(std::fs::remove_file(&self.0));
+        for extension in ["json", "journal", "boot"] {
+            drop(std::fs::remove_file(self.0.with_extension(extension)));
+        }
     }
 }
 

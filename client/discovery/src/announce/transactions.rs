@@ -106,9 +106,15 @@ impl Announcer {
                     self.known.ours.clear();
                     continue;
                 }
+                Some(value) if self.registered.may_lack_keys => {
+                    self.revoke_lease(value.clone()).await?;
+                    self.known.on_lease_revoked();
+                    continue;
+                }
                 Some(_) => {}
                 None => self.known.on_lease_expired(),
             }
+            self.registered.may_lack_keys = false;
             if let Err(error) = self.registered.lease.rotate_token(current.as_deref()) {
                 tracing::warn!(%error, "cannot generate a random lease value");
                 return Ok(false);
@@ -170,10 +176,10 @@ impl Announcer {
         }
     }
 
-    /// Revokes the lease, which deletes any keys still attached to it.
-    pub(super) async fn revoke_lease(&mut self) -> Result<(), StoreUnavailable> {
+    /// Revokes the lease if it has this token, which deletes any keys still attached to it.
+    pub(super) async fn revoke_lease(&mut self, token: String) -> Result<(), StoreUnavailable> {
         let options = DeleteOptions {
-            prev_value: Some(self.registered.lease.value.clone()),
+            prev_value: Some(token),
             ..DeleteOptions::default()
         };
         match self.store.delete(&self.registered.lease.key(), &options).await {

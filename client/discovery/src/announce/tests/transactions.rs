@@ -389,3 +389,35 @@ async fn an_old_delete_event_does_not_orphan_a_key_whose_response_was_lost() {
     assert_eq!(store.value(WEB_SERVICE_KEY).await, None);
     store.shutdown().await;
 }
+
+#[tokio::test]
+async fn keys_that_the_saved_list_has_lost_do_not_outlive_a_restart() {
+    for is_reboot in [true, false] {
+        let (store, directory) = (
+            RealStore::start("lost").await,
+            tempfile::tempdir().expect("a directory"),
+        );
+        let path = directory.path().join("registered.json");
+        let [web, gone] = ["web", "gone"].map(|name| Arc::new(test_container(name, "10.0.0.2")));
+        let document = format!("/services/_instances/web/{}", short_id(&web));
+        let mut both = [Arc::clone(&web), gone];
+        both.sort_by_key(|one| one.container_id.clone());
+        let mut first = manual_announcer(&store, &path);
+        assert!(first.reconcile(&[Arc::clone(&web)]).await.is_ok());
+        first.save_confirmed_writes();
+        if !is_reboot {
+            // Every write of the journal fails.
+            std::fs::create_dir(path.with_extension("journal")).expect("a directory");
+        }
+        assert!(first.reconcile(&both).await.is_ok());
+        if is_reboot {
+            assert!(!RegisteredKeys::open(&path).expect("a list").may_lack_keys);
+            std::fs::remove_file(path.with_extension("journal")).expect("a journal");
+            std::fs::write(path.with_extension("boot"), "earlier").expect("a file");
+        }
+        assert!(manual_announcer(&store, &path).reconcile(&[web]).await.is_ok());
+        store.wait_for_value("/services/gone/80-tcp", None).await;
+        assert!(store.value(WEB_SERVICE_KEY).await.is_some() && store.value(&document).await.is_some());
+        store.shutdown().await;
+    }
+}
