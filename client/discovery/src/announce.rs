@@ -543,7 +543,7 @@ impl Announcer {
     }
 
     fn save_confirmed_writes(&mut self) {
-        if std::mem::take(&mut self.is_unsaved) {
+        if std::mem::take(&mut self.is_unsaved) || self.registered.has_failed {
             self.registered.save(&self.known);
         }
     }

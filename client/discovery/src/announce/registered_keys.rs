@@ -90,6 +90,8 @@ pub struct RegisteredKeys {
     saves: u64,
     /// Whether the lease may have keys that the list lacks. Nothing would delete them while it is renewed.
     pub(super) may_lack_keys: bool,
+    /// Whether a write has failed since the last save.
+    pub(super) has_failed: bool,
 }
 
 impl Lease {
@@ -175,12 +177,6 @@ fn current_boot() -> Vec<u8> {
     fs::read(BOOT_ID_PATH).unwrap_or_else(|_| b"unknown".to_vec())
 }
 
-/// Empties the boot file, which works on a full disk too.
-fn mark_incomplete(path: &Path, error: &io::Error) {
-    tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
-    drop(File::create(boot_path(path)));
-}
-
 fn append_journal_entries(path: &Path, lines: impl Iterator<Item = JournalEntry>) -> io::Result<()> {
     let mut text = Vec::new();
     for line in lines {
@@ -200,6 +196,7 @@ impl RegisteredKeys {
             keys: BTreeMap::new(),
             saves: 0,
             may_lack_keys: false,
+            has_failed: false,
         }
     }
 
@@ -264,13 +261,23 @@ impl RegisteredKeys {
     /// Saves the state file. If that fails, the next process registers all keys again.
     pub(super) fn save(&mut self, known: &KnownKeys) {
         let Some(path) = self.path.clone() else { return };
-        if let Err(error) = self.write(&path, known) {
-            mark_incomplete(&path, &error);
+        match self.write(&path, known) {
+            Ok(()) => self.has_failed = false,
+            Err(error) => self.mark_incomplete(&error),
         }
     }
 
+    /// Empties the boot file, which works on a full disk too.
+    fn mark_incomplete(&mut self, error: &io::Error) {
+        let Some(path) = &self.path else { return };
+        if !std::mem::replace(&mut self.has_failed, true) {
+            tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
+        }
+        drop(File::create(boot_path(path)));
+    }
+
     /// Appends these keys' current state to the state file's journal. The next full [`Self::save`] includes them too.
-    pub(super) fn append_to_journal<'a>(&self, known: &KnownKeys, keys: impl Iterator<Item = &'a str>) {
+    pub(super) fn append_to_journal<'a>(&mut self, known: &KnownKeys, keys: impl Iterator<Item = &'a str>) {
         let Some(path) = &self.path else { return };
         let lines = keys.map(|key| {
             let ours = known.ours.get(key);
@@ -282,7 +289,7 @@ impl RegisteredKeys {
             }
         });
         if let Err(error) = append_journal_entries(&journal_path(path), lines) {
-            mark_incomplete(path, &error);
+            self.mark_incomplete(&error);
         }
     }
 

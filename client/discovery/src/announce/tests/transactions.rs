@@ -421,3 +421,24 @@ async fn keys_that_the_saved_list_has_lost_do_not_outlive_a_restart() {
         store.shutdown().await;
     }
 }
+
+#[tokio::test]
+async fn a_failed_save_is_repeated_so_that_a_restart_keeps_the_lease() {
+    let (store, keys_path) = (RealStore::start("resave").await, TempStateFile::new("resave"));
+    let mut announcer = manual_announcer(&store, &keys_path.0);
+    assert!(
+        announcer
+            .reconcile(&[Arc::new(test_container("web", "10.0.0.2"))])
+            .await
+            .is_ok()
+    );
+    let may_lack_keys = || RegisteredKeys::open(&keys_path.0).expect("a list").may_lack_keys;
+    let obstacle = keys_path.0.with_extension("next");
+    std::fs::create_dir(&obstacle).expect("a directory");
+    announcer.save_confirmed_writes();
+    std::fs::remove_dir(&obstacle).expect("a directory");
+    assert!(may_lack_keys());
+    announcer.save_confirmed_writes();
+    assert!(!may_lack_keys());
+    store.shutdown().await;
+}
