@@ -310,8 +310,8 @@ impl RegisteredKeys {
         fs::write(&next, serde_json::to_vec(&document)?)?;
         fs::rename(&next, path)?;
         self.saves = saves;
-        let boot = current_boot();
-        if !self.may_lack_keys && !fs::read(boot_path(path)).is_ok_and(|saved| saved == boot) {
+        let boot = if self.may_lack_keys { Vec::new() } else { current_boot() };
+        if !fs::read(boot_path(path)).is_ok_and(|saved| saved == boot) {
             fs::write(boot_path(path), boot)?;
         }
         match fs::remove_file(journal_path(path)) {

@@ -95,8 +95,15 @@ impl Announcer {
             ..GetOptions::default()
         };
         for _ in 0..MAX_ATTEMPTS {
-            let current = self.read(&self.registered.lease.key(), quorum_read).await?;
-            let current = current.map(|(value, _)| value);
+            let current = match self.store.get(&self.registered.lease.key(), quorum_read).await {
+                Ok(found) => found.event.node.value,
+                Err(error) if error.is_store_refusal() => {
+                    // If the read was denied, the lease may outlive the keys that are forgotten below.
+                    self.registered.may_lack_keys = error.store_code() != Some(KEY_NOT_FOUND);
+                    None
+                }
+                Err(error) => return Err(StoreUnavailable(error)),
+            };
             match &current {
                 Some(value) if !self.registered.lease.is_own(value) => {
                     tracing::warn!(
@@ -114,7 +121,6 @@ impl Announcer {
                 Some(_) => {}
                 None => self.known.on_lease_expired(),
             }
-            self.registered.may_lack_keys = false;
             if let Err(error) = self.registered.lease.rotate_token(current.as_deref()) {
                 tracing::warn!(%error, "cannot generate a random lease value");
                 return Ok(false);
@@ -137,7 +143,10 @@ impl Announcer {
                 writes: [WireWrite::Set(write)].into_iter().chain(note).collect(),
             };
             match self.store.transaction(&transaction).await {
-                Ok(_) => return Ok(true),
+                Ok(_) => {
+                    self.is_unsaved |= std::mem::take(&mut self.registered.may_lack_keys);
+                    return Ok(true);
+                }
                 Err(error) if error.knows_no_transactions() => return Ok(false),
                 Err(error) if is_conflict(&error) => {}
                 Err(error) => return self.handle_write_error(LEASE_KEY_PREFIX, error).map(|()| false),

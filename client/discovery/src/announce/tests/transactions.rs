@@ -19,6 +19,8 @@ const PROXY_DROP_ONE_RESPONSE: u8 = 2;
 pub(super) const PROXY_NO_V3_API: u8 = 3;
 /// Test proxy mode that forwards v2 transactions to the store but lets v3 requests hang.
 pub(super) const PROXY_STALL_V3_REQUESTS: u8 = 4;
+/// Test proxy mode that denies every request, as after a change of password.
+const PROXY_DENY_ALL: u8 = 5;
 
 /// An in-process store and the address of the proxy in front of it.
 pub(super) struct RealStore {
@@ -105,6 +107,16 @@ async fn proxy_with_faults(mut stream: TcpStream, upstream: SocketAddr, mode: Ar
     if is_transaction && current_mode == PROXY_NO_TRANSACTIONS || is_v3 && current_mode == PROXY_NO_V3_API {
         let response = b"HTTP/1.1 404 Not StoredKey\r\nContent-Length: 4\r\nConnection: close\r\n\r\nnone";
         return stream.write_all(response).await.ok();
+    }
+    if current_mode == PROXY_DENY_ALL {
+        let body = r#"{"errorCode":110,"message":"The request requires user authentication","index":0}"#;
+        let response = format!(
+            "HTTP/1.1 401 Unauthorized\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(response.as_bytes()).await.ok()?;
+        // Closing with an unread request would reset the connection.
+        return stream.read_to_end(&mut Vec::new()).await.ok().map(drop);
     }
     let mut store = TcpStream::connect(upstream).await.ok()?;
     let drop_response = is_transaction
@@ -440,5 +452,23 @@ async fn a_failed_save_is_repeated_so_that_a_restart_keeps_the_lease() {
     assert!(may_lack_keys());
     announcer.save_confirmed_writes();
     assert!(!may_lack_keys());
+    store.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_start_without_access_orphans_no_key() {
+    let (store, keys_path) = (RealStore::start("denied").await, TempStateFile::new("denied"));
+    let [web, other] = ["web", "other"].map(|name| [Arc::new(test_container(name, "10.0.0.2"))]);
+    let mut first = manual_announcer(&store, &keys_path.0);
+    assert!(first.reconcile(&web).await.is_ok());
+    first.save_confirmed_writes();
+    store.mode.store(PROXY_DENY_ALL, Ordering::SeqCst);
+    assert!(matches!(
+        manual_announcer(&store, &keys_path.0).acquire_lease().await,
+        Ok(false)
+    ));
+    store.mode.store(PROXY_FORWARD_ALL, Ordering::SeqCst);
+    assert!(manual_announcer(&store, &keys_path.0).reconcile(&other).await.is_ok());
+    store.wait_for_value(WEB_SERVICE_KEY, None).await;
     store.shutdown().await;
 }
