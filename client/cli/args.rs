@@ -1,4 +1,5 @@
 //! Command-line definitions: all commands, flags and help texts.
+#![allow(rustdoc::bare_urls, reason = "clap prints these comments as plain text")]
 
 mod access;
 mod ambassador;

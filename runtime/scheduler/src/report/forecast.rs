@@ -1,4 +1,4 @@
-//! Forecasts a project: deploys all its services in a [`Simulation`], and then takes each host away.
+//! Forecasts a project: deploys all its services in a `Simulation`, and then takes each host away.
 
 mod losses;
 pub mod plain;
