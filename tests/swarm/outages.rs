@@ -66,6 +66,12 @@ fn singleton_container_dies_with_its_keeper() {
     });
 }
 
+fn expect_running(hosts: &Hosts, host_index: u8, names: &[&str]) {
+    until(&format!("{names:?}"), TIMEOUT, || {
+        (containers_running_on(hosts, host_index) == names).then_some(())
+    });
+}
+
 #[test]
 fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
     let mut hosts = start_cluster(2);
@@ -77,11 +83,6 @@ fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
     });
     expect_berth_why_contains(&hosts, 0, "single", "keeps its image ready");
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
-    let expect = |hosts: &Hosts, names: &[&str]| {
-        until(&format!("{names:?}"), TIMEOUT, || {
-            (containers_running_on(hosts, 1) == names).then_some(())
-        })
-    };
     hosts.lan.isolate(1);
     let cgroups = host_cgroup_patterns(&hosts, 2);
     until("the kill at the fencing deadline", TIMEOUT, || {
@@ -95,10 +96,32 @@ fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
     hosts.power_off(1);
     hosts.lan.heal();
     hosts.start_host_with(1, "host1", &["--stop-containers"]);
-    expect(&hosts, &["moves", "single"]);
+    expect_running(&hosts, 1, &["moves", "single"]);
     assert!(hosts.process(1).stop().success());
     hosts.start_host(1, "host1");
-    expect(&hosts, &["moves", "single"]);
+    expect_running(&hosts, 1, &["moves", "single"]);
+}
+
+#[test]
+fn a_container_that_waits_to_resume_is_not_forgotten_by_a_shutdown() {
+    let mut hosts = start_cluster(1);
+    let docker = cluster_docker_cli(&hosts, 0);
+    let service = "-e reschedule:on-node-failure -l com.docker.compose.project=shop -l com.docker.compose.service";
+    let check = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
+    run_sleep_container(&docker, "db", &format!("{service}=db {check}")).ok();
+    let order = "-l com.docker.compose.depends_on=db:service_healthy:false";
+    run_sleep_container(&docker, "web", &format!("{service}=web {order}")).ok();
+    hosts.power_off(0);
+    hosts.lan.heal();
+    for flags in [&["--stop-containers"][..], &[]] {
+        hosts.start_host_with(0, "host0", flags);
+        expect_running(&hosts, 0, &["db"]);
+        assert!(hosts.process(0).stop().success());
+    }
+    hosts.start_host(0, "host0");
+    expect_running(&hosts, 0, &["db"]);
+    hosts.docker(0)[0].ok(&["exec", "db", "sh", "-c", ": > /tmp/ready"]);
+    expect_running(&hosts, 0, &["db", "web"]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Delays container restarts at engine startup, because the containers may have moved to another host in the meantime.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ const INTERRUPTED_CONTAINERS_FILE: &str = "interrupted";
 pub(super) struct InterruptedContainers {
     dir: ClusterDir,
     ids: Mutex<BTreeSet<String>>,
+    is_shutting_down: AtomicBool,
 }
 
 impl InterruptedContainers {
@@ -28,6 +30,7 @@ impl InterruptedContainers {
         let interrupted = Self {
             dir: dir.clone(),
             ids: Mutex::new(ids),
+            is_shutting_down: AtomicBool::new(false),
         };
         // Forget containers without a record for good, so that a recovered record does not restart them later.
         if !text.lines().all(is_placed) {
@@ -52,9 +55,16 @@ impl InterruptedContainers {
         }
     }
 
+    /// Adds the containers that a shutdown will stop. It also stops those whose start ends from now on, so they stay.
+    async fn save_for_shutdown(&self, running: impl Future<Output = Vec<String>>) {
+        self.is_shutting_down.store(true, Ordering::SeqCst);
+        self.save(running.await);
+    }
+
     fn remove(&self, id: &str) {
-        let was_listed = self.ids().remove(id);
-        if was_listed {
+        let mut ids = self.ids();
+        if !self.is_shutting_down.load(Ordering::SeqCst) && ids.remove(id) {
+            drop(ids);
             self.save([]);
         }
     }
@@ -63,11 +73,15 @@ impl InterruptedContainers {
 impl AgentState {
     /// Records the running containers before the engine stops them at shutdown.
     pub(crate) async fn record_shutdown(&self) {
-        let containers = self.engines.local().containers().await.unwrap_or_default();
-        let running = containers
-            .into_iter()
-            .filter(|entry| matches!(entry.state.as_str(), "running" | "restarting" | "paused"));
-        self.interrupted.save(running.map(|entry| entry.id));
+        let running = async {
+            let containers = self.engines.local().containers().await.unwrap_or_default();
+            containers
+                .into_iter()
+                .filter(|entry| matches!(entry.state.as_str(), "running" | "restarting" | "paused"))
+                .map(|entry| entry.id)
+                .collect()
+        };
+        self.interrupted.save_for_shutdown(running).await;
     }
 
     /// Whether to restart an interrupted container on this host: one that would have failed over had this
@@ -151,5 +165,27 @@ impl AgentState {
         if self.records.lock_starting_ids().remove(id) {
             self.events.mark_container_changed(id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_that_ends_during_a_shutdown_is_repeated() {
+        let data = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(data.path().join("cluster")).expect("a directory");
+        let open = || InterruptedContainers::open(&ClusterDir::in_data_dir(data.path()), |_| true);
+        let interrupted = open();
+        interrupted.save(["exited", "listed", "unlisted"].map(str::to_owned));
+        interrupted.remove("exited");
+        let running = async {
+            interrupted.remove("unlisted");
+            vec!["listed".to_owned()]
+        };
+        interrupted.save_for_shutdown(running).await;
+        interrupted.remove("listed");
+        assert_eq!(*open().ids(), ["listed", "unlisted"].map(str::to_owned).into());
     }
 }

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
 use crate::model::boot_order::{Dependencies, depends_on_other_containers};
+use crate::model::error::Failure;
 use crate::model::inputs::LifecycleOperation;
 use crate::model::start_gate::ClusterStartControl;
 use crate::service::handle::Handle;
@@ -78,11 +79,14 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
 }
 
 async fn autostart_container(handle: &Handle, id: &str, gate: Option<&dyn ClusterStartControl>) {
-    if let Err(error) = handle
+    match handle
         .apply_lifecycle_operation(id, LifecycleOperation::StartByPolicy)
         .await
     {
-        tracing::warn!(container = id, %error, "container was not started with the engine");
+        Ok(_) => {}
+        // The start is still due when the engine returns.
+        Err(Failure::Stopping) => return,
+        Err(error) => tracing::warn!(container = id, %error, "container was not started with the engine"),
     }
     if let Some(gate) = gate {
         gate.on_start_decided(id);
