@@ -13,6 +13,16 @@ fn routing(hosts: &Hosts, index: u8) -> String {
     host(hosts, index).shell(script).replace(" linkdown", "")
 }
 
+/// Repairs the routes of an only host. `network check` sees that at once, `network create` when the host publishes it.
+fn repair_routes(hosts: &Hosts, script: &str) {
+    let has_problem = || stored_documents(hosts, "tunnels")[0]["problem"].is_string();
+    expect_eq(has_problem, true);
+    docker_on(hosts, 0, "network create -d overlay early").assert_fails("works on no host");
+    run_shell_on_host(hosts, 0, script);
+    expect_healthy(hosts);
+    expect_eq(has_problem, false);
+}
+
 /// Checks that host1 leaves with its containers, which then reach only each other.
 fn assert_leave(hosts: &Hosts, [old1, new1, new0]: [&Namespace; 3]) {
     docker_on(hosts, 0, "network create -d overlay red").ok();
@@ -132,8 +142,7 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
     expect_healthy(&hosts);
     run_shell_on_host(&hosts, 0, "ip rule add lookup 52 pref 5270");
     assert_prints(&berth_line(&hosts, 0, "network check"), 1, &["routing table 52"]);
-    run_shell_on_host(&hosts, 0, "ip rule add to 10.64.0.0/13 lookup main pref 100");
-    expect_healthy(&hosts);
+    repair_routes(&hosts, "ip rule add to 10.64.0.0/13 lookup main pref 100");
     docker_on(&hosts, 0, "network create -d overlay --subnet 172.30.5.0/24 far").ok();
     run_shell_on_host(
         &hosts,
@@ -145,7 +154,7 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
         1,
         &["ip rule add to 172.30.5.0/24"],
     );
-    run_shell_on_host(&hosts, 0, "ip route flush table 52");
+    repair_routes(&hosts, "ip route flush table 52");
     let join = || hosts.run_berth(1, &["join", created.ok()]);
     join().assert_fails("this host uses 10.64.0.7");
     docker_on(&hosts, 0, "network create -d overlay --subnet 10.9.0.0/24 red").ok();
