@@ -15,6 +15,9 @@ rm -f /usr/local/share/man/man1/berth-dev.1 /usr/local/share/man/man1/berth-up.1
 for folder in share lib; do
     find "usr/$folder" -type f | while read -r file; do install -D -m 644 "$file" "/usr/local/${file#usr/}"; done
 done
+# Below /usr/local, zsh searches another directory.
+install -d /usr/local/share/zsh/site-functions
+mv -f /usr/local/share/zsh/vendor-completions/_berth /usr/local/share/zsh/site-functions
 # The configuration may contain passwords.
 [ -e /etc/default/berth ] || install -D -m 640 etc/default/berth /etc/default/berth
 

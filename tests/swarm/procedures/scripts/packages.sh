@@ -59,7 +59,11 @@ reinstall() {
     on a "$apt install /srv/new.deb; systemctl enable --now berth"
 }
 
-remove_and_install_again() { cleanly_restarted reinstall; }
+remove_and_install_again() {
+    # For `berth engine`, which stops the containers, this would name another directory.
+    configure BERTH_DATA_DIR=/var/lib/berth
+    cleanly_restarted reinstall
+}
 
 join_a_packaged_host() {
     create_host b
@@ -107,8 +111,12 @@ secure_the_store_and_the_engine() {
 }
 
 purge_a_data_disk() {
-    on a useradd -g docker ci
-    on a "$apt purge berth"
+    local bound=/var/lib/berth/engine/bound
+    on a "useradd -g docker ci; mkdir $bound; mount --bind /root/shop $bound"
+    fails "$bound is a mount point" on a "$apt purge berth"
+    on a "umount $bound"
+    fails 'uses /var/lib/berth' on a "exec 9< /var/lib/berth/store; $apt purge berth"
+    on a "[ -f /var/lib/berth/store/member ]; $apt purge berth"
     same "$(on a ls -A /var/lib/berth)" ''
     rows=0
     on a "$apt install /srv/new.deb; systemctl enable --now berth-store berth-engine"
@@ -147,6 +155,7 @@ replace_the_package_with_the_archive() {
 
 upgrade_from_the_archive() {
     undisturbed on a sh /srv/archive/install.sh
+    on a '[ -s /usr/local/share/zsh/site-functions/_berth ]'
     on a '[ /usr/local/bin/berth -ef /proc/$(systemctl show --value -p MainPID berth)/exe ]'
     cleanly_restarted on a berth -H cluster compose restart
 }
@@ -176,6 +185,9 @@ refuse_a_purge_under_a_running_server() {
     fails 'still runs' on a "$apt purge berth"
     on a dpkg -i /srv/new.deb
     fails 'still runs' on a "$apt purge berth"
+    on a 'mkdir /run/systemd/system; systemctl stop berth; rmdir /run/systemd/system'
+    fails 'it has containers' on a "$apt purge berth"
+    on a 'mkdir /run/systemd/system; systemctl start berth'
 }
 
 mkdir old new
