@@ -12,6 +12,7 @@ use crate::args::{self, Cli};
 use crate::docker::containers::engine_client;
 use crate::exit::Failure;
 use crate::keys::kv::StoreSession;
+use crate::terminal::is_plain_word;
 use berth_discovery::announce::services_directory;
 
 /// Environment variable that the shell sets to request completions.
@@ -75,7 +76,9 @@ fn fetch_candidates(names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>
         return Vec::new();
     };
     let found = runtime.block_on(async { tokio::time::timeout(FETCH_TIMEOUT, names(cli)).await });
-    let found = found.ok().and_then(Result::ok).unwrap_or_default();
+    let mut found = found.ok().and_then(Result::ok).unwrap_or_default();
+    // Bash inserts a candidate as it is, perhaps inside an open quote, and any client may have chosen the name.
+    found.retain(|name| is_plain_word(name));
     found.into_iter().map(CompletionCandidate::new).collect()
 }
 

@@ -159,9 +159,14 @@ pub(crate) fn shell_line(args: &[&str]) -> String {
     quoted.join(" ")
 }
 
+/// Whether a shell takes this text as one literal word, both with and without quotes.
+pub(crate) fn is_plain_word(text: &str) -> bool {
+    let is_plain = |character: char| character.is_alphanumeric() || "-_./:=,@%+".contains(character);
+    !text.is_empty() && text.chars().all(is_plain)
+}
+
 fn quote(arg: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
-    if !arg.is_empty() && arg.bytes().all(plain) {
+    if is_plain_word(arg) {
         arg.to_owned()
     } else {
         format!("'{}'", arg.replace('\'', r"'\''"))

@@ -133,20 +133,30 @@ fn watch_reprints_the_list_on_each_change() {
     assert_eq!(watch.wait(TIMEOUT).code(), Some(0));
 }
 
-#[test]
-fn shell_completes_service_names() {
-    let scratch = Scratch::new();
-    let store = start_store_with_services(&scratch);
-    // Simulate pressing Tab in bash.
-    let script = "source <(berth completion bash); COMP_WORDS=(berth lookup we); COMP_CWORD=2; COMP_TYPE=9; \
-                  _clap_complete_berth berth we; printf '%s\\n' \"${COMPREPLY[@]}\"";
+/// What bash offers after `berth COMMAND TYPED` and Tab.
+fn complete(store: &Store, command: &str, typed: &str) -> String {
+    let script = "source <(berth completion bash); COMP_WORDS=(berth $0 $1); COMP_CWORD=2; COMP_TYPE=9; \
+                  _clap_complete_berth berth $1; printf '%s\\n' \"${COMPREPLY[@]}\"";
     let programs = berth().program().parent().unwrap().display().to_string();
-    // Retry, because completion returns nothing if the store responds slowly.
-    until("the name of the service", TIMEOUT, || {
+    // Completion returns nothing if the store responds slowly.
+    until("a candidate", TIMEOUT, || {
         let mut bash = Command::new("bash");
-        bash.args(["-c", script])
+        bash.args(["-c", script, command, typed])
             .env("PATH", format!("{programs}:/usr/bin:/bin"))
             .env("BERTH_ENDPOINTS", store.url());
-        (berth_harness::run(&mut bash, TIMEOUT).ok() == "web").then_some(())
-    });
+        Some(berth_harness::run(&mut bash, TIMEOUT).ok().to_owned()).filter(|names| !names.is_empty())
+    })
+}
+
+#[test]
+fn shell_completes_only_names_that_stay_text() {
+    let scratch = Scratch::new();
+    let store = start_store_with_services(&scratch);
+    for rest in [";id", "$(id)", "`id`", " b", "'", "\"", "*", "\n", "\x0bb", "\x1b[2J"] {
+        run_berth(&store, &["set", &format!("/services/we{rest}/80-tcp"), "10.0.0.2:80"]).ok();
+    }
+    run_berth(&store, &["set", "/größe", "1"]).ok();
+    assert_eq!(complete(&store, "lookup", "we"), "web");
+    assert_eq!(complete(&store, "get", "/services/we"), "/services/web/");
+    assert_eq!(complete(&store, "get", "/g"), "/größe");
 }
