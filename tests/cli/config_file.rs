@@ -68,6 +68,29 @@ fn flags_override_environment_which_overrides_the_file() {
 }
 
 #[test]
+fn every_setting_overrides_the_default_address_of_the_image() {
+    let scratch = Scratch::new();
+    let (default, chosen, file) = (free_port(), free_port(), scratch.join("berth.toml"));
+    fs::write(&file, format!("listen-client = \"127.0.0.1:{chosen}\"")).unwrap();
+    for (variable, value, port) in [
+        ("ETCD_LISTEN_CLIENT_URLS", "", default),
+        ("ETCD_LISTEN_CLIENT_URLS", &format!("http://127.0.0.1:{chosen}"), chosen),
+        ("BERTH_CONFIG", file.to_str().unwrap(), chosen),
+    ] {
+        let mut command = berth().command(&["store", "--listen-peer", "127.0.0.1:0"]);
+        command
+            .env("BERTH_DEFAULT_LISTEN_CLIENT", loopback_address(default).to_string())
+            .env("BERTH_DATA_DIR", scratch.join("data"))
+            .env(variable, value);
+        let mut process = Process::start(&mut command, &scratch.join("log"));
+        wait_for_member_name(&mut process, port);
+        let is_open = std::net::TcpStream::connect(loopback_address(default)).is_ok();
+        assert_eq!(is_open, port == default, "{variable}={value}");
+        assert!(process.stop().success());
+    }
+}
+
+#[test]
 fn config_errors_report_file_line_and_key_before_binding_a_port() {
     let scratch = Scratch::new();
     let file = scratch.join("berth.toml");

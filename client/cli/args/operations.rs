@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::servers::default_listen_client;
 use super::tls::GatewayTlsFlags;
 
 /// Take a backup of a live store
@@ -73,7 +74,7 @@ pub(crate) struct ProxyArgs {
         env,
         value_name = "HOST:PORT[,..]",
         value_delimiter = ',',
-        default_value = "127.0.0.1:2379,127.0.0.1:4001"
+        default_value = default_listen_client()
     )]
     pub(crate) listen_client: Vec<String>,
     /// Names and peer URLs of the store members to forward to, instead of --endpoints

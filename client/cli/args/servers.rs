@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use berth_discovery::layout::RegistryLayout;
 use berth_engine::AddressPool;
@@ -12,6 +13,14 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use super::dns::{DnsFlags, StoreDnsFlags};
 use super::tls::{EngineApiTlsFlags, StoreTlsFlags, TlsFlags};
 use super::v3::V3Flags;
+
+/// The store's image changes this default. With `BERTH_LISTEN_CLIENT`, it would override a narrower address in a config
+/// file or in etcd's variable.
+pub(super) fn default_listen_client() -> &'static str {
+    static CHANGED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("BERTH_DEFAULT_LISTEN_CLIENT").ok());
+    let changed = CHANGED.as_deref().filter(|addresses| !addresses.is_empty());
+    changed.unwrap_or("127.0.0.1:2379,127.0.0.1:4001")
+}
 
 /// Flags of a store.
 #[derive(Debug, Clone, Args)]
@@ -26,7 +35,7 @@ pub(crate) struct StoreFlags {
         env,
         value_name = "HOST:PORT[,..]",
         value_delimiter = ',',
-        default_value = "127.0.0.1:2379,127.0.0.1:4001",
+        default_value = default_listen_client(),
         help_heading = "Store"
     )]
     pub(crate) listen_client: Vec<String>,

@@ -105,7 +105,7 @@ pub(crate) fn build_store_image(binary: &Path, notices: &Path, out_dir: &Path) -
             "Entrypoint": ["berth"],
             "Cmd": ["store"],
             "User": IMAGE_USER_ID,
-            "Env": ["PATH=/usr/bin", "BERTH_LISTEN_CLIENT=0.0.0.0:2379"],
+            "Env": ["PATH=/usr/bin", "BERTH_DEFAULT_LISTEN_CLIENT=0.0.0.0:2379"],
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
             "Volumes": { "/var/lib/berth": {} },
         },
