@@ -80,7 +80,8 @@ fn files_are_copied_and_data_stays() {
     assert!(web.iter().all(|task| task.host == Some(0)), "{web:?}");
     std::fs::write(db[0].path("/data/rows"), "orders").unwrap();
     let kept = [
-        "first/data on host0, where its data is",
+        "first/data on host0, but ",
+        "second/data has files too",
         "first/site on host0, which has the same content",
     ];
     assert_up(&second, 0, &kept);

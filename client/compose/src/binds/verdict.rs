@@ -708,8 +708,12 @@ impl Case<'_> {
             let is_empty = self
                 .hosts_where(|host| kind_on(host, path).is_none_or(has_content))
                 .is_empty();
+            // A client of 0.1.0 may have moved the service away from its data.
+            let is_filled = |host: &SurveyedHost| kind_on(host, &bind.source).is_some_and(has_content);
+            let doubt = format!("but {} has files too: check which of them are its data", bind.source);
             let why = match (is_data, has_content(self.local.kind)) {
                 (true, _) if is_empty => "which has no files: it never had any, or they were moved or deleted",
+                (true, _) if !self.hosts_where(is_filled).is_empty() => &doubt,
                 (true, true) => "where its data is, and not this checkout's files",
                 (true, false) => "where its data is",
                 (false, true) if self.differs(path) => "and not this checkout's files",
