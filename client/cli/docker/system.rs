@@ -10,7 +10,7 @@ use crate::docker::output;
 use crate::exit::{FAILED, Outcome};
 use crate::format::OutputTemplate;
 use crate::terminal::{print, print_diagnostic, print_line};
-use crate::version::{COMMIT, VERSION};
+use crate::version::{COMMIT, VERSION, description};
 
 /// Prints the client, engine and store versions. Fails only if neither the engine nor the store responds.
 pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: InfoArgs) -> Outcome {
@@ -29,11 +29,18 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
         print_line(&document.to_string())?;
         return Ok(code);
     }
-    print_line(&format!("client: berth {VERSION}"))?;
+    print_line(&format!("client: berth {}", description()))?;
     match engine {
         Ok(engine) => print_line(&format!(
-            "engine: {} (API {}, {} or newer)",
-            engine.version, engine.api_version, engine.min_api_version
+            "engine: {} (API {}, {} or newer), commit {}",
+            engine.version,
+            engine.api_version,
+            engine.min_api_version,
+            if engine.git_commit.is_empty() {
+                "unknown"
+            } else {
+                &engine.git_commit
+            }
         ))?,
         Err(error) => print_diagnostic(&format!("engine: {}", hints::with_hint(&error.into()))),
     }
