@@ -66,7 +66,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     let exception = if args.cluster {
         ""
     } else {
-        "; IP forwarding stays enabled (net.ipv4.ip_forward)"
+        "; IP forwarding stays enabled (net.ipv4.ip_forward), guarded by the table berth_forwarding if it was off"
     };
     show::print_success(&format!(
         "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file{exception}"
