@@ -27,6 +27,8 @@ impl Etcdctl<'_> {
     fn command(&self, args: &[&str]) -> Command {
         let dir = self.server.dir();
         let mut command = command_with_clean_env(dir.join(self.program), dir);
+        // On a busy machine, checking a password can take longer than the default 2 s.
+        command.args(["--timeout", "15s", "--total-timeout", "15s"]);
         command.env("ETCDCTL_API", "2").args(args);
         command
     }

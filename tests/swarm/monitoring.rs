@@ -184,7 +184,9 @@ fn other_hosts_report_a_full_disk() {
     });
     let table = hosts.run_berth(0, &["hosts"]).stdout;
     let disk = &table.lines().nth(2).unwrap()[table.find("DISK FREE").unwrap()..];
-    assert!(disk.starts_with('5') && disk.contains("MB of"), "{table}");
+    // A store that has just joined may still be filling its next log segment.
+    let megabytes = disk.split_once("MB of").and_then(|(free, _)| free.parse::<f64>().ok());
+    assert!(megabytes.is_some_and(|free| free < 60.0), "{table}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{CommandOutput, Hosts, PausePoint, Process, request_unix, run, short_or_full};
+use berth_harness::{CommandOutput, Hosts, PausePoint, Process, request_unix, run, short_or_full, until};
 
 use crate::network::{expect_eq, expect_that};
 use crate::services::fixture::run_line;
@@ -59,7 +59,10 @@ fn start_on_host1(hosts: &Hosts, lines: &[&str]) {
             expect_recorded_as_running(hosts, id);
         }
     }
-    expect_eq(|| containers_running_on(hosts, 1).len(), lines.len());
+    // A task's host first copies the image, which may be PostgreSQL's.
+    until("the containers on host1", drain_timeout(), || {
+        (containers_running_on(hosts, 1).len() == lines.len()).then_some(())
+    });
     undo_drain(hosts, 2);
 }
 
