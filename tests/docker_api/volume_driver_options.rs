@@ -19,6 +19,37 @@ fn create_volume(bench: &TestBench, name: &str, options: &[&str]) -> berth_harne
     bench.docker.run(&args)
 }
 
+fn run_in(directory: &std::path::Path, script: &str) {
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-ec", script]).current_dir(directory);
+    berth_harness::run(&mut shell, std::time::Duration::from_secs(30)).ok();
+}
+
+#[test]
+fn volumes_leave_the_mounts_of_the_host_and_their_files() {
+    let bench = TestBench::new();
+    let (docker, disks) = (&bench.docker, bench.scratch.join("disks"));
+    run_in(
+        bench.scratch.path(),
+        "for name in disks a b; do mkdir $name; mount --make-shared -t tmpfs disk $name; cd $name; done; echo 1 > file",
+    );
+    let device = format!("device={}", disks.display());
+    create_volume(&bench, "disks", &["type=none", "o=rbind", &device]).ok();
+    assert_eq!(docker.ok(&["run", "--rm", "-v", "disks:/d", "app", "ls", "/d"]), "a");
+    assert_eq!(mounts_below(&disks), 3);
+
+    let volumes = bench.data_dir().join("volumes");
+    let binds = "mount --rbind $device _data; mkdir old; mount --bind $device/a/b old";
+    run_in(&volumes.join("disks"), &format!("{device}; {binds}"));
+    docker.ok(&["volume", "rm", "disks"]);
+    assert_eq!(fs::read_to_string(disks.join("a/b/file")).unwrap(), "1\n");
+    run_in(
+        &volumes,
+        &format!("{device}; umount ..?*/old; rm -r ..?*; umount -R $device"),
+    );
+    bench.finish();
+}
+
 #[test]
 fn volume_can_bind_a_host_directory() {
     let mut bench = TestBench::new();

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, openat2, renameat, unlinkat};
 use rustix::io::Errno;
 
 /// Maximum attempts to find a free name when a nested directory is moved to the top of the tree being
@@ -15,9 +15,9 @@ const MAX_RENAME_ATTEMPTS: u32 = 1000;
 /// Removes a directory tree of any depth. A missing path is not an error. Symlinks are removed, not followed.
 ///
 /// # Errors
-/// On an I/O error.
+/// On an I/O error, or at a mount point in the tree, whose files stay.
 pub fn erase(path: &Path) -> io::Result<()> {
-    let base = match open(CWD, path) {
+    let base = match open(CWD, path, ResolveFlags::empty()) {
         Ok(base) => base,
         Err(Errno::NOENT) => return Ok(()),
         Err(Errno::NOTDIR | Errno::LOOP) => return std::fs::remove_file(path),
@@ -30,9 +30,13 @@ pub fn erase(path: &Path) -> io::Result<()> {
     std::fs::remove_dir(path)
 }
 
-fn open(parent: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> rustix::io::Result<OwnedFd> {
+fn open(
+    parent: impl std::os::fd::AsFd,
+    name: impl rustix::path::Arg,
+    resolve: ResolveFlags,
+) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    openat(parent, name, flags, Mode::empty())
+    openat2(parent, name, flags, Mode::empty(), resolve)
 }
 
 /// Removes the top level of entries in `base`. Returns true if another pass is needed.
@@ -41,7 +45,7 @@ fn remove_one_level(base: &OwnedFd, moved: &mut u32) -> io::Result<bool> {
     for (name, kind) in list_entries(base)? {
         found = true;
         if kind == FileType::Directory {
-            let directory = open(base, &name)?;
+            let directory = open(base, &name, ResolveFlags::NO_XDEV)?;
             for (inner, kind) in list_entries(&directory)? {
                 if kind == FileType::Directory {
                     move_dir_to_base(&directory, &inner, base, moved)?;
@@ -90,7 +94,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
 
-    use rustix::fs::{Mode, mkdirat};
+    use rustix::fs::{Mode, ResolveFlags, mkdirat};
 
     use super::{erase, open};
 
@@ -99,11 +103,11 @@ mod tests {
         let temp_dir = tempfile::tempdir().unwrap();
         let tree = temp_dir.path().join("tree");
         fs::create_dir(&tree).unwrap();
-        let mut directory = open(rustix::fs::CWD, &tree).unwrap();
+        let mut directory = open(rustix::fs::CWD, &tree, ResolveFlags::empty()).unwrap();
         // Nest directories deeply enough to exceed both `PATH_MAX` and the usual open file limit.
         for _ in 0..3000 {
             mkdirat(&directory, "d", Mode::RWXU).unwrap();
-            directory = open(&directory, "d").unwrap();
+            directory = open(&directory, "d", ResolveFlags::empty()).unwrap();
         }
         erase(&tree).unwrap();
         assert!(!tree.exists());

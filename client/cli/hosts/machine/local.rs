@@ -157,6 +157,6 @@ pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
         Ok(())
     };
     power_off(machine)?;
-    fs::remove_dir_all(directory).with_context(|| format!("cannot remove {directory}"))?;
+    berth_images::erase(Path::new(directory)).with_context(|| format!("cannot remove {directory}"))?;
     cleared
 }

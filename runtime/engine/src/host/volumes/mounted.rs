@@ -150,8 +150,12 @@ pub(super) fn mount_volume(data: &Path, options: &BTreeMap<String, String>) -> i
             rustix::mount::mount(device, data, option("type"), flags, Some(rest.as_c_str()))?;
         }
     }
-    // Make the mount private, so that mounts later created under it do not propagate.
-    Ok(rustix::mount::mount_change(data, MountPropagationFlags::PRIVATE)?)
+    Ok(make_private(data)?)
+}
+
+/// Keeps mounts and unmounts at any depth from reaching the source of a bind.
+fn make_private(data: &Path) -> rustix::io::Result<()> {
+    rustix::mount::mount_change(data, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
 }
 
 /// Resolves a hostname in `addr=` for NFS and CIFS, since the kernel needs an IP address.
@@ -170,8 +174,12 @@ fn resolve_addr_option(kind: &str, token: &str) -> io::Result<String> {
 /// Lazily unmounts everything at `data`; open descriptors stay valid.
 pub(super) fn unmount_volume(data: &Path) -> io::Result<()> {
     let flags = UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
+    if data.is_symlink() {
+        return Ok(());
+    }
     loop {
-        match rustix::mount::unmount(data, flags) {
+        // An older version or an administrator may have made the mount.
+        match make_private(data).and_then(|()| rustix::mount::unmount(data, flags)) {
             Ok(()) => {}
             // Nothing is left to unmount: the path is not a mount point or does not exist.
             Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
