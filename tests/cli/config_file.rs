@@ -88,6 +88,13 @@ fn every_setting_overrides_the_default_address_of_the_image() {
         assert_eq!(is_open, port == default, "{variable}={value}");
         assert!(process.stop().success());
     }
+    let other = Scratch::new();
+    let store = berth_harness::Store::start(&berth(), &other);
+    let mut proxy = berth().command(&["proxy", "--endpoints", &store.url()]);
+    proxy
+        .env("BERTH_DEFAULT_LISTEN_CLIENT", loopback_address(default).to_string())
+        .env("ETCD_LISTEN_CLIENT_URLS", format!("http://127.0.0.1:{chosen}"));
+    wait_for_member_name(&mut Process::start(&mut proxy, &scratch.join("proxy.log")), chosen);
 }
 
 #[test]

@@ -17,9 +17,13 @@ use super::v3::V3Flags;
 /// The store's image changes this default. With `BERTH_LISTEN_CLIENT`, it would override a narrower address in a config
 /// file or in etcd's variable.
 pub(super) fn default_listen_client() -> &'static str {
-    static CHANGED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("BERTH_DEFAULT_LISTEN_CLIENT").ok());
-    let changed = CHANGED.as_deref().filter(|addresses| !addresses.is_empty());
-    changed.unwrap_or("127.0.0.1:2379,127.0.0.1:4001")
+    static CHANGED: LazyLock<Option<String>> = LazyLock::new(|| {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let default = variable("BERTH_DEFAULT_LISTEN_CLIENT")?;
+        // Only `berth store` reads etcd's variables otherwise.
+        Some(variable("ETCD_LISTEN_CLIENT_URLS").unwrap_or(default))
+    });
+    CHANGED.as_deref().unwrap_or("127.0.0.1:2379,127.0.0.1:4001")
 }
 
 /// Flags of a store.
