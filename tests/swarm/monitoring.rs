@@ -201,7 +201,7 @@ fn a_host_names_its_build() {
     assert_eq!(row["host"]["version"], version);
     assert_eq!(row["host"]["facts"]["berth.commit"], commit);
     let versions = hosts.run_berth(0, &["version"]);
-    assert_eq!(versions.ok().matches(commit).count(), 2, "{versions:?}");
+    assert!(versions.ok().contains(&format!(", commit {commit}")), "{versions:?}");
     let table = hosts.run_berth(0, &["hosts"]).stdout;
     assert!(table.contains(&format!(" {version}+{commit} ")), "{table}");
     let format = "{{.Server.Version}} {{.Server.GitCommit}}";

@@ -304,7 +304,7 @@ pub(crate) struct ListArgs {
 /// Flags of `berth info` and `berth version`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InfoArgs {
-    /// Format the output with a Go template, such as '{{.ServerVersion}}'
+    /// Format the output with a Go template, such as '{{json .}}'
     #[arg(short = 'f', long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }

@@ -10,7 +10,7 @@ use crate::docker::output;
 use crate::exit::{FAILED, Outcome};
 use crate::format::OutputTemplate;
 use crate::terminal::{print, print_diagnostic, print_line};
-use crate::version::{COMMIT, VERSION, description};
+use crate::version::{COMMIT, VERSION};
 
 /// Prints the client, engine and store versions. Fails only if neither the engine nor the store responds.
 pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: InfoArgs) -> Outcome {
@@ -29,7 +29,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
         print_line(&document.to_string())?;
         return Ok(code);
     }
-    print_line(&format!("client: berth {}", description()))?;
+    print_line(&format!("client: berth {VERSION}"))?;
     match engine {
         Ok(engine) => print_line(&format!(
             "engine: {} (API {}, {} or newer), commit {}",
