@@ -1,5 +1,6 @@
 //! The rules for one bind, given the hosts of its service.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use berth_wire::binds::{BindUse, PathKind, PathState, RecordedBind, SurveyedHost};
@@ -51,6 +52,11 @@ fn names(hosts: &[&SurveyedHost]) -> String {
     Vec::from_iter(hosts.iter().map(|host| host.name.as_str())).join(", ")
 }
 
+/// A path for a command that the user may paste.
+fn quote(path: &str) -> Cow<'_, str> {
+    shlex::try_quote(path).unwrap_or_default()
+}
+
 fn describe_lack(path: &str, hosts: &[&SurveyedHost]) -> String {
     format!(
         "there are no files at {path} on {}, so the service gets an empty directory",
@@ -95,6 +101,7 @@ impl Decider<'_> {
                 .filter(|host| !host.id.is_empty() && !known.hosts.is_empty());
             let through = host.map_or_else(String::new, |host| format!("berth -H ssh://root@{} ", host.name));
             let script = r#"'[ -z "$(ls -A "$0")" ] && cp -a /old/. "$0"'"#;
+            let [source, target, name] = [source, target, name].map(|path| quote(path));
             text = format!(
                 "{text}: unless the volume has the data already, stop the service and copy it through that host with \
                  {through}compose run --rm --no-deps -u 0 -v {source}:/old --entrypoint sh {service} -c {script} \
@@ -274,7 +281,7 @@ impl Case<'_> {
     }
 
     fn flag(&self) -> String {
-        format!("up --forget-bind {}", self.bind.shown())
+        format!("up --forget-bind {}", quote(self.bind.shown()))
     }
 
     fn describe_lost_copy(&self) -> String {
