@@ -179,8 +179,13 @@ return_to_the_package() {
     on a '[ /usr/bin/berth -ef /proc/$(systemctl show --value -p MainPID berth)/exe ]'
 }
 
-# The package recognizes systemd by that directory.
 refuse_a_purge_under_a_running_server() {
+    # `berth engine` rejects this file, and so cannot stop the containers.
+    on a "echo 'snapshot-count = 5000' > /etc/berth.toml"
+    configure BERTH_CONFIG=/etc/berth.toml
+    undisturbed fails 'it has containers' on a "$apt purge berth"
+    on a systemctl is-active berth
+    # The package recognizes systemd by this directory.
     on a rm -r /run/systemd/system
     fails 'still runs' on a "$apt purge berth"
     on a dpkg -i /srv/new.deb
