@@ -58,6 +58,12 @@ make_outside() {
     systemctl restart systemd-resolved
 }
 
+# The call that `firewall-cmd --reload` makes, without its fixed limit of 25 s, which a busy emulated host exceeds.
+reload_firewalld() {
+    busctl --timeout=300 call \
+        org.fedoraproject.FirewallD1 /org/fedoraproject/FirewallD1 org.fedoraproject.FirewallD1 reload
+}
+
 # Creates a busybox image archive.
 make_image() {
     mkdir -p rootfs/bin rootfs/tmp

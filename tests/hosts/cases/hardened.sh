@@ -47,7 +47,7 @@ both() {
     check "$1: who is behind the tunnel gets out" ip netns exec far curl -fsS -m 20 -o /dev/null http://192.0.2.1/
 }
 both "firewalld first"
-firewall-cmd -q --reload
+check "firewalld reloads" reload_firewalld
 firewall-cmd -q --zone=trusted --change-interface=far0
 firewall-cmd -q --zone=trusted --change-interface=vpn0
 sleep 6

@@ -10,7 +10,7 @@ make_outside
 start_peers
 check_paths "firewalld and docker"
 check "all use the kernel's WireGuard, at the full MTU" soon has_tunnels "a 1390 kernel b 1390 kernel c 1390 kernel"
-check "firewalld reloads" firewall-cmd --reload
+check "firewalld reloads" reload_firewalld
 check_paths "firewalld reloaded"
 check_output "docker's containers get out" 1 replies 192.0.2.1 docker run --rm app
 
