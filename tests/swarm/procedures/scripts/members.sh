@@ -21,7 +21,8 @@ form_a_cluster_by_discovery() {
     start 9
     eventually v2 9 /new/_config/size -X PUT -d value=3
     for n in 1 2 3; do start $n --discovery http://127.0.0.9:2379/v2/keys/new; done
-    for n in 1 2 3; do expect_voter $n; done
+    # The first member lists the others as soon as they have registered, but they still need to read the directory.
+    for n in 1 2 3; do expect_voter $n; eventually at $n ls --quorum /; done
     stop 9
 }
 
