@@ -4,6 +4,7 @@
 
 mod capabilities;
 mod cgroup;
+mod container_id;
 mod devices;
 mod error;
 mod fork_order;
@@ -23,6 +24,7 @@ mod step;
 mod user;
 
 pub use cgroup::{container_cgroup_path, plan_limit_update};
+pub use container_id::{container_id_from, default_hostname};
 pub use error::PlanError;
 pub use host_features::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeightFile};
 pub use lsm::{

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::report::leftovers::failover_warning;
-use berth_scheduler::{Feature, LocalResource, Request, budget, submit_create_request, withdraw_request};
+use berth_scheduler::{
+    Feature, LocalResource, Request, budget, container_id_from, submit_create_request, withdraw_request,
+};
 use berth_wire::docker::CreateRequest;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -130,7 +132,7 @@ impl Router {
     async fn schedule_container(&self, request: &Request) -> Result<(String, String, Vec<String>), ClusterError> {
         let mut avoided = BTreeSet::new();
         loop {
-            let id = random_id()? + &random_id()?;
+            let id = container_id_from(random_id()? + &random_id()?);
             self.submit_create_request(&id, request).await?;
             let (host, warnings) = self.wait_until_created(&id).await?;
             let may_move = request.pins.is_empty() && avoided.len() < MAX_SKIPPED_HOSTS && avoided.insert(host.clone());

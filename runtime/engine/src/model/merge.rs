@@ -47,7 +47,7 @@ pub(crate) fn merge_config(request: &CreateRequest, image: &ImageConfig, id: &st
     );
     config.volumes.extend(image.volumes.clone());
     if config.hostname.is_empty() && request.host_config.network_mode != "host" {
-        config.hostname = id.chars().take(12).collect();
+        berth_plan::default_hostname(id).clone_into(&mut config.hostname);
     }
     config
 }

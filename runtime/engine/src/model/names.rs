@@ -97,10 +97,11 @@ pub(crate) fn is_valid_container_name(name: &str) -> bool {
 /// Formats 32 random bytes as an ID of 64 hexadecimal digits.
 pub(crate) fn id_from_random_bytes(random: &[u8; 32]) -> String {
     use std::fmt::Write as _;
-    random.iter().fold(String::with_capacity(64), |mut id, byte| {
+    let digits = random.iter().fold(String::with_capacity(64), |mut id, byte| {
         write!(id, "{byte:02x}").expect("writing to a String cannot fail");
         id
-    })
+    });
+    berth_plan::container_id_from(digits)
 }
 
 const ADJECTIVES: [&str; 24] = [
@@ -126,6 +127,11 @@ mod tests {
         for name in ["", "a", "_a", ".a", "-a", "a b", "a/b", "ä1", "/web"] {
             assert!(!is_valid_container_name(name), "{name}");
         }
+    }
+
+    #[test]
+    fn short_id_is_never_a_number() {
+        assert_eq!(&id_from_random_bytes(&[0x12; 32])[..SHORT_ID_LEN], "12121212121a");
     }
 
     #[test]

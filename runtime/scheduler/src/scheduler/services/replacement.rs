@@ -224,5 +224,18 @@ pub(in crate::scheduler) fn task_id(seed: &str) -> String {
         hash ^= hash >> 31;
         format!("{hash:016x}")
     });
-    quarters.concat()
+    berth_plan::container_id_from(quarters.concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::task_id;
+
+    #[test]
+    fn default_hostname_of_a_task_is_never_a_number() {
+        // The hash alone gives a number for one seed in 280.
+        for id in (0..5_000).map(|seed| task_id(&seed.to_string())) {
+            assert!(berth_plan::default_hostname(&id).parse::<u64>().is_err(), "{id}");
+        }
+    }
 }
