@@ -2100,6 +2100,9 @@ components:
           additionalProperties: {type: array, items: {type: string}}
           description: What each running slot loses if it leaves the host.
         monitor_ms: {type: integer, description: The longest monitor period of replicas that might not restart.}
+        active:
+          type: [integer, 'null']
+          description: How many containers run, are paused or will restart there; null if the engine did not respond.
         ended:
           type: object
           additionalProperties: {type: string}

@@ -74,6 +74,26 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
 }
 
 #[test]
+fn a_drain_fails_while_a_container_is_new_paused_or_restarting() {
+    let hosts = crate::start_cluster(2);
+    let docker = &hosts.docker(1)[0];
+    let drain = || hosts.run_berth(0, &["drain", "host1"]);
+    run_sleep_container(docker, "own", "").ok();
+    drain().assert_fails("with 1 running");
+    docker.ok(&["pause", "own"]);
+    drain().assert_fails("with 1 running");
+    docker.ok(&["rm", "-f", "own"]);
+    docker.ok(&["run", "-d", "--name=own", "--restart=always", "app", "false"]);
+    drain().assert_fails("with 1 running");
+    docker.ok(&["rm", "-f", "own"]);
+    let drained = drain();
+    assert!(
+        drained.code == 0 && drained.stderr.contains("no container runs on host1."),
+        "{drained:?}"
+    );
+}
+
+#[test]
 fn container_moved_back_is_not_killed_by_its_earlier_stop_timeout() {
     let hosts = crate::start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);

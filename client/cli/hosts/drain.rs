@@ -290,10 +290,16 @@ async fn report_remaining_containers(drain: &Drain<'_>) -> Outcome {
             return Ok(FAILED);
         }
         if running == 0 {
-            eprint_line(&format!(
-                "no container runs on {name}. berth drain --undo {name} lets it have some again"
-            ));
-            return Ok(0);
+            // The host's report lags behind a start, and its count omits paused and restarting containers.
+            let active = leftovers::fetch(drain.engine, &drain.host.id).await?.active;
+            running = active.unwrap_or(0) as u64;
+            if running == 0 {
+                let doubt = if active.is_some() { "" } else { ", by its last report" };
+                eprint_line(&format!(
+                    "no container runs on {name}{doubt}. berth drain --undo {name} lets it have some again"
+                ));
+                return Ok(0);
+            }
         }
         sleep(POLL_INTERVAL).await;
     }

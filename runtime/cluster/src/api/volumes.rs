@@ -54,7 +54,7 @@ async fn find_leftovers(joined: &JoinedHost, host: &str) -> Leftovers {
     let is_cut_off = listed.is_ok() && !(view.is_host_ready(host) && joined.is_state_current());
     let reported = view.status.get(host).map(|status| &status.inventory.volumes);
     let volumes = listed.unwrap_or_else(|_| reported.into_iter().flatten().cloned().collect());
-    let mut report = leftovers(&view, host, &volumes, &containers.unwrap_or_default());
+    let mut report = leftovers(&view, host, &volumes, containers.ok().as_deref());
     if is_cut_off && has_full_disk(joined, host).await {
         report.problem = Some(format!(
             "the disk of {} is full, so it cannot use the cluster's store, and no volume can leave it: free some space \

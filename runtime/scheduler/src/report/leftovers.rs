@@ -13,6 +13,7 @@ use crate::services::constraints::restart::{exit_reason, has_given_up, has_succe
 use crate::services::parse::ParsedSpec;
 use crate::services::writers::{is_data_path, written_sources};
 use crate::services::{RestartCondition, Service, Task};
+use crate::volumes::restores::is_active;
 use crate::volumes::{is_anonymous_volume, original_name};
 
 /// A message names this many volumes or containers, and counts the rest.
@@ -32,18 +33,22 @@ pub struct Leftovers {
     pub ended: BTreeMap<String, String>,
     /// The volumes and stopped containers that the host has.
     pub remaining: Vec<String>,
+    /// How many containers run, are paused or will restart there. `None` if the host's engine did not respond.
+    pub active: Option<usize>,
 }
 
 /// Describes `host`, whose engine lists `volumes` and `containers`. Its status may lack the newest.
 #[must_use]
-pub fn leftovers(state: &State, host: &str, volumes: &[String], containers: &[ContainerSummary]) -> Leftovers {
+pub fn leftovers(state: &State, host: &str, volumes: &[String], containers: Option<&[ContainerSummary]>) -> Leftovers {
+    let present = containers.map_or_else(|| state.containers_remaining_on(host).collect(), Vec::from_iter);
     let mut report = Leftovers {
-        remaining: describe_remaining(state, host, volumes),
+        remaining: describe_remaining(state, host, volumes, &present),
+        active: containers.map(|containers| count_active(state, host, containers)),
         ..Leftovers::default()
     };
     let listed = state.status.get(host).into_iter().flat_map(|status| &status.containers);
     let mounts: BTreeMap<&String, &[MountPoint]> = listed
-        .chain(containers)
+        .chain(present)
         .map(|one| (&one.id, one.mounts.as_slice()))
         .collect();
     for one in state.services.tasks_where(|task| !task.is_retired()) {
@@ -77,6 +82,18 @@ pub fn leftovers(state: &State, host: &str, volumes: &[String], containers: &[Co
     report
 }
 
+fn count_active(state: &State, host: &str, containers: &[ContainerSummary]) -> usize {
+    // The old instance of a moved container cannot start, although it may be listed as restarting.
+    let is_old_instance = |one: &ContainerSummary| {
+        let owner = state.containers.get(&one.id).and_then(Container::active_host);
+        one.state == "restarting" && owner.is_some_and(|owner| owner != host)
+    };
+    containers
+        .iter()
+        .filter(|one| is_active(&one.state) && !is_old_instance(one))
+        .count()
+}
+
 fn describe_losses(state: &State, service: &Service, task: &Task, mounts: &[MountPoint]) -> BTreeSet<String> {
     let (name, host, mut losses) = (&service.name, state.host_name(&task.host), BTreeSet::new());
     for mount in mounts.iter().filter(|mount| mount.rw) {
@@ -104,7 +121,7 @@ fn describe_losses(state: &State, service: &Service, task: &Task, mounts: &[Moun
     losses
 }
 
-fn describe_remaining(state: &State, host: &str, volumes: &[String]) -> Vec<String> {
+fn describe_remaining(state: &State, host: &str, volumes: &[String], containers: &[&ContainerSummary]) -> Vec<String> {
     let binds = data_on(state, host);
     let mut kinds: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (_, bind) in &binds {
@@ -119,8 +136,8 @@ fn describe_remaining(state: &State, host: &str, volumes: &[String]) -> Vec<Stri
         kinds.entry(kind).or_default().insert(name);
     }
     let is_plain = |one: &&ContainerSummary| !one.labels.contains_key("com.docker.swarm.task.id");
-    for one in state.containers_remaining_on(host).filter(is_plain) {
-        if one.state != "running" {
+    for one in containers.iter().copied().filter(is_plain) {
+        if !is_active(&one.state) {
             let name = one.names.first().unwrap_or(&one.id).trim_start_matches('/');
             kinds.entry("stopped containers").or_default().insert(name);
         }

@@ -5,6 +5,7 @@ use berth_wire::cluster::{Availability, Strategy};
 use super::cluster::{
     Cluster, GIB, named_request, parse_rule, request_in_network, request_preferring_host, request_with,
 };
+use crate::report::leftovers::leftovers;
 use crate::{
     LEASE_DAEMON_STOPPED, ReschedulePolicy, RunState, keys, pinned_containers_on, propose_rebalance, submit_move_order,
 };
@@ -408,4 +409,23 @@ fn a_container_that_has_failed_over_does_not_count_for_its_lost_host() {
         .map(|container| container.id.as_str())
         .collect();
     assert_eq!(ids, ["own"]);
+}
+
+#[test]
+fn a_drain_counts_what_the_engine_lists_before_the_status_has_it() {
+    let cluster = cluster_with_web_on_host_a();
+    assert_eq!(leftovers(&cluster.state, "a", &[], None).active, None);
+    for (host, state, active, stopped) in [
+        ("a", "running", 1, 0),
+        ("a", "paused", 1, 0),
+        ("a", "restarting", 1, 0),
+        ("a", "exited", 0, 1),
+        ("b", "running", 1, 0),
+        ("b", "restarting", 0, 0),
+    ] {
+        let listed = serde_json::from_value(serde_json::json!({ "Id": "web", "State": state })).unwrap();
+        let report = leftovers(&cluster.state, host, &[], Some(&[listed]));
+        assert_eq!(report.active, Some(active), "{state} on {host}");
+        assert_eq!(report.remaining.len(), stopped, "{state} on {host}");
+    }
 }

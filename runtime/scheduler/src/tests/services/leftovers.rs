@@ -8,7 +8,7 @@ fn only_the_last_task_of_a_global_service_is_reported() {
     let mut web = Web::create(|spec| spec.settings.replicas = None);
     let losses = |web: &Web| {
         Vec::from_iter(
-            leftovers(&web.cluster.state, "a", &[], &[])
+            leftovers(&web.cluster.state, "a", &[], None)
                 .losses
                 .into_values()
                 .flatten(),
@@ -24,10 +24,10 @@ fn only_the_last_task_of_a_global_service_is_reported() {
 fn a_replica_that_is_not_restarted_is_monitored_and_reported() {
     for (condition, monitor_ms, count) in [(RestartCondition::Any, 0, 0), (RestartCondition::Never, MONITOR_MS, 1)] {
         let mut web = Web::create(|spec| spec.settings.restart.condition = condition);
-        assert_eq!(leftovers(&web.cluster.state, "a", &[], &[]).monitor_ms, monitor_ms);
+        assert_eq!(leftovers(&web.cluster.state, "a", &[], None).monitor_ms, monitor_ms);
         web.drain("a");
         web.exit(1, "v1", 3);
-        assert_eq!(leftovers(&web.cluster.state, "a", &[], &[]).ended.len(), count);
+        assert_eq!(leftovers(&web.cluster.state, "a", &[], None).ended.len(), count);
     }
 }
 
