@@ -18,6 +18,7 @@ mod error;
 mod files;
 mod identity;
 mod known_peers;
+mod lock;
 mod log;
 mod preallocate;
 mod snapshot_database;
@@ -36,14 +37,12 @@ pub(crate) use preallocate::FreeSpace;
 pub(crate) use snapshots::Snapshots;
 pub(crate) use stats::DiskMetrics;
 
-use crate::holder;
 use berth_replica::wal::SavedSnapshots as _;
 use berth_replica::{Persist, Recovered, SnapshotMeta};
 use berth_store::Store;
-use error::{corruption_error, io_error};
+use error::corruption_error;
+use lock::DataDirLock;
 use log::Log;
-use rustix::fs::FlockOperation;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +102,7 @@ pub(crate) struct Disk {
     stopped: bool,
     /// The data directory's lock file. Dropped last, so that the lock is held until the WAL's background
     /// thread has exited.
-    _lock: File,
+    _lock: DataDirLock,
 }
 
 /// An opened data directory.
@@ -176,7 +175,7 @@ impl Disk {
 
     fn open_with(data_dir: &Path, new_member: &NewMember, options: Options) -> Result<OpenedDisk, DiskError> {
         files::create_dir(data_dir)?;
-        let lock = lock_data_dir(data_dir)?;
+        let lock = DataDirLock::acquire(data_dir)?;
         let identity_path = data_dir.join("member");
         let (log_dir, snapshots_dir) = (data_dir.join("log"), data_dir.join("snapshots"));
         let origin = MemberBootstrapInfo::read(&identity_path)?;
@@ -286,18 +285,5 @@ impl Disk {
                 done => return done,
             }
         }
-    }
-}
-
-fn lock_data_dir(data_dir: &Path) -> Result<File, DiskError> {
-    let path = data_dir.join("lock");
-    let file = files::create(&path)?;
-    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(file),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(DiskError::InUse {
-            holder: holder::process_with_file_open(&path).unwrap_or_else(|| "another process".to_owned()),
-            path: data_dir.to_path_buf(),
-        }),
-        Err(error) => Err(io_error(&path, "lock")(error.into())),
     }
 }

@@ -4,7 +4,7 @@ use crate::address_limit::AddressLimit;
 use crate::clients::{ACCEPT_BACKOFF, connection_limit, prepare_socket};
 use crate::config::NodeConfig;
 use crate::error::NodeError;
-use crate::listen::{BoundListener, listen};
+use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::Tls;
 use crate::tls_setup;
 use berth_wire::access::ClientInfo;
@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -71,7 +71,7 @@ impl GatewayPort {
 }
 
 impl Acceptor {
-    async fn accept(self: Arc<Self>, listener: TcpListener, tls: Option<Arc<Tls>>) {
+    async fn accept(self: Arc<Self>, listener: Listener, tls: Option<Arc<Tls>>) {
         let mut connections = JoinSet::new();
         while let Ok(permit) = Arc::clone(&self.slots).acquire_owned().await {
             while connections.try_join_next().is_some() {}

@@ -4,7 +4,7 @@ use crate::error::NodeError;
 use crate::holder;
 use std::io;
 use std::net::SocketAddr;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// The listen backlog. The kernel may cap it, and drops connections beyond it.
 const BACKLOG: u32 = 4_096;
@@ -54,22 +54,39 @@ fn listen_error(flag: &str, address: SocketAddr, source: io::Error) -> NodeError
     }
 }
 
-/// A bound listening socket.
+/// A listening socket whose address is free as soon as it is dropped.
+#[derive(Debug)]
+pub(crate) struct Listener(TcpListener);
+
+impl Listener {
+    pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        self.0.accept().await
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process shares the descriptor until it calls exec.
+        let _ = rustix::net::shutdown(&self.0, rustix::net::Shutdown::Read);
+    }
+}
+
+/// A listener and its protocol.
 #[derive(Debug)]
 pub(crate) struct BoundListener {
-    listener: TcpListener,
+    listener: Listener,
     secure: bool,
 }
 
 impl BoundListener {
     /// The socket, and whether it serves TLS.
-    pub(crate) fn into_parts(self) -> (TcpListener, bool) {
+    pub(crate) fn into_parts(self) -> (Listener, bool) {
         (self.listener, self.secure)
     }
 
     /// The bound address, which is always available for a listening socket.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.listener.local_addr().ok()
+        self.listener.0.local_addr().ok()
     }
 
     /// The listener's URL.
@@ -90,7 +107,7 @@ fn is_missing_ipv6_loopback(address: SocketAddr, error: &io::Error) -> bool {
     address.is_ipv6() && address.ip().is_loopback() && absent.iter().any(|errno| Some(errno.raw_os_error()) == number)
 }
 
-fn bind(address: SocketAddr, v6_only: bool) -> io::Result<TcpListener> {
+fn bind(address: SocketAddr, v6_only: bool) -> io::Result<Listener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
@@ -102,5 +119,21 @@ fn bind(address: SocketAddr, v6_only: bool) -> io::Result<TcpListener> {
     };
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    socket.listen(BACKLOG).map(Listener)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::bind;
+
+    #[tokio::test]
+    async fn address_is_free_while_a_child_shares_the_descriptor() {
+        // Other tests take their ports on 127.0.0.1.
+        let listener = bind("127.0.0.77:0".parse().unwrap(), false).unwrap();
+        let address = listener.0.local_addr().unwrap();
+        let _inherited = rustix::io::fcntl_dupfd_cloexec(&listener.0, 0).unwrap();
+        assert!(bind(address, false).is_err());
+        drop(listener);
+        bind(address, false).unwrap();
+    }
 }

@@ -10,7 +10,7 @@ mod upstream;
 use crate::api::client_urls::FORWARDED_PROTO;
 use crate::config::{InitialMember, SrvDiscovery};
 use crate::error::NodeError;
-use crate::listen::{BoundListener, listen};
+use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::{self, ClientTlsSettings, Port, Tls, TlsSettings};
 use forward::Gateway;
 use hyper::server::conn::http1;
@@ -24,7 +24,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 /// Maximum client connections; further ones wait in the listen backlog. Each may also need an upstream connection.
@@ -166,7 +166,7 @@ impl Drop for Proxy {
 }
 
 async fn accept_loop(
-    listener: TcpListener,
+    listener: Listener,
     tls: Option<Arc<Tls>>,
     gateway: Arc<Gateway>,
     connection_slots: Arc<Semaphore>,
@@ -197,7 +197,7 @@ async fn accept_loop(
 type AcceptedConnection = (TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit);
 
 /// Waits for a free connection slot, then accepts. `None` on failure.
-async fn accept(listener: &TcpListener, connection_slots: &Arc<Semaphore>) -> Option<AcceptedConnection> {
+async fn accept(listener: &Listener, connection_slots: &Arc<Semaphore>) -> Option<AcceptedConnection> {
     let permit = Arc::clone(connection_slots).acquire_owned().await.ok()?;
     match listener.accept().await {
         Ok((socket, address)) => Some((socket, address, permit)),

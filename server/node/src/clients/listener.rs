@@ -7,7 +7,7 @@ use crate::clients::connection::{self, PortService};
 use crate::clock::Clock;
 use crate::http::socket::{PlainSocket, Socket};
 use crate::http::timeouts::ConnectionState;
-use crate::listen::{BoundListener, address_to_url};
+use crate::listen::{BoundListener, Listener, address_to_url};
 use crate::metrics::Metrics;
 use crate::requests::SharedNodeState;
 use crate::tls::Tls;
@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 /// File descriptors reserved for the WAL, snapshots and the rest of the process, capped at half of `RLIMIT_NOFILE`.
@@ -198,7 +198,7 @@ pub(crate) fn serve(
 
 /// Accepts connections until shutdown starts. `port` is dropped after `listener`, so the address is free
 /// again by the time shutdown is reported as complete.
-async fn accept_until_shutdown(port: Arc<SharedListenerState>, listener: TcpListener, tls: Option<Arc<Tls>>) {
+async fn accept_until_shutdown(port: Arc<SharedListenerState>, listener: Listener, tls: Option<Arc<Tls>>) {
     let mut phase = port.phase.clone();
     tokio::select! {
         biased;
@@ -207,7 +207,7 @@ async fn accept_until_shutdown(port: Arc<SharedListenerState>, listener: TcpList
     }
 }
 
-async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<SharedListenerState>) {
+async fn accept_loop(listener: &Listener, tls: Option<&Arc<Tls>>, port: &Arc<SharedListenerState>) {
     let (mut limit_warning, mut address_warning) = (WarningThrottle::default(), WarningThrottle::default());
     loop {
         // Take a connection permit before calling `accept`, so that excess connections wait in the listen

@@ -1,7 +1,7 @@
 //! The peer server: validates handshakes and passes messages from accepted connections to the event loop.
 
 use crate::host_access::HostAccess;
-use crate::listen::BoundListener;
+use crate::listen::{BoundListener, Listener};
 use crate::peers::frame::{
     self, FrameError, FrameKind, HandshakeAccepted, HandshakeRejected, Hello, MemberAttributes, RejectReason,
     StreamKind,
@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
@@ -113,7 +113,7 @@ pub(crate) fn serve(
 /// by the time shutdown completes.
 async fn accept(
     alive_guard: mpsc::Sender<()>,
-    listener: TcpListener,
+    listener: Listener,
     port: Arc<PeerServer>,
     mut stopped: watch::Receiver<bool>,
 ) {
