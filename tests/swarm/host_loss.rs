@@ -132,6 +132,26 @@ fn only_host_does_not_advertise_its_tunnel_between_two_addresses() {
 }
 
 #[test]
+fn store_returns_after_its_restart_at_a_new_address_has_failed() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 1);
+    hosts.run_berth(0, &["cluster", "init"]).ok();
+    put_key(&hosts, 0, "kept", "yes");
+    let lock = hosts.path(0, "data/store/lock");
+    std::fs::remove_file(&lock).unwrap();
+    std::fs::create_dir(&lock).unwrap();
+    crate::run_shell_on_host(&hosts, 0, "ip addr del 192.0.2.1/24 dev eth0");
+    crate::run_shell_on_host(&hosts, 0, "ip addr add 192.0.2.99/24 dev eth0");
+    until("the host to log why its store is down", TIMEOUT, || {
+        hosts.log(0).contains("store/lock").then_some(())
+    });
+    std::fs::remove_dir(&lock).unwrap();
+    until("the store", TIMEOUT, || {
+        (hosts.run_berth(0, &["get", "kept"]).stdout.trim() == "yes").then_some(())
+    });
+}
+
+#[test]
 fn a_gateway_finds_members_that_have_all_got_new_addresses() {
     let mut hosts = crate::start_cluster(4);
     hosts.power_off(3);

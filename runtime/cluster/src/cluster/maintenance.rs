@@ -44,11 +44,18 @@ enum AddressState {
     TrackingRoute,
 }
 
+/// What has yet to restart with the host's new address. A failed restart leaves it stopped, so it is retried.
+#[derive(Debug, Default)]
+struct PendingRestarts {
+    member: bool,
+    registration: bool,
+}
+
 /// Runs the maintenance loop until the host leaves the cluster.
 pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
     let mut last = Arc::<View>::default();
     let (mut address, mut is_ca_synced) = (AddressState::Unchanged, false);
-    let mut conflicts = Vec::new();
+    let (mut conflicts, mut pending) = (Vec::new(), PendingRestarts::default());
     loop {
         let has_changed = |view: &View| {
             let changes = Changes::between(&last, view);
@@ -70,7 +77,8 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         for done in [
             prevent_downgrade(&joined),
             cluster.refresh_members(&joined),
-            cluster.refresh_address(&joined, &mut address).await,
+            cluster.refresh_address(&joined, &mut address, &mut pending),
+            cluster.restart_at_new_address(&joined, &mut pending).await,
             renew_host_certificate(&joined, &mut is_ca_synced).await,
             sync_ca_certificate(&joined, &mut is_ca_synced).await,
             update_host_record(&joined).await,
@@ -117,9 +125,13 @@ impl Cluster {
     }
 
     /// Updates the advertised address when the host's IP address changes, unless the operator set it
-    /// explicitly. A Raft member tells its peers its address when it starts, which works even without a
-    /// quorum.
-    async fn refresh_address(&self, joined: &JoinedHost, state: &mut AddressState) -> Result<(), ClusterError> {
+    /// explicitly.
+    fn refresh_address(
+        &self,
+        joined: &JoinedHost,
+        state: &mut AddressState,
+        pending: &mut PendingRestarts,
+    ) -> Result<(), ClusterError> {
         let own = joined.identity.local_config();
         if own.is_fixed || *state != AddressState::TrackingRoute && is_local_address(&own.address) {
             return Ok(());
@@ -142,14 +154,33 @@ impl Cluster {
             return Ok(());
         }
         tracing::warn!(before = own.address, now = address, "this host's address has changed");
-        let own = joined.identity.update_config(|own| own.address.clone_from(&address))?;
-        if own.is_member && !self.store_control.is_data_missing() {
+        joined.identity.update_config(|own| own.address.clone_from(&address))?;
+        (pending.member, pending.registration) = (true, true);
+        Ok(())
+    }
+
+    /// A Raft member tells its peers its address when it starts, which works even without a quorum.
+    async fn restart_at_new_address(
+        &self,
+        joined: &JoinedHost,
+        pending: &mut PendingRestarts,
+    ) -> Result<(), ClusterError> {
+        let Ok(_guard) = self.change_lock.try_lock() else {
+            return Ok(());
+        };
+        let log = |error: &ClusterError| tracing::error!(%error, "cannot serve at this host's new address; will retry");
+        let (own, control) = (joined.identity.local_config(), &self.store_control);
+        if pending.member && own.is_member && !control.is_data_missing() {
             let role = StoreRole::Member(self.member_settings(&own, None));
-            self.store_control.set_role(role).await?;
+            control.set_role(role).await.inspect_err(log)?;
         }
-        self.store_control
-            .set_registration_mode(self.registration_settings())
-            .await
+        pending.member = false;
+        if pending.registration {
+            let settings = self.registration_settings();
+            control.set_registration_mode(settings).await.inspect_err(log)?;
+        }
+        pending.registration = false;
+        Ok(())
     }
 
     async fn reconcile_role(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
