@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Process, Response, Scratch, request_within, until};
+use berth_harness::{Process, Response, Scratch, request_within, run, until};
 use serde_json::{Value, json};
 
 /// Timeout for a process to start or the page to update; allows for a busy machine.
@@ -26,6 +26,11 @@ pub(crate) struct Browser {
 
 impl Browser {
     pub(crate) fn start(scratch: &Scratch) -> Browser {
+        // Chromium aborts its requests when a new link's address becomes valid.
+        until("valid IPv6 addresses", TIMEOUT, || {
+            let listing = run(Command::new("ip").args(["-6", "addr", "show", "tentative"]), TIMEOUT);
+            listing.ok().is_empty().then_some(())
+        });
         let mut command = Command::new("unshare");
         command
             .args([
