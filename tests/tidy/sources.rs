@@ -96,25 +96,32 @@ fn every_crate_forbids_unsafe_code() {
     assert_no_violations("these crates do not forbid unsafe code", &violations);
 }
 
+/// Whether the line has the absolute path of one of the repository's directories, below a usual parent of checkouts.
+fn has_checkout_path(line: &str) -> bool {
+    let is_in_path = |letter: char| letter.is_alphanumeric() || "/._-~${}".contains(letter);
+    line.split(|letter| !is_in_path(letter)).any(|path| {
+        let mut parts = path.split('/');
+        parts.next() == Some("")
+            && parts
+                .next()
+                .is_some_and(|top| ["home", "Users", "root", "work"].contains(&top))
+            && parts.any(|part| ["client", "server", "runtime", "tests", "docs", "target"].contains(&part))
+    })
+}
+
 #[test]
 fn no_todo_markers_or_machine_specific_paths() {
+    assert!(has_checkout_path("cd \"/home/ann/berth/tests\"") && has_checkout_path("x=/root/berth/target/debug"));
+    assert!(!has_checkout_path("server/node/src/clients.rs") && !has_checkout_path("https://example.com/home/docs"));
     let marks = ["todo!(", "unimplemented!(", "FIXME", "XXX", "#[ignore]", "dbg!("];
-    // Search for the absolute paths of this checkout's subdirectories. The root path alone could also match
-    // ordinary text.
-    let checkout_paths = ["client", "server", "runtime", "tests", "docs", "target"];
-    let checkout_paths = checkout_paths.map(|dir| repository_root().join(dir).display().to_string());
-    let marks: Vec<&str> = marks
-        .into_iter()
-        .chain(checkout_paths.iter().map(String::as_str))
-        .collect();
     let mut violations = Vec::new();
     for path in repository_files() {
         if path.starts_with("tests/tidy") || path == Path::new("Cargo.lock") {
             continue;
         }
         for (number, line) in read_repository_file(&path).lines().enumerate() {
-            if let Some(mark) = marks.iter().find(|mark| line.contains(**mark)) {
-                violations.push(format!("{}:{}: {mark}", path.display(), number + 1));
+            if marks.iter().any(|mark| line.contains(mark)) || has_checkout_path(line) {
+                violations.push(format!("{}:{}: {}", path.display(), number + 1, line.trim()));
             }
         }
     }
