@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use berth_harness::{Berth, CommandOutput, Engine, Scratch, is_full_run, need_root, run, write_busybox_rootfs};
+use berth_harness::{Berth, CommandOutput, DOCKER, Engine, Scratch, is_full_run, need_root, run, write_busybox_rootfs};
 
 use crate::programs::{
     LONG_TIMEOUT, command_with_clean_env, install_from_conda_forge, install_once, require_package, source_path,
@@ -22,17 +22,16 @@ pub(crate) struct DockerClients {
 }
 
 impl DockerClients {
-    /// Installs Debian 13's clients, which also run on Debian 12.
+    /// Debian 13's clients, which `cargo xtask test` provides.
     pub(crate) fn debian13() -> Self {
-        let dir = unpack("docker-debian-13", &["docker-cli", "docker-buildx", "docker-compose"]);
         Self {
-            docker: dir.join("usr/bin/docker"),
-            compose: dir.join(DEBIAN_PLUGINS).join("docker-compose"),
-            buildx: dir.join(DEBIAN_PLUGINS).join("docker-buildx"),
+            docker: DOCKER.into(),
+            compose: "/usr/lib/berth-tests/docker-compose".into(),
+            buildx: "/usr/lib/berth-tests/docker-buildx".into(),
         }
     }
 
-    /// Installs Debian 13's clients, or in the full run conda-forge's CLI and Compose with Debian sid's buildx.
+    /// Debian 13's clients. The full run installs conda-forge's CLI and Compose, and Debian sid's buildx.
     pub(crate) fn for_this_run() -> Self {
         if !is_full_run() {
             return Self::debian13();

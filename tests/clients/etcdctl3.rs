@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::members::Members;
 use crate::network::run_in_new_netns;
-use crate::programs::{SHORT_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
+use crate::programs::{SHORT_TIMEOUT, command_with_clean_env, require_package};
 use crate::server::Server;
 
 /// etcdctl pointed at members.
@@ -21,15 +21,9 @@ pub(crate) struct Etcdctl {
     dir: PathBuf,
 }
 
-/// Path of etcdctl 3.5.
+/// Path of etcdctl 3.5, which `cargo xtask test` provides.
 pub(crate) fn etcdctl_3_5_path() -> PathBuf {
-    require_package("/usr/bin/apt-get", "apt");
-    let dir = install_once("etcdctl-debian-13", |dir| {
-        let mut script = Command::new(source_path("debian13.sh"));
-        script.arg(dir).arg("etcd-client");
-        script
-    });
-    dir.join("usr/bin/etcdctl")
+    "/usr/lib/berth-tests/etcdctl".into()
 }
 
 /// Path of etcdctl 3.4.

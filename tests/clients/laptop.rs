@@ -38,6 +38,8 @@ struct Site {
     hosts: Hosts,
     home: Scratch,
     docker: PathBuf,
+    /// What the laptop has in its directory `images`: at first, nothing.
+    images: PathBuf,
 }
 
 impl Site {
@@ -51,6 +53,7 @@ impl Site {
         let mut site = Self {
             sshds: Vec::new(),
             hosts,
+            images: home.join("images"),
             home,
             docker: DockerClients::debian13().docker,
         };
@@ -92,7 +95,7 @@ impl Site {
         ]);
         command
             .arg(&self.docker)
-            .arg(install_images())
+            .arg(&self.images)
             .arg(format!("{script}\nexit"));
         self.hosts.lan.run_in_bridge_netns(|| run(&mut command, TIMEOUT))
     }

@@ -2,16 +2,12 @@
 
 use berth_harness::is_full_run;
 
-use crate::{
-    debian13, docker_py, etcdctl3, kubernetes, laptop, libkv, migration, node, projects, python, rust_crate, services,
-};
+use crate::{debian13, docker_py, kubernetes, laptop, libkv, migration, node, projects, python, rust_crate, services};
 
 #[test]
 fn clients_are_installed() {
     let mut paths = vec![
-        debian13::DockerClients::debian13().docker,
         docker_py::install_latest_docker_py(),
-        etcdctl3::etcdctl_3_5_path(),
         laptop::install_images(),
         libkv::build_libkv_tests(),
         migration::etcd_3_5_dir(),

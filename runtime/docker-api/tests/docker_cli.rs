@@ -19,7 +19,8 @@ use berth_engine::{EngineConfig, ShutdownMode};
 /// Generous timeout for each command.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-const DOCKER_CLI_PATHS: [&str; 2] = ["/usr/local/bin/docker", "/usr/bin/docker"];
+/// The clients that `cargo xtask test` provides.
+const DOCKER_CLI_PATHS: [&str; 2] = ["/usr/lib/berth-tests/bin/docker", "/usr/bin/docker"];
 
 const BUSYBOX: &str = "/bin/busybox";
 

@@ -21,6 +21,7 @@ const SERVICES: [(&str, usize, &str, &str); 4] = [
 #[test]
 fn a_project_is_rolled_back_and_loses_exactly_what_up_predicted() {
     let mut site = Site::start(3);
+    site.images = super::install_images();
     site.hosts.join_all_with_network("encrypted");
     import_small_postgres_image(&site.hosts);
     site.shell(&format!("BERTH_HOST={} sh -e import.sh images", site.url(0)))

@@ -1,4 +1,4 @@
-//! Runs the unmodified Docker CLIs installed on this machine against a socket.
+//! Runs unmodified Docker CLIs against a socket.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,6 +8,11 @@ use std::time::Duration;
 use nix::unistd::Pid;
 
 use crate::process::{CommandOutput, run};
+
+/// Debian 13's CLI, which `cargo xtask` provides on every release.
+pub const DOCKER: &str = "/usr/lib/berth-tests/bin/docker";
+/// The CLI of this release's `docker.io`, which is 20.10 on Debian 12.
+const DEBIAN_DOCKER: &str = "/usr/bin/docker";
 
 /// Timeout for a docker command in a test.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,7 +94,7 @@ pub(crate) fn running_container_pids(socket: &Path) -> Vec<Pid> {
     rows.as_array().unwrap().iter().filter_map(pid_of).collect()
 }
 
-/// One client per Docker CLI version on this machine: other versions found in `PATH` first, Debian's last.
+/// One client per version of the Docker CLI that the tests use, newest first.
 ///
 /// # Panics
 /// If no Docker CLI is installed.
@@ -97,10 +102,7 @@ pub(crate) fn running_container_pids(socket: &Path) -> Vec<Pid> {
 pub fn installed_docker_clis(socket: &Path, config: &Path) -> Vec<DockerCli> {
     static DOCKER_BINARIES: OnceLock<Vec<(PathBuf, String)>> = OnceLock::new();
     let installed = DOCKER_BINARIES.get_or_init(find_docker_binaries);
-    assert!(
-        !installed.is_empty(),
-        "the tests need a docker client: Debian's docker.io has one"
-    );
+    assert!(!installed.is_empty(), "{DOCKER} is missing: use `cargo xtask test`");
     let client = |(program, version): &(PathBuf, String)| DockerCli {
         program: program.clone(),
         host: format!("unix://{}", socket.display()),
@@ -113,9 +115,7 @@ pub fn installed_docker_clis(socket: &Path, config: &Path) -> Vec<DockerCli> {
 /// Finds the installed Docker CLIs, as (path, version).
 fn find_docker_binaries() -> Vec<(PathBuf, String)> {
     let mut installed: Vec<(PathBuf, String)> = Vec::new();
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    for dir in std::iter::once(PathBuf::from("/usr/bin")).chain(std::env::split_paths(&path)) {
-        let program = dir.join("docker");
+    for program in [DOCKER, DEBIAN_DOCKER].map(PathBuf::from) {
         if !program.exists() {
             continue;
         }
@@ -127,9 +127,6 @@ fn find_docker_binaries() -> Vec<(PathBuf, String)> {
             installed.push((program, version.to_owned()));
         }
     }
-    // Put the faster client first, since most tests use only that one. Docker 28 starts in 23 ms, Debian's
-    // 20.10 in 38 ms, and a test run starts 6,000 clients.
-    installed.reverse();
     installed
 }
 

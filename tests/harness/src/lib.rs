@@ -33,7 +33,7 @@ pub use berth::{Berth, Engine, Store};
 pub use cluster::{Cluster, Member};
 pub use disk::{Disk, FileSystem};
 pub use dns::{TestDnsServer, Zone, srv_zone};
-pub use docker::{DockerCli, installed_docker_clis};
+pub use docker::{DOCKER, DockerCli, installed_docker_clis};
 pub use dockerd::{Dockerd, enter_new_netns, unmount_below};
 pub use etcd::{Etcd, EtcdCluster};
 pub use hosts::{HostOptions, Hosts};

@@ -53,8 +53,9 @@ fn run_demos(root: &Path) -> anyhow::Result<()> {
     let mut demos = Command::new("sh");
     demos.args(["-ec", SCRIPT]).arg(cargo::repository_root());
     demos.current_dir("/").stdin(Stdio::null());
-    let status =
-        sandbox::with_server_packages_mounted(root, || Ok(sandbox::spawn_isolated(&mut demos, None)?.wait()?))?;
+    let status = sandbox::with_server_packages_mounted(&[root.to_owned()], || {
+        Ok(sandbox::spawn_isolated(&mut demos, None)?.wait()?)
+    })?;
     ensure!(status.success(), "a demo failed: {status}");
     println!("\n== both demos passed");
     Ok(())

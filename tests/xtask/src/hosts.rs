@@ -80,7 +80,7 @@ pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
         |name: &str, kind: &[&str]| names.contains(&name) || !kind.iter().any(|other| names.contains(other));
     let artifacts = prepare.is_empty().then(ReleaseArtifacts::given_or_built).transpose()?;
     let tools = servers::unpack_packages(packages::VM_TEST_PACKAGES, &directories::cache("tools")?)?;
-    sandbox::with_server_packages_mounted(&tools, || {
+    sandbox::with_server_packages_mounted(&[tools], || {
         let mut runs = Vec::new();
         for (release, extras) in DEBIAN_RELEASES
             .into_iter()

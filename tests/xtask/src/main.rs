@@ -29,10 +29,12 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
 commands:
   check         quick feedback after an edit: formatting, lints, tidy, unit tests, simulators and a smoke test of each API
-  test          formatting, lints and every test; with BERTH_TEST_FULL=1 also rustdoc, and long tests with all their rounds
+  test          the first tier: check, and black-box tests of every feature that the README names
+  test --rest   the second tier: all other tests
+  test --all    both tiers; with BERTH_TEST_FULL=1 also rustdoc, and long tests with all their rounds
   test [NAME..] [--except NAME..]
                 select tests by parts of their full names, such as swarm, berth-store or docker_api::exec
-  ci            test, plus the dependency rules where cargo-deny is installed
+  ci            test --all, plus the dependency rules where cargo-deny is installed
   bench [ARGS]  benchmark Berth against the newest etcd, crun, runc and docker that Debian has, and print the ratios
   peers         unpack the benchmark baselines without installing, and print the directory: BERTH_PEERS for berth-bench
   package [PROFILE]
@@ -54,10 +56,9 @@ fn main() -> ExitCode {
     let command = arguments.next().unwrap_or_default();
     let rest: Vec<String> = arguments.collect();
     let result = match command.as_str() {
-        "check" => check(),
-        "test" if rest.is_empty() => test(),
-        "test" => suite::run(&TestSelection::named(&rest)),
-        "ci" => test().and_then(|()| run_cargo_deny()),
+        "check" => test(&TestSelection::Quick),
+        "test" => TestSelection::parse(&rest).and_then(|selection| test(&selection)),
+        "ci" => test(&TestSelection::All).and_then(|()| run_cargo_deny()),
         "bench" => bench(&rest),
         "peers" => baselines::ensure_unpacked().map(|dir| println!("{}", dir.display())),
         "package" => package::build(rest.first().map_or(package::PROFILE, String::as_str)).map(|artifacts| {
@@ -87,22 +88,15 @@ fn is_full_run() -> bool {
     env::var_os(FULL_RUN_ENV).is_some_and(|value| value == "1")
 }
 
-fn check_format() -> anyhow::Result<()> {
-    cargo::run(&["fmt", "--all", "--check"])
-}
-
-fn check() -> anyhow::Result<()> {
-    check_format()?;
-    suite::run(&TestSelection::Quick)
-}
-
-fn test() -> anyhow::Result<()> {
-    check_format()?;
+fn test(selection: &TestSelection) -> anyhow::Result<()> {
+    if !matches!(selection, TestSelection::SecondTier | TestSelection::Named { .. }) {
+        cargo::run(&["fmt", "--all", "--check"])?;
+    }
     // rustdoc takes two minutes, so only the full run includes it.
-    if is_full_run() {
+    if is_full_run() && matches!(selection, TestSelection::All) {
         build_docs()?;
     }
-    suite::run(&TestSelection::All)
+    suite::run(selection)
 }
 
 fn run_cargo_deny() -> anyhow::Result<()> {
@@ -132,7 +126,7 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
     if let Some(artifacts) = &artifacts {
         command.env(PROGRAM_ENV, artifacts.binary());
     }
-    let servers = servers::unpack(&cargo::repository_root().join("target"))?;
+    let servers = servers::unpack(&cargo::repository_root().join("target"), true)?;
     suite::sandbox::with_server_packages_mounted(&servers, || package::run_checked(&mut command))
 }
 

@@ -48,9 +48,11 @@ const PYTHON_DOCKER: Package = package("python3-docker", "/usr/lib/python3/dist-
 const PYTHON_ETCD: Package = package("python3-etcd", "/usr/lib/python3/dist-packages/etcd/client.py");
 const XFS: Package = package("xfsprogs", "/sbin/mkfs.xfs");
 
-/// Test dependencies that ship a system service. [`crate::servers`] unpacks them instead of installing them.
-pub(crate) const SERVERS: &[Package] = &[
-    DOCKER,
+/// The tests of the first tier start these. They ship a system service, so [`crate::servers`] only unpacks them.
+pub(crate) const FIRST_TIER_SERVERS: &[Package] = &[DOCKER, package("openssh-server", "/usr/sbin/sshd")];
+
+/// The same for the second tier.
+pub(crate) const SECOND_TIER_SERVERS: &[Package] = &[
     ETCD,
     HAPROXY,
     PATRONI,
@@ -58,27 +60,31 @@ pub(crate) const SERVERS: &[Package] = &[
     DOCKER_REGISTRY,
     package("caddy", "/usr/bin/caddy"),
     package("prometheus", "/usr/bin/prometheus"),
-    package("openssh-server", "/usr/sbin/sshd"),
 ];
 
-/// Packages required by `cargo xtask check`.
-pub(crate) const CHECK_PACKAGES: &[Package] = &[BUSYBOX, CURL, ETCDCTL, IPROUTE2, IPTABLES, NFT];
-
-/// Packages that `cargo xtask test` installs: real clients and the contents of test images. None enables a service.
-pub(crate) const TEST_PACKAGES: &[Package] = &[
-    BTRFS,
+/// The clients of the first tier, and the contents of its images. None enables a service.
+pub(crate) const FIRST_TIER_PACKAGES: &[Package] = &[
     BUSYBOX,
     CHROMEDRIVER,
     CHROMIUM,
     CURL,
     DIG,
-    DOCKER_COMPOSE,
     ETCDCTL,
-    GO,
     IPROUTE2,
     IPTABLES,
-    LIBKV,
     NFT,
+    package("git", "/usr/bin/git"),
+    package("openssh-client", "/usr/bin/ssh"),
+    package("openssl", "/usr/bin/openssl"),
+    package("procps", "/usr/bin/pgrep"),
+];
+
+/// The same for the second tier.
+pub(crate) const SECOND_TIER_PACKAGES: &[Package] = &[
+    BTRFS,
+    DOCKER_COMPOSE,
+    GO,
+    LIBKV,
     NODEJS,
     NPM,
     PIP,
@@ -86,23 +92,23 @@ pub(crate) const TEST_PACKAGES: &[Package] = &[
     PYTHON_ETCD,
     SKOPEO,
     UMOCI,
+    XFS,
+    package("bzip2", "/bin/bzip2"),
+    package("conntrack", "/usr/sbin/conntrack"),
+    package("e2fsprogs", "/sbin/mke2fs"),
     package(
         "golang-etcd-server-dev",
         "/usr/share/gocode/src/go.etcd.io/etcd/tests/e2e",
     ),
-    package("conntrack", "/usr/sbin/conntrack"),
     package("gunicorn", "/usr/bin/gunicorn"),
-    package("pebble", "/usr/bin/pebble"),
-    package("procps", "/usr/bin/pgrep"),
-    package("python3-flask", "/usr/lib/python3/dist-packages/flask"),
     package("libnss3-tools", "/usr/bin/pk12util"),
+    package("pebble", "/usr/bin/pebble"),
     package("python3-etcd3", "/usr/lib/python3/dist-packages/etcd3"),
+    package("python3-flask", "/usr/lib/python3/dist-packages/flask"),
     package("python3-jsonschema", "/usr/lib/python3/dist-packages/jsonschema"),
     package("python3-yaml", "/usr/lib/python3/dist-packages/yaml"),
-    package("openssh-client", "/usr/bin/ssh"),
-    package("openssl", "/usr/bin/openssl"),
     package("sudo", "/usr/bin/sudo"),
-    XFS,
+    package("xz-utils", "/usr/bin/xz"),
 ];
 
 /// What the full run also installs, to build the Debian package and to boot systems in namespaces.
@@ -174,18 +180,21 @@ pub(crate) fn install(required: &[Package]) -> anyhow::Result<()> {
     apt_get(&arguments)
 }
 
+/// Runs apt-get, and shows its output only if it fails, since a build may be printing meanwhile.
 pub(crate) fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
-    let status = Command::new("apt-get")
+    let output = Command::new("apt-get")
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive")
         // Keep Debian from starting newly installed services; the tests start their own servers.
         .env("RUNLEVEL", "1")
-        .status()
+        .output()
         .context("the tests need apt-get to install packages")?;
-    if !status.success() {
+    if !output.status.success() {
         bail!(
-            "apt-get {} failed: the tests need these packages (run as root on Debian)",
-            arguments.join(" ")
+            "apt-get {} failed: the tests need these packages (run as root on Debian)\n{}{}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
         );
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use nix::mount::{MsFlags, mount};
 
-use crate::packages::{Package, SERVERS, apt_get, missing_packages};
+use crate::packages::{FIRST_TIER_SERVERS, Package, SECOND_TIER_SERVERS, apt_get, missing_packages};
 
 /// The subdirectories of `/usr` that packages install into.
 const USR_SUBDIRS: [&str; 5] = ["bin", "lib", "libexec", "sbin", "share"];
@@ -20,14 +20,26 @@ const EXTRACT_SCRIPT: &str = r#"for package in "$0"/archives/*.deb; do
     dpkg-deb --fsys-tarfile "$package" | tar -xp --keep-directory-symlink -C "$0"
 done"#;
 
-/// Unpacks the servers, and the programs for `/usr/lib/berth-tests`. Returns the directory that holds their files.
-pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
-    let dir = unpack_packages(SERVERS, &target.join("servers"))?;
+/// Where the tests find the programs of `programs.sh`.
+pub(crate) const PROGRAMS_DIR: &str = "/usr/lib/berth-tests";
+
+/// Unpacks the servers and the programs for [`PROGRAMS_DIR`]. Returns the directories that hold their files.
+pub(crate) fn unpack(target: &Path, has_second_tier: bool) -> anyhow::Result<Vec<PathBuf>> {
+    let parent = target.join("servers");
+    let programs = parent.join("programs");
+    let folder = programs.join(PROGRAMS_DIR.trim_start_matches('/'));
     let status = Command::new(crate::cargo::repository_root().join("tests/xtask/programs.sh"))
-        .arg(dir.join("usr/lib/berth-tests"))
+        .arg(&folder)
+        .arg(if has_second_tier { "all" } else { "first" })
         .status()?;
-    ensure!(status.success(), "restic could not be unpacked: {status}");
-    Ok(dir)
+    ensure!(status.success(), "programs.sh failed: {status}");
+    // A run starts this client thousands of times.
+    crate::suite::rewrite_for_fast_startup(&folder.join("bin/docker"))?;
+    let mut layers = vec![programs, unpack_packages(FIRST_TIER_SERVERS, &parent)?];
+    if has_second_tier {
+        layers.push(unpack_packages(SECOND_TIER_SERVERS, &parent)?);
+    }
+    Ok(layers)
 }
 
 /// Unpacks the Debian packages that are not installed, with their missing dependencies. Returns the directory in
@@ -64,11 +76,14 @@ pub(crate) fn unpack_packages(packages: &[Package], parent: &Path) -> anyhow::Re
 }
 
 /// Overlays the unpacked files on `/usr`. The caller must be in a private mount namespace.
-pub(crate) fn overlay_on_usr(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn overlay_on_usr(dirs: &[PathBuf]) -> anyhow::Result<()> {
     for name in USR_SUBDIRS {
-        let (unpacked, system) = (dir.join("usr").join(name), Path::new("/usr").join(name));
-        if unpacked.exists() && system.exists() {
-            let layers = format!("lowerdir={}:{}", unpacked.display(), system.display());
+        let system = Path::new("/usr").join(name);
+        let unpacked = dirs.iter().map(|dir| dir.join("usr").join(name));
+        let unpacked = unpacked.filter(|dir| dir.exists());
+        let unpacked: Vec<String> = unpacked.map(|dir| dir.display().to_string()).collect();
+        if !unpacked.is_empty() && system.exists() {
+            let layers = format!("lowerdir={}:{}", unpacked.join(":"), system.display());
             mount(
                 Some("overlay"),
                 &system,

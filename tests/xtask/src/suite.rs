@@ -9,83 +9,58 @@ mod report;
 mod runner;
 pub(crate) mod sandbox;
 mod schedule;
+mod selection;
 
 use std::ffi::OsString;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
-use std::{env, fs};
+use std::{env, fs, thread};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 
 use crate::package::ReleaseArtifacts;
 use crate::{packages, servers};
-use catalog::Test;
 use machine::ResourceSnapshot;
 use report::TestRunReport;
+pub(crate) use selection::TestSelection;
 
 /// Cargo's profile for lints and tests.
 pub(crate) const CARGO_PROFILE: &str = "checked";
-
-/// Which tests to run.
-#[derive(Debug)]
-pub(crate) enum TestSelection {
-    All,
-    /// The tests that `cargo xtask check` runs.
-    Quick,
-    /// The tests whose full name contains one of `wanted`, if there are any, and none of `excluded`.
-    Named {
-        wanted: Vec<String>,
-        excluded: Vec<String>,
-    },
-}
-
-impl TestSelection {
-    /// Parses `[NAME..] [--except NAME..]`.
-    pub(crate) fn named(arguments: &[String]) -> Self {
-        let mut groups = arguments.split(|argument| argument == "--except");
-        Self::Named {
-            wanted: groups.next().unwrap_or_default().to_vec(),
-            excluded: groups.flatten().cloned().collect(),
-        }
-    }
-}
 
 /// Builds and lints the test programs, and runs the selected tests.
 pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
-        "the tests create namespaces, mounts and cgroups: run them as root"
+        "the tests create namespaces, mounts and cgroups: run them as root, or only the unit tests with \
+         cargo test --workspace"
     );
-    let is_quick = matches!(selection, TestSelection::Quick);
-    packages::install(if is_quick {
-        packages::CHECK_PACKAGES
-    } else {
-        packages::TEST_PACKAGES
-    })?;
-    if crate::is_full_run() {
-        packages::install(packages::FULL_RUN_PACKAGES)?;
-    }
+    // This program is `TARGET/debug/xtask`.
+    let xtask = env::current_exe()?;
+    let target = xtask.ancestors().nth(2).context("xtask is in no target directory")?;
+    // Installing mostly waits for the network and the disk.
+    let (servers, listed) = thread::scope(|scope| {
+        let installer = scope.spawn(|| install_programs(selection, target));
+        let listed = catalog::build_and_list_tests(selection, target);
+        (installer.join(), listed)
+    });
+    let servers = servers.map_err(|_| anyhow!("the installation panicked"))??;
     let artifacts = ReleaseArtifacts::given()?;
-    let (setup, mut tests) = select_tests(catalog::build_and_list_tests(selection)?, selection)?;
+    let (setup, mut tests) = selection.select(listed?)?;
     if crate::is_full_run() {
         catalog::optimize_simulator(&mut tests)?;
     }
-    // Derive the target directory from a test binary's path, `TARGET/PROFILE/deps/PROGRAM`.
-    let target = tests.first().and_then(|test| test.program.path.ancestors().nth(3));
-    let target = target.context("no test is selected")?.to_owned();
-    let servers = servers::unpack(&target)?;
     let logs = target.join("test-logs");
     drop(fs::remove_dir_all(&logs));
     fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
 
     let binary = target.join(CARGO_PROFILE).join("berth");
-    copy_for_fast_startup(&binary, &binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
+    rewrite_for_fast_startup(&binary)?;
     let sealed = sandbox::copy_to_sealed_memfd(&binary)?;
     let shared = runner::RunContext {
         sealed_copy: format!("/proc/{}/fd/{}", std::process::id(), sealed.as_raw_fd()),
         cache: logs.join("cache"),
-        path: path_with_docker(&logs.join("bin"))?,
+        path: search_path()?,
         logs: logs.clone(),
         packaged_binary: artifacts.as_ref().map(|artifacts| sandbox::BindMount {
             source: artifacts.binary(),
@@ -106,71 +81,35 @@ pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
     report.finish(&leftovers, started.elapsed())
 }
 
-/// Copies a binary with a single write, which makes the copy start 25% faster. The linker writes through
-/// `mmap`, which leaves the original in the page cache as individual pages.
-fn copy_for_fast_startup(binary: &Path, to: &Path) -> std::io::Result<()> {
-    let copy = to.with_extension("new");
-    fs::write(&copy, fs::read(binary)?)?;
-    fs::set_permissions(&copy, fs::metadata(binary)?.permissions())?;
-    fs::rename(copy, to)
+/// Installs what the selected tests need. Returns the directories to overlay on `/usr`.
+fn install_programs(selection: &TestSelection, target: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut required = packages::FIRST_TIER_PACKAGES.to_vec();
+    if selection.has_second_tier() {
+        required.extend(packages::SECOND_TIER_PACKAGES);
+    }
+    if crate::is_full_run() {
+        required.extend(packages::FULL_RUN_PACKAGES);
+    }
+    packages::install(&required)?;
+    servers::unpack(target, selection.has_second_tier())
 }
 
-/// Returns `PATH` with a faster-starting copy of the docker CLI (see `copy_for_fast_startup`) in front. A
-/// test run starts the CLI thousands of times.
-fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
-    let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
-    let docker = dirs.iter().map(|dir| dir.join("docker")).find(|path| path.exists());
-    // Do not copy `docker` if it is a symlink: it may point to a launcher that only works from its own location.
-    if let Some(docker) = docker.filter(|path| !path.is_symlink()) {
-        fs::create_dir(dir)?;
-        copy_for_fast_startup(&docker, &dir.join("docker"))?;
-        dirs.insert(0, dir.to_owned());
-    }
+/// Writes a binary again with a single call, which makes it start 25% faster. A linker or `tar` leaves it in the page
+/// cache as individual pages.
+pub(crate) fn rewrite_for_fast_startup(binary: &Path) -> anyhow::Result<()> {
+    let rewrite = || {
+        let copy = binary.with_extension("new");
+        fs::write(&copy, fs::read(binary)?)?;
+        fs::set_permissions(&copy, fs::metadata(binary)?.permissions())?;
+        fs::rename(copy, binary)
+    };
+    rewrite().with_context(|| format!("cannot rewrite {}", binary.display()))
+}
+
+/// The tests' `PATH`: xtask's programs, Debian's and the toolchain. The user's own could have any version.
+fn search_path() -> anyhow::Result<OsString> {
+    let mut dirs = vec![Path::new(servers::PROGRAMS_DIR).join("bin")];
+    dirs.extend(["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(PathBuf::from));
+    dirs.extend(Path::new(env!("CARGO")).parent().map(Path::to_owned));
     Ok(env::join_paths(dirs)?)
-}
-
-/// Returns the required setup steps and the selected tests.
-fn select_tests(all: Vec<Test>, selection: &TestSelection) -> anyhow::Result<(Vec<Test>, Vec<Test>)> {
-    let (mut setup, mut tests): (Vec<Test>, Vec<Test>) = all.into_iter().partition(Test::is_setup);
-    match selection {
-        TestSelection::All => schedule::check_rules(&tests)?,
-        TestSelection::Quick => tests.retain(|test| schedule::is_in_section("quick", test)),
-        TestSelection::Named { wanted, excluded } => {
-            let names: Vec<String> = tests.iter().map(Test::full_name).collect();
-            for part in wanted.iter().chain(excluded) {
-                ensure!(
-                    names.iter().any(|name| name.contains(part)),
-                    "no test has {part:?} in its name"
-                );
-            }
-            tests.retain(|test| {
-                let name = test.full_name();
-                let has_any = |parts: &[String]| parts.iter().any(|part| name.contains(part));
-                (wanted.is_empty() || has_any(wanted)) && !has_any(excluded)
-            });
-        }
-    }
-    setup.retain(|step| tests.iter().any(|test| test.program == step.program));
-    Ok((setup, tests))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn select(line: &str) -> anyhow::Result<String> {
-        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let all = ["cli", "clients", "swarm"].map(Test::example).into();
-        let (_, tests) = select_tests(all, &TestSelection::named(&arguments))?;
-        Ok(Vec::from_iter(tests.iter().map(|test| &*test.program.name)).join(" "))
-    }
-
-    #[test]
-    fn a_part_and_its_exception_cover_all_tests() -> anyhow::Result<()> {
-        assert_eq!(select("cli")?, "cli clients");
-        assert_eq!(select("--except cli")?, "swarm");
-        assert_eq!(select("cli --except clients swarm")?, "cli");
-        assert!(select("typo").is_err() && select("--except typo").is_err());
-        Ok(())
-    }
 }

@@ -105,7 +105,8 @@ impl Test {
     /// The command that runs this test alone.
     pub(super) fn command(&self) -> Command {
         let mut command = self.program.command();
-        command.args(["--exact", &self.name, "--nocapture"]);
+        // `cargo test` ignores the tests that need root or xtask's programs.
+        command.args(["--exact", &self.name, "--nocapture", "--include-ignored"]);
         if !crate::is_full_run() && std::env::var_os("PROPTEST_RNG_SEED").is_none() {
             command.env("PROPTEST_RNG_SEED", "1");
         }
@@ -113,16 +114,14 @@ impl Test {
     }
 }
 
-/// Builds and lists all tests of the workspace. Every selection builds the same binaries, so that build
-/// artifacts are reused.
-pub(super) fn build_and_list_tests(selection: &TestSelection) -> anyhow::Result<Vec<Test>> {
-    // This program is `TARGET/debug/xtask`.
-    let xtask = std::env::current_exe()?;
-    let target = xtask.ancestors().nth(2).context("xtask is in no target directory")?;
-    let is_whole_run = matches!(selection, TestSelection::All);
+/// Builds and lists the tests of all crates, and of the suites that the selection needs. Every selection has the whole
+/// workspace, so that features are the same and build artifacts are reused.
+pub(super) fn build_and_list_tests(selection: &TestSelection, target: &Path) -> anyhow::Result<Vec<Test>> {
+    let is_whole_run = !matches!(selection, TestSelection::Quick | TestSelection::Named { .. });
     let is_incremental =
         incremental::is_worthwhile(is_whole_run, &cargo::repository_root(), &target.join(CARGO_PROFILE));
-    let arguments = ["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE];
+    let mut arguments = vec!["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE, "--tests"];
+    arguments.extend(selection.suites().into_iter().flat_map(|suite| ["--test", suite]));
     let messages = cargo::run_build_with_lints(&arguments, is_incremental)?;
     let denies_warnings = !matches!(selection, TestSelection::Named { .. });
     // Cargo replays cached warnings, so this also covers crates that were not recompiled.

@@ -30,8 +30,6 @@ impl TestOutcome {
         }
         if output.contains("test result: ok. 1 passed") {
             Self::Passed
-        } else if output.contains("0 failed; 1 ignored") {
-            Self::Skipped("marked as ignored".to_owned())
         } else {
             // Exit status 0 without a test result, for example because the code under test called `exit(0)`.
             Self::Failed(output + "\nthe process exited without a result")
@@ -121,9 +119,8 @@ mod tests {
             TestOutcome::from_output(true, skipped.clone()),
             TestOutcome::Skipped("no etcd".to_owned())
         );
-        let ignored = TestOutcome::from_output(true, "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned());
-        assert!(matches!(ignored, TestOutcome::Skipped(_)));
-        for (succeeded, output) in [(false, skipped), (true, "running 1 test".to_owned())] {
+        let ignored = "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned();
+        for (succeeded, output) in [(false, skipped), (true, "running 1 test".to_owned()), (true, ignored)] {
             assert!(matches!(
                 TestOutcome::from_output(succeeded, output),
                 TestOutcome::Failed(_)

@@ -58,16 +58,16 @@ fn run_in_new_namespaces<T: Send>(
     thread::scope(|scope| scope.spawn(inside).join()).map_err(|_| anyhow!("the runner panicked"))?
 }
 
-/// Runs `work` in a mount namespace where the third-party server packages unpacked in `dir` are overlaid so
+/// Runs `work` in a mount namespace where the third-party server packages unpacked in `dirs` are overlaid so
 /// that they appear installed.
 pub(crate) fn with_server_packages_mounted<T: Send>(
-    dir: &Path,
+    dirs: &[PathBuf],
     work: impl FnOnce() -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {
     fs::create_dir_all(NETNS_DIR)?;
     fs::create_dir_all(TMPFS_DIR)?;
     run_in_new_namespaces(CloneFlags::empty(), || {
-        servers::overlay_on_usr(dir)?;
+        servers::overlay_on_usr(dirs)?;
         work()
     })
 }
