@@ -40,7 +40,7 @@ jobs:
           sudo modprobe -a overlay nf_conntrack vxlan wireguard xfs
       - run: sudo .ci/debian env CARGO_TARGET_DIR=/src/target .ci/run
       - if: failure()
-        run: sudo tar --exclude=./bin --exclude=./cache -C target/test-logs -czf test-logs.tar.gz .
+        run: sudo tar --exclude=./cache -C target/test-logs -czf test-logs.tar.gz .
       - if: failure()
         uses: actions/upload-artifact@v6
         with:
