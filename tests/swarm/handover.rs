@@ -115,27 +115,6 @@ fn drain_moves_replicas_one_by_one_and_reports_data_left_behind() {
 }
 
 #[test]
-fn a_repeated_drain_keeps_the_last_healthy_replica_until_the_moved_one_recovers() {
-    let hosts = start_cluster(2);
-    let docker = cluster_docker_cli(&hosts, 0);
-    for name in ["one", "two"] {
-        let flags = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1";
-        schedule_only_on(&hosts, 1, || run_sleep_container(&docker, name, flags)).ok();
-        docker.ok(&["exec", name, "touch", "/tmp/ready"]);
-        crate::expect_recorded_as_running(&hosts, name);
-    }
-    for _ in 0..2 {
-        let drained = hosts.run_berth(0, &["drain", "host1"]);
-        assert_eq!(drained.code, 1, "{drained:?}");
-        assert_eq!(containers_running_on(&hosts, 1), ["two"]);
-    }
-    docker.ok(&["exec", "one", "touch", "/tmp/ready"]);
-    until("the move of two", TIMEOUT, || {
-        (containers_running_on(&hosts, 0) == ["one", "two"]).then_some(())
-    });
-}
-
-#[test]
 fn a_project_fails_over_in_order_and_with_its_inline_configs() {
     let mut hosts = start_cluster(3);
     let file = r#"

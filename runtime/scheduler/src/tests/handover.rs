@@ -217,6 +217,29 @@ fn the_next_replica_moves_only_when_the_last_one_is_healthy() {
 }
 
 #[test]
+fn a_repeated_drain_keeps_the_last_healthy_replica_until_the_moved_one_recovers() {
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
+    for name in ["1", "2"] {
+        cluster.run_container(&web_replica_request(name));
+    }
+    let hosts = |cluster: &Cluster| ["1", "2"].map(|name| cluster.hosts_running(name).concat());
+    let assert_second_stays = |cluster: &Cluster| {
+        assert_eq!(hosts(cluster), ["b", "a"]);
+        assert_eq!(cluster.explain_placement("2").stays, "its replica 1 is unhealthy on b");
+    };
+    cluster.initial_health = Health::Starting;
+    drain(&mut cluster);
+    cluster.container_status_mut("b", "1").health = Health::Unhealthy;
+    cluster.wait(0);
+    assert_second_stays(&cluster);
+    drain(&mut cluster);
+    assert_second_stays(&cluster);
+    cluster.container_status_mut("b", "1").health = Health::Healthy;
+    cluster.wait(0);
+    assert_eq!(hosts(&cluster), ["b", "b"]);
+}
+
+#[test]
 fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
     for (db_depends_on, starts_before_healthy) in [("", false), ("web", true)] {
         let mut cluster = Cluster::with_hosts(&["a", "b"]);
