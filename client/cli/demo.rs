@@ -25,6 +25,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
             "the demo creates namespaces, mounts and networks: run it as root".to_owned(),
         ));
     }
+    show::set_verbose(args.verbose);
     let mut interrupt = StopSignals::new()?;
     if args.cluster {
         cluster::enter_private_network().map_err(to_failure)?;
@@ -63,16 +64,20 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
         _ = interrupt.next() => Err(anyhow!("interrupted while cleaning up, the rest is being removed in the background")),
     };
     cleaned.map_err(to_failure)?;
-    let exception = if args.cluster {
-        ""
-    } else {
-        "; IP forwarding stays enabled (net.ipv4.ip_forward), guarded by the table berth_forwarding if it was off"
-    };
-    show::print_success(&format!(
-        "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file{exception}"
-    ))?;
+    show::print_success("nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file")?;
+    if !args.cluster {
+        print_line("    net.ipv4.ip_forward stays enabled, guarded by the table berth_forwarding if it was off")?;
+    }
     match outcome {
-        Ok(DemoOutcome::Finished) => Ok(0),
+        Ok(DemoOutcome::Finished) => {
+            show::heading(if args.cluster {
+                "next, start each of your own hosts as root, and then run `cluster init` on the first:"
+            } else {
+                "next, start a host of your own as root (or try the demo with --cluster or --verbose):"
+            })?;
+            show::print_own_command(&["serve"])?;
+            Ok(0)
+        }
         Ok(DemoOutcome::Interrupted) => Ok(INTERRUPTED),
         Err(_) => Err(Failure {
             code: FAILED,

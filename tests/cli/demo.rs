@@ -12,6 +12,10 @@ use crate::berth;
 /// Timeout for the demo on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Two screens of a terminal.
+const MAX_LINES: usize = 48;
+const MAX_COLUMNS: usize = 100;
+
 /// Builds the demo command with `TMPDIR` in the scratch directory, so that its leftovers are distinct from
 /// other tests'.
 fn demo_command(scratch: &Scratch, flags: &[&str]) -> Command {
@@ -35,27 +39,89 @@ fn wait_for_demo_cleanup(scratch: &Scratch) {
     });
 }
 
+fn assert_contains_in_order(text: &str, fragments: &[&str]) {
+    let mut rest = text;
+    for fragment in fragments {
+        let found = rest.split_once(*fragment);
+        rest = found
+            .unwrap_or_else(|| panic!("{fragment:?} is missing or too early in\n{text}"))
+            .1;
+    }
+}
+
+/// Checks that the output fits two screens, and that a shell can run the command in its last line.
+fn assert_is_short_and_names_next_command(text: &str) {
+    assert!(text.lines().count() <= MAX_LINES, "too many lines:\n{text}");
+    // The last line is as long as the binary's path makes it.
+    let (story, last) = text.trim_end().rsplit_once('\n').unwrap();
+    for line in story.lines() {
+        assert!(line.chars().count() <= MAX_COLUMNS, "too long: {line}");
+    }
+    let next = last.strip_prefix("  $ ").unwrap_or_else(|| panic!("{text}"));
+    assert!(next.contains(berth().program().to_str().unwrap()), "{next}");
+    let help = run(Command::new("sh").args(["-c", &format!("{next} --help")]), TIMEOUT);
+    assert!(help.ok().contains("berth serve"), "{next}");
+}
+
+/// Runs the demo on one host, checks that it succeeds and cleans up, and returns its output.
+fn run_demo(flags: &[&str]) -> String {
+    let scratch = Scratch::new();
+    let before = demo_interfaces();
+    let finished = run(&mut demo_command(&scratch, flags), TIMEOUT);
+    let text = format!("{}{}", finished.stdout, finished.stderr);
+    assert_eq!(finished.code, 0, "{text}");
+    wait_for_demo_cleanup(&scratch);
+    assert_eq!(demo_interfaces(), before);
+    text
+}
+
 #[test]
 fn demo_shows_every_step_and_cleans_up() {
     need_root();
-    let scratch = Scratch::new();
-    let before = demo_interfaces();
-    let finished = run(&mut demo_command(&scratch, &["--ttl", "3"]), TIMEOUT);
-    let text = format!("{}{}", finished.stdout, finished.stderr);
-    assert_eq!(finished.code, 0, "{text}");
-    for fragment in [
-        "curl ",
-        "/v2/keys/services/",
-        "kill -9",
-        "api$ curl -s -X PUT http://keys.berth.internal:2379/",
-        "client found api at",
-        "?wait=true",
-        "client followed api to",
-    ] {
-        assert!(text.contains(fragment), "{fragment:?} is missing in\n{text}");
-    }
-    wait_for_demo_cleanup(&scratch);
-    assert_eq!(demo_interfaces(), before);
+    let text = run_demo(&["--ttl", "3"]);
+    assert_contains_in_order(
+        &text,
+        &[
+            "$ curl -s http://127.0.0.1:",
+            r#"{"key":"/services/hello/80-tcp","value":"10."#,
+            "hello from ",
+            "hello now responds at",
+            "api$ curl -s -X PUT http://keys.berth.internal:2379/",
+            "app found api at",
+            "?wait=true",
+            "hello from ",
+            "app followed api to",
+            "its key was gone",
+            "kill -9",
+            "a new engine adopted hello",
+        ],
+    );
+    assert!(
+        !text.contains("--unix-socket") && !text.contains("modifiedIndex"),
+        "{text}"
+    );
+    assert_is_short_and_names_next_command(&text);
+}
+
+#[test]
+fn verbose_demo_shows_engine_requests_and_whole_documents() {
+    need_root();
+    let text = run_demo(&["--ttl", "3", "--verbose"]);
+    assert_contains_in_order(
+        &text,
+        &[
+            "-d value=Hello",
+            "--unix-socket",
+            "/containers/create?name=hello",
+            r#"{"Id":""#,
+            r#""modifiedIndex":"#,
+            "/containers/api/restart",
+            "app followed api to",
+            r#"{"errorCode":100,"#,
+            "$ kill -9 ",
+        ],
+    );
+    assert!(!text.contains(",…"), "{text}");
 }
 
 #[test]
@@ -133,18 +199,21 @@ fn cluster_demo_shows_every_step_and_cleans_up() {
     let status = until("the end of the demo", 2 * TIMEOUT, || process.exit_status());
     let text = process.output();
     assert!(status.success(), "{text}");
-    for fragment in [
-        "c$ berth join berth-",
-        "a$ berth -H cluster compose up -d",
-        "shop_db Unchanged",
-        "hello from v1-on-",
-        "updated with 0 failed requests",
-        "volume shop_data moved to",
-        "$ berth lookup shop_web",
-        "two replicas again",
-    ] {
-        assert!(text.contains(fragment), "{fragment:?} is missing in\n{text}");
-    }
+    assert_contains_in_order(
+        &text,
+        &[
+            "c$ berth join berth-",
+            "a$ berth -H cluster compose up -d",
+            "2/2  on ",
+            "shop_db Unchanged",
+            " × v1-on-",
+            "updated with 0 failed requests",
+            "volume shop_data moved to",
+            "$ berth lookup shop_web",
+            "two replicas again",
+        ],
+    );
+    assert_is_short_and_names_next_command(&text);
     LeakedResources::find_by_names(&[&cgroups]).expect_none();
     wait_for_demo_cleanup(&scratch);
 }

@@ -503,9 +503,10 @@ pub(crate) struct EngineArgs {
 
 /// Run a feature tour, using its own store and engine in a temporary directory.
 ///
-/// Every request is shown as a curl command that can be pasted into another terminal (best with --keep).
-/// Every response is checked; an unexpected one aborts the demo with exit code 1. The demo always cleans up
-/// its processes, mounts, network interfaces, firewall tables, cgroups and files.
+/// A container is registered, curl finds it, it restarts, and an app follows it. Requests are shown as curl
+/// commands that can be pasted into another terminal (best with --keep). Every response is checked; an
+/// unexpected one aborts the demo with exit code 1. The demo always cleans up its processes, mounts, network
+/// interfaces, firewall tables, cgroups and files.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DemoArgs {
     /// Show three hosts instead: a Compose project, an update under load, a volume that moves, a lost host
@@ -524,4 +525,7 @@ pub(crate) struct DemoArgs {
         value_parser = clap::value_parser!(u64).range(1..=600)
     )]
     pub(crate) ttl: u64,
+    /// Show every request and command, with its whole response
+    #[arg(long)]
+    pub(crate) verbose: bool,
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use tokio::time::{sleep, timeout};
 
 use super::environment::DemoEnvironment;
-use super::show;
+use super::show::{self, Level};
 use host::Host;
 pub(super) use host::enter_private_network;
 
@@ -54,19 +54,19 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
         ))?;
         let args = survivor.nsenter_args();
         let line: Vec<&str> = ["nsenter"].into_iter().chain(args.iter().map(String::as_str)).collect();
-        show::print_command(&line)?;
+        show::print_command(Level::Story, &line)?;
     }
     Ok(())
 }
 
 async fn form_cluster(hosts: &[Host; 3]) -> anyhow::Result<()> {
     let [first, others @ ..] = hosts;
-    let printed = first.run("cluster init").await?;
+    let printed = first.run_and_show("cluster init", |_| false).await?;
     let join = printed
         .strip_prefix("berth ")
         .context("berth cluster init should print the join command")?;
     for host in others {
-        host.run(join).await?;
+        host.run_and_show(join, |_| false).await?;
     }
     wait_until("three voting members", SETTLE_TIMEOUT, async || {
         let rows = first.cluster_client().hosts().await.unwrap_or_default();
@@ -79,23 +79,26 @@ async fn form_cluster(hosts: &[Host; 3]) -> anyhow::Result<()> {
 
 async fn deploy(demo: &DemoEnvironment, host: &Host) -> anyhow::Result<()> {
     fs::write(demo.directory().join("compose.yaml"), COMPOSE_FILE)?;
-    show::print_host_command(host.name, "cat compose.yaml")?;
-    show::print_response(COMPOSE_FILE)?;
-    set_version(demo, host, "v1")?;
-    host.run(UP).await?;
+    show::print_host_command(Level::Detail, host.name, "cat compose.yaml")?;
+    show::print_response(Level::Detail, COMPOSE_FILE)?;
+    set_version(Level::Detail, demo, host, "v1")?;
+    // The summary's rows, which name the hosts of each service.
+    host.run_and_show(UP, |line| line.contains("  on ")).await?;
     host.run("-H cluster compose ps").await?;
-    host.run(&format!("-H cluster exec shop-db-1 berth set /order {ORDER}"))
-        .await?;
+    let set = format!("-H cluster exec shop-db-1 berth set /order {ORDER}");
+    host.run_and_show(&set, |_| false).await?;
     wait_for_version(host, "v1").await?;
     Ok(show::print_success("deployed without a registry")?)
 }
 
 async fn update(demo: &DemoEnvironment, host: &Host) -> anyhow::Result<()> {
-    set_version(demo, host, "v2")?;
-    let failures = load::count_failures(host, host.run(UP)).await?;
+    set_version(Level::Story, demo, host, "v2")?;
+    let up = host.run_and_show(UP, |line| line.ends_with("Unchanged"));
+    let failures = load::collect_failures(host, up).await?;
     ensure!(
-        failures == 0,
-        "no request should fail during an update, but {failures} did"
+        failures.is_empty(),
+        "no request should fail during an update, but {} did: {failures:?}",
+        failures.len()
     );
     wait_for_version(host, "v2").await?;
     Ok(show::print_success("updated with 0 failed requests")?)
@@ -105,9 +108,12 @@ async fn update(demo: &DemoEnvironment, host: &Host) -> anyhow::Result<()> {
 async fn move_database(hosts: &[Host]) -> anyhow::Result<&Host> {
     let first = &hosts[0];
     let source = find_host(hosts, "shop_db", None).await?;
-    first.run(&format!("drain --volumes {}", source.name)).await?;
+    let drain = format!("drain --volumes {}", source.name);
+    first
+        .run_and_show(&drain, |line| line.starts_with("volume shop_data moved"))
+        .await?;
     let target = find_host(hosts, "shop_db", Some(source)).await?;
-    check_order(first).await?;
+    check_order(Level::Story, first).await?;
     first.run(&format!("drain --undo {}", source.name)).await?;
     show::print_success(&format!("the data has moved from {} to {}", source.name, target.name))?;
     Ok(target)
@@ -124,18 +130,19 @@ async fn lose_host(demo: &mut DemoEnvironment, hosts: &[Host], survivor: &Host) 
     ))?;
     demo.power_off(lost.name);
     let lost_at = Instant::now();
-    let failures = load::count_failures(survivor, look_up_replicas(survivor, &before, limit)).await?;
+    let failures = load::collect_failures(survivor, look_up_replicas(survivor, &before, limit)).await?;
     let seconds = lost_at.elapsed().as_secs_f64();
     wait_for_version(survivor, "v2").await?;
     survivor.run("hosts").await?;
-    check_order(survivor).await?;
+    check_order(Level::Detail, survivor).await?;
     Ok(show::print_success(&format!(
-        "two replicas again after {seconds:.1} s; failed requests until then: {failures}"
+        "two replicas again after {seconds:.1} s; failed requests until then: {}",
+        failures.len()
     ))?)
 }
 
-fn set_version(demo: &DemoEnvironment, host: &Host, version: &str) -> anyhow::Result<()> {
-    show::print_host_command(host.name, &format!("echo VERSION={version} > .env"))?;
+fn set_version(level: Level, demo: &DemoEnvironment, host: &Host, version: &str) -> anyhow::Result<()> {
+    show::print_host_command(level, host.name, &format!("echo VERSION={version} > .env"))?;
     Ok(fs::write(
         demo.directory().join(".env"),
         format!("VERSION={version}\n"),
@@ -151,9 +158,16 @@ async fn wait_for_version(host: &Host, version: &str) -> anyhow::Result<()> {
     wait_until(&format!("a response from {version}"), SETTLE_TIMEOUT, responds).await
 }
 
-async fn check_order(host: &Host) -> anyhow::Result<()> {
-    let stored = host.run("-H cluster exec shop-db-1 berth get /order").await?;
-    ensure!(stored == ORDER, "the database should still have {ORDER}");
+async fn check_order(level: Level, host: &Host) -> anyhow::Result<()> {
+    let get = "-H cluster exec shop-db-1 berth get /order";
+    let stored = match level {
+        Level::Story => host.run_and_show(get, |_| true).await?,
+        Level::Detail => host.run(get).await?,
+    };
+    ensure!(
+        stored == ORDER,
+        "the database should still have {ORDER}, not {stored:?}"
+    );
     Ok(())
 }
 
@@ -166,7 +180,7 @@ async fn look_up_replicas(host: &Host, outdated: &str, limit: Duration) -> anyho
         })
     })
     .await?;
-    host.run(LOOKUP).await
+    host.run_and_show(LOOKUP, |_| true).await
 }
 
 /// A host, other than `except`, that runs a task of the service.

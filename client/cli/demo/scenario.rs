@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::environment::{DemoEnvironment, POLL_INTERVAL};
-use super::show;
+use super::show::{self, Level};
 
 /// The demo container's name, image and listening port.
 const CONTAINER_NAME: &str = "hello";
@@ -34,7 +34,7 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Result<()> {
     show::heading("a store: one Raft member, every write is on disk before it is acknowledged")?;
     demo.start_store().await?;
-    show::print_success(&format!(
+    show::print_detail(&format!(
         "{} (data in {})",
         demo.store_url(),
         demo.directory().display()
@@ -44,65 +44,92 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
 
     show::heading("an engine: runs containers and registers them in the store")?;
     demo.start_engine().await?;
-    show::print_success(&format!("unix://{}", demo.socket().display()))?;
+    let engine_url = format!("unix://{}", demo.socket().display());
+    show::print_detail(&engine_url)?;
     let engine = demo.engine_client();
     create_demo_container(demo, &engine).await?;
     change_container_state(demo, &engine, CONTAINER_NAME, "start").await?;
+    show::print_success(&format!("started {CONTAINER_NAME}, from the built-in image {IMAGE}"))?;
     let first = wait_until_registered(demo, &store, &engine, None).await?;
-    check_responds(&first).await?;
-    check_published_port(&engine).await?;
+    show_registration(demo, &store, &first).await?;
+    check_responds(Level::Story, &first).await?;
+    let published = check_published_port(&engine).await?;
+    show::print_success(&format!(
+        "{CONTAINER_NAME} responds at its registered address, and at its published port {published}"
+    ))?;
 
     show::heading("a restart: a new address, the same key")?;
     change_container_state(demo, &engine, CONTAINER_NAME, "restart").await?;
     let second = wait_until_registered(demo, &store, &engine, Some(&first)).await?;
-    check_responds(&second).await?;
-
-    show::heading("a stop: no key")?;
-    change_container_state(demo, &engine, CONTAINER_NAME, "stop").await?;
-    wait_until_deregistered(demo, &store, STEP_TIMEOUT).await?;
-
-    show::heading("kill -9 of the whole engine: the key expires, the container keeps running")?;
-    change_container_state(demo, &engine, CONTAINER_NAME, "start").await?;
-    let third = wait_until_registered(demo, &store, &engine, None).await?;
-    let id = demo.engine_pid().context("the engine is gone")?;
-    show::print_command(&["kill", "-9", &id.to_string()])?;
-    demo.kill_engine()?;
-    check_responds(&third).await?;
-    wait_until_deregistered(demo, &store, Duration::from_secs(demo.ttl()) + EXPIRY_MARGIN).await?;
-
-    show::heading("the engine again: it adopts the running container and registers it")?;
-    demo.start_engine().await?;
-    let again = wait_until_registered(demo, &store, &engine, None).await?;
-    ensure!(
-        again == third,
-        "the adopted container should still be at {third}, the key says {again}"
-    );
-    check_responds(&again).await?;
+    show_registration(demo, &store, &second).await?;
+    check_responds(Level::Detail, &second).await?;
+    show::print_success(&format!("{CONTAINER_NAME} now responds at {second}"))?;
 
     self_registration::run(demo, &engine).await?;
 
+    show::heading("a stop removes the key; without an engine, it expires")?;
+    change_container_state(demo, &engine, CONTAINER_NAME, "stop").await?;
+    let seconds = wait_until_deregistered(demo, &store, STEP_TIMEOUT).await?;
+    show::print_success(&format!(
+        "stopped {CONTAINER_NAME}: its key was gone after {seconds:.1} s"
+    ))?;
+    kill_and_restart_engine(demo, &store, &engine).await?;
+
     if keep {
-        show::heading("everything stays up until Ctrl-C; paste any line that begins with $")?;
+        show::heading("everything stays up until Ctrl-C; paste any curl line that begins with $, or:")?;
+        show::print_own_command(&["-H", &engine_url, "ps"])?;
     }
+    Ok(())
+}
+
+/// Checks that a running container outlives the engine while its key does not, and that a new engine adopts it.
+async fn kill_and_restart_engine(
+    demo: &mut DemoEnvironment,
+    store: &EtcdClient,
+    engine: &EngineClient,
+) -> anyhow::Result<()> {
+    change_container_state(demo, engine, CONTAINER_NAME, "start").await?;
+    let address = wait_until_registered(demo, store, engine, None).await?;
+    let id = demo.engine_pid().context("the engine is gone")?;
+    show::print_waiting(&format!("{CONTAINER_NAME} runs again; kill -9 of the whole engine"))?;
+    show::print_command(Level::Detail, &["kill", "-9", &id.to_string()])?;
+    demo.kill_engine()?;
+    check_responds(Level::Detail, &address).await?;
+    let seconds = wait_until_deregistered(demo, store, Duration::from_secs(demo.ttl()) + EXPIRY_MARGIN).await?;
+    show::print_success(&format!(
+        "{CONTAINER_NAME} kept running, and its key expired after {seconds:.1} s"
+    ))?;
+
+    demo.start_engine().await?;
+    let again = wait_until_registered(demo, store, engine, None).await?;
+    ensure!(
+        again == address,
+        "the adopted container should still be at {address}, the key says {again}"
+    );
+    check_responds(Level::Detail, &again).await?;
+    show::print_success(&format!(
+        "a new engine adopted {CONTAINER_NAME}, and registered it at {again} again"
+    ))?;
     Ok(())
 }
 
 /// Writes a key and reads it back.
 async fn write_and_read_key(demo: &DemoEnvironment, store: &EtcdClient) -> anyhow::Result<()> {
     let url = format!("{}/v2/keys/message", demo.store_url());
-    show::print_command(&["curl", "-s", "-X", "PUT", &url, "-d", "value=Hello"])?;
+    show::print_command(Level::Detail, &["curl", "-s", "-X", "PUT", &url, "-d", "value=Hello"])?;
     let response = store
         .set("/message", "Hello", &berth_sdk::SetOptions::default())
         .await?;
-    show::print_response(&response.document)?;
-    show::print_command(&["curl", "-s", &url])?;
+    show::print_response(Level::Detail, &response.document)?;
+    show::print_command(Level::Detail, &["curl", "-s", &url])?;
     let response = store.get("/message", GetOptions::default()).await?;
-    show::print_response(&response.document)?;
+    show::print_response(Level::Detail, &response.document)?;
     ensure!(
         response.event.node.value.as_deref() == Some("Hello"),
-        "the value that was written should be read"
+        "the value that was written should be read; the store says {}",
+        response.document
     );
-    show::print_success("written and read")?;
+    show::print_success(&format!("a key was written and read at {}", demo.store_url()))?;
     Ok(())
 }
 
@@ -122,24 +149,27 @@ async fn create_container(
     document: Value,
 ) -> anyhow::Result<()> {
     let socket = demo.socket();
-    show::print_command(&[
-        "curl",
-        "-s",
-        "--unix-socket",
-        &socket.to_string_lossy(),
-        "-X",
-        "POST",
-        &format!("http://localhost/containers/create?name={name}"),
-        "-H",
-        "Content-Type: application/json",
-        "-d",
-        &document.to_string(),
-    ])?;
+    show::print_command(
+        Level::Detail,
+        &[
+            "curl",
+            "-s",
+            "--unix-socket",
+            &socket.to_string_lossy(),
+            "-X",
+            "POST",
+            &format!("http://localhost/containers/create?name={name}"),
+            "-H",
+            "Content-Type: application/json",
+            "-d",
+            &document.to_string(),
+        ],
+    )?;
     let request: CreateRequest = serde_json::from_value(document)?;
     let created = engine.create(Some(name), &request).await?;
-    show::print_response(&serde_json::to_string(&created)?)?;
+    show::print_response(Level::Detail, &serde_json::to_string(&created)?)?;
     ensure!(created.id.len() == 64, "an id has 64 digits, not {:?}", created.id);
-    show::print_success(&format!("a container from the built-in image {IMAGE}"))?;
+    show::print_detail(&format!("a container from the built-in image {IMAGE}"))?;
     Ok(())
 }
 
@@ -151,15 +181,18 @@ async fn change_container_state(
     verb: &str,
 ) -> anyhow::Result<()> {
     let socket = demo.socket();
-    show::print_command(&[
-        "curl",
-        "-s",
-        "--unix-socket",
-        &socket.to_string_lossy(),
-        "-X",
-        "POST",
-        &format!("http://localhost/containers/{name}/{verb}"),
-    ])?;
+    show::print_command(
+        Level::Detail,
+        &[
+            "curl",
+            "-s",
+            "--unix-socket",
+            &socket.to_string_lossy(),
+            "-X",
+            "POST",
+            &format!("http://localhost/containers/{name}/{verb}"),
+        ],
+    )?;
     match verb {
         "start" => engine.start(name).await?,
         "restart" => engine.restart(name, None).await?,
@@ -192,12 +225,15 @@ async fn wait_until_registered(
         "a restart should change the address from {expected}"
     );
     let response = wait_for_address(store, &expected).await?;
-    show::print_command(&[
-        "curl",
-        "-s",
-        &format!("{}/v2/keys{SERVICE_DIR_KEY}?recursive=true", demo.store_url()),
-    ])?;
-    show::print_response(&response.document)?;
+    show::print_command(
+        Level::Detail,
+        &[
+            "curl",
+            "-s",
+            &format!("{}/v2/keys{SERVICE_DIR_KEY}?recursive=true", demo.store_url()),
+        ],
+    )?;
+    show::print_response(Level::Detail, &response.document)?;
     let node = response
         .event
         .node
@@ -210,10 +246,23 @@ async fn wait_until_registered(
         (1..=max_ttl).contains(&ttl),
         "the TTL should be from 1 to {max_ttl}, not {ttl}"
     );
-    show::print_success(&format!(
+    show::print_detail(&format!(
         "{REGISTRATION_KEY} is {expected}, for {ttl} s unless it is refreshed"
     ))?;
     Ok(expected)
+}
+
+/// Reads the demo container's key as a client would, and checks that it has `address`.
+async fn show_registration(demo: &DemoEnvironment, store: &EtcdClient, address: &str) -> anyhow::Result<()> {
+    let url = format!("{}/v2/keys{REGISTRATION_KEY}", demo.store_url());
+    show::print_command(Level::Story, &["curl", "-s", &url])?;
+    let response = store.get(REGISTRATION_KEY, GetOptions::default()).await?;
+    show::print_response(Level::Story, &response.document)?;
+    ensure!(
+        response.event.node.value.as_deref() == Some(address),
+        "{REGISTRATION_KEY} should be {address}"
+    );
+    Ok(())
 }
 
 async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<KeyAnswer> {
@@ -244,22 +293,22 @@ async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<
     }
 }
 
-/// Waits until the demo container's registration key is gone from the store.
-async fn wait_until_deregistered(demo: &DemoEnvironment, store: &EtcdClient, limit: Duration) -> anyhow::Result<()> {
+/// Waits until the demo container's registration key is gone from the store. Returns the seconds that took.
+async fn wait_until_deregistered(demo: &DemoEnvironment, store: &EtcdClient, limit: Duration) -> anyhow::Result<f64> {
     let started_at = Instant::now();
     loop {
         let result = store.get(REGISTRATION_KEY, GetOptions::default()).await;
         match result {
             Err(error) if error.store_code() == Some(100) => {
-                show::print_command(&["curl", "-s", &format!("{}/v2/keys{REGISTRATION_KEY}", demo.store_url())])?;
+                show::print_command(
+                    Level::Detail,
+                    &["curl", "-s", &format!("{}/v2/keys{REGISTRATION_KEY}", demo.store_url())],
+                )?;
                 show::print_response(
+                    Level::Detail,
                     &fetch_response_body(&demo.store_url(), &format!("/v2/keys{REGISTRATION_KEY}")).await?,
                 )?;
-                show::print_success(&format!(
-                    "the key was gone after {:.1} s",
-                    started_at.elapsed().as_secs_f64()
-                ))?;
-                return Ok(());
+                return Ok(started_at.elapsed().as_secs_f64());
             }
             Err(error) => return Err(error.into()),
             Ok(response) if started_at.elapsed() > limit => {
@@ -284,23 +333,24 @@ async fn fetch_response_body(server: &str, target: &str) -> anyhow::Result<Strin
 }
 
 /// Checks that the container responds to HTTP at `address`.
-async fn check_responds(address: &str) -> anyhow::Result<()> {
+async fn check_responds(level: Level, address: &str) -> anyhow::Result<()> {
     let url = format!("http://{address}/");
-    show::print_command(&["curl", "-s", &url])?;
+    show::print_command(level, &["curl", "-s", &url])?;
     let text = http_get_with_retries(address).await?;
-    show::print_response(&text)?;
-    ensure!(text.starts_with("hello from "), "{url} should say hello");
-    show::print_success(&format!("the container responds at {address}"))?;
+    show::print_response(level, &text)?;
+    ensure!(text.starts_with("hello from "), "{url} should say hello, not {text:?}");
     Ok(())
 }
 
-/// Checks that the container responds on its published host port.
-async fn check_published_port(engine: &EngineClient) -> anyhow::Result<()> {
+/// Checks that the container responds on its published host port. Returns `ip:port`.
+async fn check_published_port(engine: &EngineClient) -> anyhow::Result<String> {
     let inspected = engine.inspect(CONTAINER_NAME).await?;
     let bindings = inspected.network_settings.ports.get(CONTAINER_PORT).cloned().flatten();
     let binding = bindings.and_then(|bindings| bindings.into_iter().next());
     let binding = binding.with_context(|| format!("{CONTAINER_PORT} should be published"))?;
-    check_responds(&format!("127.0.0.1:{}", binding.host_port)).await
+    let address = format!("127.0.0.1:{}", binding.host_port);
+    check_responds(Level::Detail, &address).await?;
+    Ok(address)
 }
 
 /// Sends a GET with retries, since a newly started process may not be listening yet.

@@ -115,18 +115,35 @@ impl Host {
         finished?.context("cannot run nsenter")
     }
 
-    /// Like [`Self::run_silently`], but shows the command and its output, and requires success. Returns its stdout.
+    /// Like [`Self::run_silently`], but requires success, and shows the command and its output with `--verbose`.
+    /// Returns its stdout.
     pub(super) async fn run(&self, arguments: &str) -> anyhow::Result<String> {
-        show::print_host_command(self.name, &format!("berth {arguments}"))?;
+        self.run_at(show::Level::Detail, arguments, |_| false).await
+    }
+
+    /// Like [`Self::run`], but always shows the command, and the lines of its output that `is_highlight` accepts.
+    pub(super) async fn run_and_show(&self, arguments: &str, is_highlight: fn(&str) -> bool) -> anyhow::Result<String> {
+        self.run_at(show::Level::Story, arguments, is_highlight).await
+    }
+
+    async fn run_at(
+        &self,
+        level: show::Level,
+        arguments: &str,
+        is_highlight: fn(&str) -> bool,
+    ) -> anyhow::Result<String> {
+        show::print_host_command(level, self.name, &format!("berth {arguments}"))?;
         let output = self.run_silently(arguments).await?;
         let stdout = String::from_utf8_lossy(&output.stdout);
-        show::print_response(&String::from_utf8_lossy(&output.stderr))?;
-        show::print_response(&stdout)?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(
             output.status.success(),
-            "berth {arguments} ended with {}",
+            "berth {arguments} ended with {}:\n{stderr}{stdout}",
             output.status
         );
+        for line in stderr.lines().chain(stdout.lines()) {
+            show::print_response(show::Level::story_if(is_highlight(line)), line)?;
+        }
         Ok(stdout.trim().to_owned())
     }
 }

@@ -28,20 +28,21 @@ pub(super) async fn request(host: &Host) -> anyhow::Result<String> {
         .to_owned())
 }
 
-/// Sends requests to `host` for as long as `step` runs, and shows their outcomes. Returns how many have failed.
-pub(super) async fn count_failures<T>(
+/// Sends requests to `host` for as long as `step` runs, and shows their outcomes. Returns the error of each that
+/// has failed.
+pub(super) async fn collect_failures<T>(
     host: &Host,
     step: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<usize> {
+) -> anyhow::Result<Vec<String>> {
     let is_over = Cell::new(false);
-    let (mut outcomes, mut failures) = (BTreeMap::<String, usize>::new(), 0);
+    let (mut outcomes, mut failures) = (BTreeMap::<String, usize>::new(), Vec::new());
     let requests = async {
         while !is_over.get() {
             let outcome = match request(host).await {
-                Ok(replica) => format!("hello from {replica}"),
+                Ok(replica) => replica,
                 Err(error) => {
-                    failures += 1;
-                    format!("failed: {error}")
+                    failures.push(error.to_string());
+                    "failed".to_owned()
                 }
             };
             *outcomes.entry(outcome).or_default() += 1;
@@ -55,9 +56,17 @@ pub(super) async fn count_failures<T>(
     };
     let ((), result) = tokio::join!(requests, step);
     result?;
-    show::print_waiting(&format!("meanwhile, requests to http://{}/ got:", host.address))?;
-    for (outcome, count) in outcomes {
-        show::print_response(&format!("{count:>4} × {outcome}"))?;
+    show::print_waiting(&format!(
+        "meanwhile, requests to http://{}/ got these responses:",
+        host.address
+    ))?;
+    let counts: Vec<String> = outcomes
+        .iter()
+        .map(|(outcome, count)| format!("{count} × {outcome}"))
+        .collect();
+    show::print_response(show::Level::Story, &counts.join(", "))?;
+    for error in &failures {
+        show::print_response(show::Level::Detail, &format!("failed: {error}"))?;
     }
     Ok(failures)
 }
