@@ -42,7 +42,8 @@ fn steps(page: &str) -> Vec<(&str, &str)> {
     steps
 }
 
-fn matches(pattern: &str, line: &str) -> bool {
+/// Whether a line is the pattern, in which `…` stands for any text.
+pub(crate) fn matches(pattern: &str, line: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('…') else {
         return pattern == line;
     };

@@ -130,6 +130,21 @@ fn the_performance_page_is_short_and_of_one_commit() {
 }
 
 #[test]
+fn the_readmes_measurements_are_rows_of_the_performance_page() {
+    let page = read_repository_file(Path::new("docs/reference/performance.md"));
+    let readme = read_repository_file(Path::new("README.md"));
+    let table = readme.lines().skip_while(|line| *line != "| work | Berth | peer |");
+    let rows: Vec<&str> = table.skip(2).take_while(|line| line.starts_with('|')).collect();
+    assert!((3..=4).contains(&rows.len()), "the README has {} rows", rows.len());
+    let violations: Vec<String> = rows
+        .into_iter()
+        .filter(|row| !page.lines().any(|line| line.starts_with(*row)))
+        .map(str::to_owned)
+        .collect();
+    assert_no_violations("rows of README.md that the performance page lacks", &violations);
+}
+
+#[test]
 fn table_cells_are_short() {
     let mut violations = Vec::new();
     for path in markdown_files() {
