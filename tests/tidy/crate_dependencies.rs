@@ -149,6 +149,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-keys-socket",
             "berth-node",
             "berth-plan",
+            "berth-registry",
             "berth-relay",
             "berth-sdk",
             "berth-wire",

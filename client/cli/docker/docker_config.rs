@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Once;
 
 use anyhow::{Context as _, bail};
-use berth_engine::{Credentials, login_key};
+use berth_registry::{Credentials, login_key};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

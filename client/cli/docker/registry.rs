@@ -4,7 +4,8 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use berth_engine::{Credentials, Reference, login_key, searched_registry};
+use berth_engine::Reference;
+use berth_registry::{Credentials, login_key, searched_registry};
 use berth_sdk::{EngineClient, PullOptions};
 use serde_json::json;
 use tokio::io::AsyncRead;

@@ -20,7 +20,7 @@ pub use berth_images::{
 pub use berth_plan::{IdMap, IdRange, Protocol, ServicePort, SubidRangeError, find_subid_range};
 pub use berth_registry::{
     Credentials, CredentialsError, FileDownload, Registries, RegistryErrorKind, RegistryOptions, UploadOutcome,
-    decode_map_header, encode_map_header, login_key, searched_registry,
+    decode_map_header,
 };
 pub use berth_relay::{RelaySlots, SlotPool};
 
