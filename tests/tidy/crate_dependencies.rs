@@ -20,6 +20,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-http2", &["berth-grpc"]),
     ("berth-etcd3", &[]),
     ("berth-netlink", &[]),
+    ("berth-spawn", &[]),
     ("berth-relay", &["berth-dns"]),
     (
         "berth-discovery",
@@ -79,7 +80,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-plan", &["berth-wire"]),
     (
         "berth-exec",
-        &["berth-hooks", "berth-netlink", "berth-plan", "berth-wire"],
+        &[
+            "berth-hooks",
+            "berth-netlink",
+            "berth-plan",
+            "berth-spawn",
+            "berth-wire",
+        ],
     ),
     ("berth-volumes", &["berth-hooks"]),
     ("berth-images", &["berth-wire"]),
@@ -152,6 +159,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-registry",
             "berth-relay",
             "berth-sdk",
+            "berth-spawn",
             "berth-wire",
         ],
     ),
@@ -187,6 +195,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-bench",
             "berth-dns",
             "berth-netlink",
+            "berth-spawn",
             "berth-relay",
             "berth-discovery",
             "berth-cluster",

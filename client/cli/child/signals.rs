@@ -22,7 +22,7 @@ const FORWARDED_SIGNALS: [Signal; 6] = [
 const SI_KERNEL: i32 = 0x80;
 
 /// Receives this process's signals through a signalfd. They are blocked, and children inherit the mask unless
-/// started with [`berth_exec::SignalsUnblockedCommand`].
+/// started with [`berth_spawn::SignalsUnblockedCommand`].
 pub(crate) struct Signals(AsyncFd<SignalFd>);
 
 /// A received signal.

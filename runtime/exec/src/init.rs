@@ -4,12 +4,11 @@
 use std::ffi::OsString;
 use std::process::exit;
 
+use berth_spawn::SignalsUnblockedCommand;
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
-
-use crate::spawn::SignalsUnblockedCommand;
 
 /// Shell exit code for "command not found".
 const EXIT_NOT_FOUND: i32 = 127;

@@ -51,7 +51,6 @@ mod prepare;
 mod reap;
 mod reexec;
 mod run_step;
-mod spawn;
 mod stage;
 mod sys;
 
@@ -76,6 +75,5 @@ pub use propagation::check_propagation;
 pub use root::{AccountFiles, RootLayers, RootfsMount, clear_volatile_marker, detach_subtree};
 pub use rustix::fs::FileType;
 pub use service_sockets::{ServiceSocket, open_service_sockets};
-pub use spawn::SignalsUnblockedCommand;
 pub use sys::{unmap_large_buffers, unread_socket_bytes};
 pub use userns::UserRemap;

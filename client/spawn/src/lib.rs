@@ -2,6 +2,7 @@
 //!
 //! A child inherits the spawning thread's signal mask. Briefly unblocking signals in that thread would let
 //! one kill the whole process, so the child's mask is passed to `posix_spawn` instead.
+#![forbid(unsafe_code)]
 
 use std::ffi::{CString, OsStr, OsString};
 use std::io;
