@@ -142,7 +142,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "berth",
         &[
             "berth-access",
-            "berth-access-port",
             "berth-cluster",
             "berth-compose",
             "berth-discovery",
@@ -160,6 +159,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-relay",
             "berth-sdk",
             "berth-spawn",
+            "berth-tls",
             "berth-wire",
         ],
     ),

@@ -196,7 +196,7 @@ pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args:
     let (mut lines, mut documents) = (Vec::new(), Vec::new());
     for row in rows {
         let image = context.client.inspect_image(&row.image_id).await?;
-        let name = berth_engine::normalize_with_tag(&row.image);
+        let name = berth_wire::reference::normalize_with_tag(&row.image);
         let (repository, tag) = name.rsplit_once(':').unwrap_or((&name, "latest"));
         let platform = format!("{}/{}", image.os, image.architecture);
         documents.push(serde_json::json!({

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use super::ProjectContext;
 use super::state::{list_containers, stack_status};
 use crate::args::ComposeLogsArgs;
+use crate::docker::containers::now_unix_nanos;
 use crate::docker::containers::operations::{parse_tail, parse_time_flag};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::ProgressMode;
@@ -117,7 +118,7 @@ fn read_merged(
     output: mpsc::Sender<LogEvent>,
     readers: &mut JoinSet<bool>,
 ) {
-    let (mut merge, now) = (LogMerge::new(output), berth_engine::clock::now());
+    let (mut merge, now) = (LogMerge::new(output), now_unix_nanos());
     for source in sources {
         let (sink, options) = (
             merge.add((options.follow && source.is_running).then_some(now)),
@@ -319,7 +320,7 @@ impl LogFollower {
         let (mut readers, mut merge) = (JoinSet::new(), LogMerge::new(sender));
         if !services.is_empty() {
             for source in log_sources(client, &resources.containers, services, style.prefix) {
-                let sink = merge.add(Some(berth_engine::clock::now()));
+                let sink = merge.add(Some(now_unix_nanos()));
                 readers.spawn(source.follow(style.timestamps, since, sink));
             }
         }

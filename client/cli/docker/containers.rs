@@ -92,6 +92,11 @@ pub(crate) fn now_unix_seconds() -> i64 {
     since.map_or(0, |since| i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
 }
 
+/// The current time in Unix nanoseconds.
+pub(crate) fn now_unix_nanos() -> i64 {
+    i64::try_from(time::OffsetDateTime::now_utc().unix_timestamp_nanos()).unwrap_or(i64::MAX)
+}
+
 pub(crate) async fn stop(global: &GlobalFlags, args: StopArgs) -> Outcome {
     let client = engine_client(global)?;
     let signal = args.signal.as_deref();

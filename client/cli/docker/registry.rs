@@ -4,9 +4,9 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use berth_engine::Reference;
 use berth_registry::{Credentials, login_key, searched_registry};
 use berth_sdk::{EngineClient, PullOptions};
+use berth_wire::reference::Reference;
 use serde_json::json;
 use tokio::io::AsyncRead;
 

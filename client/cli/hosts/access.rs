@@ -134,7 +134,7 @@ fn write_credentials(args: &GrantArgs, dir: &Path) -> anyhow::Result<(Grant, Str
             RoleName::Admin => Role::Admin,
             RoleName::ReadOnly => Role::ReadOnly,
         },
-        fingerprint: berth_access_port::fingerprint(certificate.der()),
+        fingerprint: berth_tls::fingerprint(certificate.der()),
         expires: params.not_after.unix_timestamp(),
     };
     Ok((grant, password))

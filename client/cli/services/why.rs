@@ -17,6 +17,7 @@ use berth_wire::etcd::Node;
 use berth_wire::network::Mode;
 
 use crate::args::{GlobalFlags, WhyArgs};
+use crate::docker::containers::now_unix_nanos;
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::terminal::{eprint_line, escape_as_single_line, print, print_line};
@@ -165,7 +166,7 @@ async fn collect_evidence(
     Ok(DiscoveryEvidence {
         container,
         silent_hosts,
-        now: berth_engine::clock::render(berth_engine::clock::now()),
+        now: berth_wire::clock::render(now_unix_nanos()),
         name: args.service.clone(),
         prefix,
         instances,

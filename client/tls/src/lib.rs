@@ -24,7 +24,9 @@ pub use expiry::CertificateExpiry;
 pub use files::{FileError, MAX_FILE_BYTES, NamedFileError, Pem};
 pub use identity::{TlsIdentity, TlsIdentityError};
 pub use linger::close_lingering;
-pub use names::{SubjectAltNames, common_name, matches_host, public_key, subject_alt_names, validity_period};
+pub use names::{
+    SubjectAltNames, common_name, fingerprint, matches_host, public_key, subject_alt_names, validity_period,
+};
 pub use provider::provider;
 pub use reload::{FileStamp, Reloadable, read_file_stamps};
 pub use revocation::{wait_for_expiry, wait_for_revocation};

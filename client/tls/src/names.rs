@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rustls_pki_types::CertificateDer;
+use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -104,4 +105,11 @@ pub(crate) fn alt_names_match(parsed: &X509Certificate<'_>, host: &str) -> bool 
         Some(parent) => labels.is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
         None => !host.is_empty() && name.eq_ignore_ascii_case(host),
     })
+}
+
+/// The SHA-256 of a DER certificate, in lower-case hex.
+#[must_use]
+pub fn fingerprint(certificate: &[u8]) -> String {
+    let digest = Sha256::digest(certificate);
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -6,6 +6,8 @@ pub mod access;
 #[doc(hidden)]
 pub mod binds;
 #[doc(hidden)]
+pub mod build_context;
+#[doc(hidden)]
 pub mod causes;
 pub mod clock;
 pub mod cluster;
@@ -27,6 +29,8 @@ pub mod ports;
 pub mod prometheus;
 #[doc(hidden)]
 pub mod reasons;
+#[doc(hidden)]
+pub mod reference;
 pub mod registration;
 pub mod request_lines;
 pub mod signal;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_access::{Connecting, audit};
-use berth_tls::{PendingAuth, accept_tls, close_lingering, reject_plain_http};
+use berth_tls::{PendingAuth, accept_tls, close_lingering, fingerprint, reject_plain_http};
 use berth_wire::access::{ClientInfo, Identity, Person};
 use http::StatusCode;
 use rustix::net::sockopt;
@@ -18,7 +18,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::{Admission, MAX_CONNECTIONS, fingerprint};
+use crate::{Admission, MAX_CONNECTIONS};
 
 /// Further connections of one name get a 503, so that one person cannot lock out the others.
 const MAX_CONNECTIONS_PER_PERSON: usize = 256;

@@ -19,7 +19,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use connection::Server;
-pub use tls::fingerprint;
 
 /// A port's connections with a grant, and separately those in their handshake. Further ones with a grant get a 503;
 /// of the others, the oldest is closed.

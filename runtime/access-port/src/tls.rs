@@ -9,14 +9,6 @@ use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DistinguishedName, Error, ServerConfig};
-use sha2::{Digest as _, Sha256};
-
-/// The SHA-256 of a DER certificate, in lower-case hex.
-#[must_use]
-pub fn fingerprint(certificate: &[u8]) -> String {
-    let digest = Sha256::digest(certificate);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
 
 pub(crate) fn server_config(pem: &str, protocols: &[&str]) -> io::Result<Arc<ServerConfig>> {
     let provider = Arc::new(berth_tls::provider());

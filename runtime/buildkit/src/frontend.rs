@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_engine::{BuildRequest, IgnoreRules, NamedContext, decode_text, is_host_platform};
+use berth_engine::{BuildRequest, IgnoreRules, decode_text, is_host_platform};
+use berth_wire::build_context::NamedContext;
 use berth_wire::docker::{HostConfig, Ulimit};
 use berth_wire::oci::host_architecture;
 

@@ -8,9 +8,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_engine::{
-    BuildRequest, BuildRequirements, Credentials, NAMED_CONTEXTS_DIR, Reference, RemoveImageOptions, decode_text,
-    login_key,
+    BuildRequest, BuildRequirements, Credentials, Reference, RemoveImageOptions, decode_text, login_key,
 };
+use berth_wire::build_context::NAMED_CONTEXTS_DIR;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 

@@ -29,12 +29,13 @@ use std::path::{Path, PathBuf};
 
 use berth_exec::RootfsMount;
 use berth_images::{
-    BuildTempDir, Dockerfile, ExtractOptions, IgnoreRules, Image, ImageStore, Instruction, Keyword,
-    MAX_DOCKERFILE_BYTES, PendingImage, decode_text,
+    BuildTempDir, Dockerfile, ExtractOptions, IgnoreRules, Image, ImageStore, Instruction, Keyword, PendingImage,
+    decode_text,
 };
+use berth_wire::build_context::{MAX_DOCKERFILE_BYTES, NamedContext};
 use tokio::sync::mpsc;
 
-use crate::model::build::{BuildFailure, BuildRequest, NamedContext, StageBase, Stages};
+use crate::model::build::{BuildFailure, BuildRequest, StageBase, Stages};
 use crate::model::error::Failure;
 use crate::service::engine_handle::{EngineHandle, Images, PullEvent, PullRequest, send_progress};
 use stage::StageBuild;

@@ -19,8 +19,8 @@ pub use berth_images::{
 };
 pub use berth_plan::{IdMap, IdRange, Protocol, ServicePort, SubidRangeError, find_subid_range};
 pub use berth_registry::{
-    Credentials, CredentialsError, FileDownload, Registries, RegistryErrorKind, RegistryOptions, UploadOutcome,
-    decode_map_header,
+    Credentials, CredentialsError, FileDownload, RegistryErrorKind, RegistryOptions, UploadOutcome, decode_map_header,
+    login_key,
 };
 pub use berth_relay::{RelaySlots, SlotPool};
 
@@ -38,10 +38,7 @@ pub use host::transfers::{StallPolicy, TransferSlots};
 pub use host::volumes::{Lineage, MoveMark, Volume};
 pub use model::address_pool::AddressPool;
 pub use model::attachments::{Attachment, ContainerLink};
-pub use model::build::{
-    BuildFailure, BuildRequest, BuildRequirements, CONTEXTS_INDEX, FetchedImage, ImageSource, NAMED_CONTEXTS_DIR,
-    NamedContext,
-};
+pub use model::build::{BuildFailure, BuildRequest, BuildRequirements, FetchedImage, ImageSource};
 pub use model::clock;
 pub use model::config::EngineConfig;
 pub use model::container::{Address, Container, ContainerRun, NetworkState, PortMapping, Status};
@@ -49,7 +46,7 @@ pub use model::error::{EngineError, Failure, InvalidRequest, LaunchFailure, Laun
 pub use model::execs::{Exec, ExecHandle, ExecState};
 pub use model::health::{Health, HealthStatus};
 pub use model::host_resources::{OtherEngine, SECOND_ENGINE_HINT};
-pub use model::image_names::{ImageNames, normalize_with_tag};
+pub use model::image_names::ImageNames;
 pub use model::inputs::{
     AssignedIds, ConnectedContainer, ContainerSnapshot, CreatedContainer, LifecycleOperation, NetworkWithContainers,
 };

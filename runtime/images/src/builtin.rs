@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use berth_wire::docker::{Empty, ImageConfig, Words};
+use berth_wire::reference::Reference;
 
 use crate::digest::LengthPrefixedHasher;
 use crate::error::ImageError;
 use crate::pack::canonical_digest;
-use crate::reference::Reference;
 use crate::store::{ConfigDocument, Image, ImageStore};
 use crate::unpack::UnpackedLayer;
 use libraries::Libraries;

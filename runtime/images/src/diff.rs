@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use berth_wire::docker::ImageConfig;
+use berth_wire::reference::Reference;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, openat2, statat};
 use rustix::io::Errno;
 
@@ -17,7 +18,6 @@ use crate::extraction::stream_directory_as_tar;
 use crate::id_map::IdMapping;
 use crate::merged;
 use crate::pack::PackMode;
-use crate::reference::Reference;
 use crate::store::{ConfigDocument, Image, ImageStore};
 
 /// Maximum directory depth to scan; the same limit as for unpacking.

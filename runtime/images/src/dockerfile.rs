@@ -7,15 +7,14 @@ mod lines;
 use std::fmt;
 use std::str::FromStr;
 
+use berth_wire::build_context::MAX_DOCKERFILE_BYTES;
+
 use crate::changes::shell_split;
 use crate::text::decode;
 
 pub use here_document::HereDocument;
 use here_document::read_heredocs;
 use lines::{Lines, parse_directives};
-
-/// Maximum Dockerfile size, in bytes.
-pub const MAX_DOCKERFILE_BYTES: usize = 4 << 20;
 
 /// A Dockerfile parse error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
+use berth_wire::reference::ReferenceError;
 use rustix::io::Errno;
 
 use crate::changes::ChangeError;
-use crate::reference::ReferenceError;
 use crate::store::ContainerUsingImage;
 
 /// An image store error.

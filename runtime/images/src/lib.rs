@@ -27,13 +27,13 @@ mod pack;
 mod patterns;
 mod permissions;
 mod platform;
-mod reference;
 mod save_load;
 mod store;
 mod text;
 mod throttle;
 mod unpack;
 
+pub use berth_wire::reference::{Reference, ReferenceError};
 pub use builtin::install_with_libraries;
 pub use changes::{
     ChangeError, apply_instruction as change_config, expand_heredoc, expand_variables, shell_command, shell_split,
@@ -43,7 +43,7 @@ pub use copying::{CopyFilter, CopySource, is_archive, matching_names, open_file}
 pub use diff::{CommitOptions, DiffEntry, DiffKind, open_dir_beneath};
 pub use digest::{Writer as DigestWriter, sha256 as digest_of};
 pub use disk_space::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
-pub use dockerfile::{Dockerfile, DockerfileError, HereDocument, Instruction, Keyword, MAX_DOCKERFILE_BYTES};
+pub use dockerfile::{Dockerfile, DockerfileError, HereDocument, Instruction, Keyword};
 pub use erase::erase;
 pub use error::{ArchiveError, ImageError, ImageErrorKind};
 pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};
@@ -56,7 +56,6 @@ pub use pack::{PackMode, end_archive, pack_directory, pack_file, pack_text_file,
 pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern};
 pub use permissions::ChmodSpec;
 pub use platform::{is_host_platform, parse_platform};
-pub use reference::{Reference, ReferenceError};
 pub use save_load::{LoadedImage, LoadedLayer, PreparedSave};
 pub use store::{
     BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, ContainerUsingImage, Image, ImageHistoryEntry,

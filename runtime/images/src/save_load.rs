@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use berth_wire::oci::{Descriptor, Index, MAX_DOCUMENT, Manifest, OCI_INDEX};
+use berth_wire::reference::Reference;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Archive, TarEntryKind};
@@ -18,7 +19,6 @@ use crate::error::{ArchiveError, ImageError};
 use crate::incoming::IncomingLayer;
 use crate::outgoing::OutgoingImage;
 use crate::pack::{end_archive, file_header, padding};
-use crate::reference::Reference;
 use crate::store::{Image, ImageStore, digest_hex, host_architecture};
 
 /// Maximum number of entries in an image archive.

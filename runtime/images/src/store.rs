@@ -32,11 +32,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_wire::docker::ImageConfig;
 use berth_wire::oci::{Manifest, Platform};
+use berth_wire::reference::Reference;
 
 use crate::builtin::BuiltinImage;
 use crate::error::{ArchiveError, ImageError};
 use crate::pack::canonical_digest;
-use crate::reference::Reference;
 use crate::throttle::UnpackThrottle;
 use crate::unpack::{ArchiveLimits, UnpackedLayer};
 use crate::{changes, digest, erase, init_layer};

@@ -1,12 +1,12 @@
 //! The commands logs, events, wait, port, rename and update.
 
-use berth_engine::clock;
 use berth_sdk::{EventsOptions, LogsOptions, WaitCondition};
+use berth_wire::clock;
 use berth_wire::docker::{EventMessage, Stream};
 use serde_json::json;
 
 use super::time_args::to_unix_timestamp;
-use super::{engine_client, for_each_name, parse_filters};
+use super::{engine_client, for_each_name, now_unix_nanos, parse_filters};
 use crate::args::{EventsArgs, GlobalFlags, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs};
 use crate::docker::run_request::update_request;
 use crate::exit::{self, Failure, Outcome};
@@ -16,7 +16,7 @@ use crate::terminal::{print, print_diagnostic, print_line, write_frame};
 /// Converts a time argument to the engine's timestamp format.
 pub(crate) fn parse_time_flag(flag: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
     let read = |text: &str| {
-        to_unix_timestamp(text, clock::now()).ok_or_else(|| {
+        to_unix_timestamp(text, now_unix_nanos()).ok_or_else(|| {
             Failure::usage(format!(
                 "{flag} {text:?}: it must be Unix seconds, a date such as 2026-11-25T10:30:00Z, or an age such as 10m"
             ))

@@ -1,6 +1,6 @@
 //! Converts the time arguments of logs and events to the engine's format, fractional Unix seconds. No I/O.
 
-use berth_engine::clock::{NANOS_PER_SECOND, parse_since};
+use berth_wire::clock::{NANOS_PER_SECOND, parse_since};
 
 /// Converts Unix seconds, a date (RFC 3339 or a prefix of it, UTC by default) or an age (`1h30m`) to Unix
 /// seconds. `now` is in nanoseconds. Returns `None` for other input.

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use berth_engine::clock;
 use berth_sdk::{Call, Endpoint, Method, Transport};
+use berth_wire::clock;
 use berth_wire::registration::InstanceState;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{ServiceAddress, ServiceCheck, ServiceFlags};
+use crate::docker::containers::now_unix_nanos;
 use crate::shell;
 
 /// Initial check interval, doubled until a check passes, so that a new service becomes discoverable quickly.
@@ -27,7 +28,7 @@ pub(super) struct Health {
 
 impl Health {
     pub(super) fn new(state: InstanceState, reason: String) -> Self {
-        let since = clock::render(clock::now());
+        let since = clock::render(now_unix_nanos());
         Self { state, reason, since }
     }
 }

@@ -37,7 +37,7 @@ pub(super) async fn forward_events(progress: &Progress, mut events: mpsc::Receiv
                 shown.image = Some(id);
             }
             (BuildEvent::Tagged(name), Some(step)) => {
-                let name = berth_engine::normalize_with_tag(&name);
+                let name = berth_wire::reference::normalize_with_tag(&name);
                 step.report_subtask(&format!("naming to {name}"), 0, 0, true).await;
             }
             (BuildEvent::Cached, Some(step)) => step.set_cached(),

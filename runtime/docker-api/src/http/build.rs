@@ -168,7 +168,7 @@ fn progress_messages(event: BuildEvent, is_quiet: bool) -> Vec<ProgressMessage> 
         ],
         BuildEvent::Tagged(name) => vec![stream_message(format!(
             "Successfully tagged {}\n",
-            berth_engine::normalize_with_tag(&name)
+            berth_wire::reference::normalize_with_tag(&name)
         ))],
     }
 }

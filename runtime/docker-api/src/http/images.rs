@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{
-    Image, ImageImportOptions, RemoveImageOptions, RemovedImageItem, clock, normalize_with_tag, parse_platform,
-};
+use berth_engine::{Image, ImageImportOptions, RemoveImageOptions, RemovedImageItem, clock, parse_platform};
 use berth_wire::docker::{
     GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, ProgressMessage, RootFs,
 };
+use berth_wire::reference::normalize_with_tag;
 use http::{Request, Response, StatusCode};
 use tokio::sync::mpsc;
 

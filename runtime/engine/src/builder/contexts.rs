@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use berth_exec::RootfsMount;
 use berth_images::ExtractOptions;
+use berth_wire::build_context::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext};
 
 use super::sources::ResolvedSource;
 use super::{Builder, BuiltStage, MAX_IGNORE_FILE_BYTES};
-use crate::model::build::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext, parse_context_index};
+use crate::model::build::parse_context_index;
 use crate::model::error::Failure;
 
 /// Workspace subdirectory for named contexts.

@@ -9,12 +9,13 @@ use berth_images::{
     ChmodSpec, IgnoreRules, Instruction, Keyword, digest_of, expand_heredoc, expand_variables, is_pattern, shell_split,
 };
 use berth_plan::normalize_path;
+use berth_wire::build_context::NamedContext;
 
 use super::BuiltStage;
 use super::download::{is_git_repository, is_url};
 use super::sources::{ResolvedSource, find_matching_sources, find_with_parents};
 use super::stage::StageBuild;
-use crate::model::build::{BuildFailure, NamedContext};
+use crate::model::build::BuildFailure;
 use crate::model::error::Failure;
 
 /// A resolved `COPY` or `ADD` instruction.

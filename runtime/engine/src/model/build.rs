@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use berth_images::{DockerfileError, IgnoreError, Instruction};
 use berth_registry::Credentials;
+use berth_wire::build_context::NamedContext;
 use berth_wire::docker::HostConfig;
 
 pub(crate) use contexts::parse_context_index;
-pub use contexts::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext};
 pub use requirements::BuildRequirements;
 pub(crate) use stages::{StageBase, Stages};
 pub(crate) use variables::Variables;

@@ -1,5 +1,7 @@
 //! Matches containers' image references against the current image names.
 
+use berth_wire::reference::normalize_with_tag;
+
 use crate::model::container::Container;
 
 /// The current name-to-image mapping, used to detect retagged images.
@@ -30,18 +32,5 @@ impl ImageNames {
         container.image == reference
             || self.by_name.get(&normalize_with_tag(reference)) == Some(&container.image_id)
             || (!prefix.is_empty() && hex.starts_with(prefix))
-    }
-}
-
-/// Normalizes a reference to its short form, adding `:latest` if it has no tag.
-#[must_use]
-pub fn normalize_with_tag(reference: &str) -> String {
-    let short = reference.strip_prefix("docker.io/").unwrap_or(reference);
-    let short = short.strip_prefix("library/").unwrap_or(short);
-    let has_tag = short.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    if has_tag {
-        short.to_owned()
-    } else {
-        format!("{short}:latest")
     }
 }

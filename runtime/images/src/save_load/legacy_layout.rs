@@ -6,13 +6,13 @@ use std::fs::File;
 use std::io;
 
 use berth_wire::oci::MAX_LAYERS;
+use berth_wire::reference::Reference;
 use serde_json::{Map, Value, json};
 
 use super::{ArchivedImage, ExtractedArchive};
 use crate::compression::decompress;
 use crate::digest;
 use crate::error::{ArchiveError, ImageError};
-use crate::reference::Reference;
 
 /// The file that maps names and tags to layer IDs.
 const REPOSITORIES_FILE: &str = "repositories";

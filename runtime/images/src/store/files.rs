@@ -6,10 +6,10 @@ use std::io::{self, Read as _, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use berth_wire::reference::{Reference, is_hexadecimal};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ImageError;
-use crate::reference::{Reference, is_hexadecimal};
 
 /// Number of hex digits in a SHA-256 digest.
 const SHA256_HEX_DIGITS: usize = 64;

@@ -5,9 +5,10 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use berth_wire::reference::{Reference, ReferenceError, is_hexadecimal};
+
 use super::{ImageStore, State, digest_hex, files, write_atomic};
 use crate::error::ImageError;
-use crate::reference::{Reference, ReferenceError, is_hexadecimal};
 use crate::store::Image;
 
 impl ImageStore {

@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use berth_wire::docker::ImageConfig;
+use berth_wire::reference::Reference;
 use rustix::fs::{AtFlags, FileType, statat, unlinkat};
 use rustix::io::Errno;
 
@@ -19,7 +20,6 @@ use crate::error::ImageError;
 use crate::extraction::stream_directory_as_tar;
 use crate::id_map::IdMapping;
 use crate::pack::{PackMode, canonical_digest};
-use crate::reference::Reference;
 use crate::unpack::UnpackedLayer;
 
 /// An image being built. Its layers are pinned until it is dropped.

@@ -4,9 +4,10 @@ use std::fs;
 use std::io;
 use std::time::SystemTime;
 
+use berth_wire::reference::Reference;
+
 use super::{ImageStore, State, digest_hex};
 use crate::error::ImageError;
-use crate::reference::Reference;
 
 /// Number of hex digits in a short image ID.
 const SHORT_ID_LEN: usize = 12;

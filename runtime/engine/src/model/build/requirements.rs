@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use berth_images::{Dockerfile, Instruction, Keyword, expand_variables, shell_split};
+use berth_wire::build_context::NamedContext;
 
 use super::stages::referenced_stages_and_images;
-use super::{BuildFailure, BuildRequest, NamedContext, StageBase, Stages};
+use super::{BuildFailure, BuildRequest, StageBase, Stages};
 
 /// The inputs referenced by the stages that the build target needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

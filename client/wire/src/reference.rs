@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use berth_wire::oci::is_digest;
+use crate::oci::is_digest;
 
 const DEFAULT_REGISTRY: &str = "docker.io";
 const LEGACY_REGISTRY: &str = "index.docker.io";
@@ -34,24 +34,42 @@ enum TagOrDigest {
 }
 
 /// An invalid image reference.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReferenceError {
     /// The reference does not follow the grammar.
-    #[error("invalid reference format: {0:?}")]
     Format(String),
     /// The repository name contains upper case letters.
-    #[error("invalid reference format: repository name ({0}) must be lowercase")]
     Case(String),
     /// The name looks like an image ID.
-    #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
     Hexadecimal(String),
     /// The image name exceeds the length limit.
-    #[error("invalid reference format: a name has {MAX_NAME_BYTES} characters at most")]
     Length,
     /// An image cannot be tagged with a digest reference; digests come from the manifest.
-    #[error("refusing to create a tag with a digest reference")]
     Digest,
 }
+
+impl fmt::Display for ReferenceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Format(text) => write!(f, "invalid reference format: {text:?}"),
+            Self::Case(name) => write!(
+                f,
+                "invalid reference format: repository name ({name}) must be lowercase"
+            ),
+            Self::Hexadecimal(name) => write!(
+                f,
+                "invalid repository name ({name}), cannot specify 64-byte hexadecimal strings"
+            ),
+            Self::Length => write!(
+                f,
+                "invalid reference format: a name has {MAX_NAME_BYTES} characters at most"
+            ),
+            Self::Digest => f.write_str("refusing to create a tag with a digest reference"),
+        }
+    }
+}
+
+impl std::error::Error for ReferenceError {}
 
 impl Reference {
     /// Parses a reference, filling in the default registry, namespace and tag. With a digest, any tag is ignored.
@@ -275,8 +293,22 @@ fn is_tag(text: &str) -> bool {
 }
 
 /// Whether `byte` is a lower case hex digit.
-pub(crate) fn is_hexadecimal(byte: u8) -> bool {
+#[must_use]
+pub fn is_hexadecimal(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'f')
+}
+
+/// Normalizes a reference to its short form, adding `:latest` if it has no tag.
+#[must_use]
+pub fn normalize_with_tag(reference: &str) -> String {
+    let short = reference.strip_prefix("docker.io/").unwrap_or(reference);
+    let short = short.strip_prefix("library/").unwrap_or(short);
+    let has_tag = short.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    if has_tag {
+        short.to_owned()
+    } else {
+        format!("{short}:latest")
+    }
 }
 
 #[cfg(test)]
