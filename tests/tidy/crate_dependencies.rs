@@ -14,6 +14,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-tls", &["berth-wire"]),
     ("berth-sdk", &["berth-etcd3", "berth-tls", "berth-wire"]),
     ("berth-compose", &["berth-wire"]),
+    ("berth-archive", &["berth-wire"]),
     ("berth-dns", &["berth-wire"]),
     ("berth-grpc", &[]),
     ("berth-hooks", &[]),
@@ -89,7 +90,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("berth-volumes", &["berth-hooks"]),
-    ("berth-images", &["berth-wire"]),
+    ("berth-images", &["berth-archive", "berth-wire"]),
     ("berth-registry", &["berth-tls", "berth-wire"]),
     (
         "berth-engine",
@@ -142,6 +143,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "berth",
         &[
             "berth-access",
+            "berth-archive",
             "berth-cluster",
             "berth-compose",
             "berth-discovery",
@@ -151,7 +153,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-etcd3",
             "berth-exec",
             "berth-hooks",
-            "berth-images",
             "berth-keys-socket",
             "berth-node",
             "berth-plan",

@@ -5,11 +5,11 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
+use berth_archive::{path_digest, path_state};
 use berth_compose::{
     BindPlanner, BindRequest, Checkout, CopyRequest, EngineCall, Plan, Project, UpOptions, record_before_removal,
     service_name_of,
 };
-use berth_images::{path_digest, path_state};
 use berth_sdk::{Endpoint, EngineClient, SdkError};
 use berth_wire::binds::{BindRecord, PathState, SurveyRequest, SurveyedHost};
 use berth_wire::docker::{ContainerSummary, Mount};

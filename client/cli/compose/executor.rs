@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use berth_archive::{end_archive, pack_text_with_owner};
 use berth_compose::{EngineCall, FileUpload, Plan, Step};
-use berth_images::{end_archive, pack_text_with_owner};
 use berth_sdk::{EngineClient, SdkError, WaitCondition};
 use berth_wire::causes;
 use tokio::task::JoinSet;

@@ -6,8 +6,8 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub(super) use berth_images::{COPY_SUBPATH as SUBPATH, CopyError, MountPoint};
-use berth_images::{CopyImage, EntryCount};
+pub(super) use berth_archive::{COPY_SUBPATH as SUBPATH, CopyError, MountPoint};
+use berth_archive::{CopyImage, EntryCount};
 use berth_sdk::EngineClient;
 use tokio::net::unix::pipe::Receiver;
 

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use berth_images::{IgnoreRules, PackMode, decode_text, end_archive, pack_directory, pack_text_file};
+use berth_archive::{IgnoreRules, PackMode, decode_text, end_archive, pack_directory, pack_text_file};
 use berth_registry::{Registries, RegistryOptions, encode_map_header};
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::build_context::MAX_DOCKERFILE_BYTES;

@@ -7,17 +7,13 @@ mod sparse;
 
 use std::io::{self, Read};
 
+use berth_archive::MAX_PATH_BYTES;
+
 use crate::error::ArchiveError;
 use sparse::PaxSparse;
 pub(crate) use sparse::SparseMap;
 
 const BLOCK_BYTES: usize = 512;
-
-/// Maximum length of a name or link target: Linux's `PATH_MAX`.
-pub(crate) const MAX_PATH_BYTES: usize = 4096;
-
-/// In a layer, a name with this prefix marks a deleted file.
-pub(crate) const WHITEOUT_PREFIX: &[u8] = b".wh.";
 
 /// Maximum size of an extension header. It holds names, and extended attributes of up to 64 KiB each.
 const MAX_EXTENSION_HEADER_BYTES: u64 = 1024 * 1024;

@@ -10,12 +10,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use berth_archive::canonical_digest;
+use berth_archive::digest::LengthPrefixedHasher;
 use berth_wire::docker::{Empty, ImageConfig, Words};
 use berth_wire::reference::Reference;
 
-use crate::digest::LengthPrefixedHasher;
 use crate::error::ImageError;
-use crate::pack::canonical_digest;
 use crate::store::{ConfigDocument, Image, ImageStore};
 use crate::unpack::UnpackedLayer;
 use libraries::Libraries;
@@ -37,7 +37,7 @@ fn executable_or_proc_self_exe(executable: &Path) -> &Path {
 pub fn install_with_libraries(executable: &Path, directory: &Path) -> io::Result<()> {
     let executable = executable_or_proc_self_exe(executable);
     let staging = directory.with_extension("new");
-    crate::erase(&staging)?;
+    berth_archive::erase(&staging)?;
     fs::create_dir_all(&staging)?;
     fs::set_permissions(&staging, fs::Permissions::from_mode(0o755))?;
     let libraries = Libraries::find(executable)?;
@@ -59,7 +59,7 @@ pub fn install_with_libraries(executable: &Path, directory: &Path) -> io::Result
         }
     }
     // Replace the directory instead of overwriting files that running containers have open.
-    crate::erase(directory)?;
+    berth_archive::erase(directory)?;
     fs::rename(&staging, directory)
 }
 

@@ -6,14 +6,12 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
+use berth_archive::{IgnoreRules, PackMode, digest, end_archive, name_matches, pack_file, pack_filtered};
 use rustix::fs::{Dir, Mode, OFlags};
 
 use crate::compression::decompress;
-use crate::digest;
 use crate::error::ArchiveError;
 use crate::extraction::{ExtractOptions, extract, pipe_archive};
-use crate::pack::{PackMode, end_archive, pack_file, pack_filtered};
-use crate::patterns::{IgnoreRules, name_matches};
 
 /// The file or directory that a build step copies from.
 #[derive(Debug)]

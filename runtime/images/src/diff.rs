@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use berth_archive::{IdMapping, PackMode};
 use berth_wire::docker::ImageConfig;
 use berth_wire::reference::Reference;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, openat2, statat};
@@ -15,9 +16,7 @@ use rustix::io::Errno;
 use crate::changes;
 use crate::error::ImageError;
 use crate::extraction::stream_directory_as_tar;
-use crate::id_map::IdMapping;
 use crate::merged;
-use crate::pack::PackMode;
 use crate::store::{ConfigDocument, Image, ImageStore};
 
 /// Maximum directory depth to scan; the same limit as for unpacking.

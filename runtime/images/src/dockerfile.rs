@@ -7,10 +7,9 @@ mod lines;
 use std::fmt;
 use std::str::FromStr;
 
-use berth_wire::build_context::MAX_DOCKERFILE_BYTES;
+use berth_archive::decode_text;
 
 use crate::changes::shell_split;
-use crate::text::decode;
 
 pub use here_document::HereDocument;
 use here_document::read_heredocs;
@@ -229,7 +228,7 @@ impl Dockerfile {
     /// # Errors
     /// On a syntax or encoding error, with its line number.
     pub fn parse_bytes(bytes: &[u8]) -> Result<Self, DockerfileError> {
-        let read = Self::parse(&decode(bytes))?;
+        let read = Self::parse(&decode_text(bytes))?;
         let unknown = read.instructions.iter().find(|instruction| {
             let is_unknown = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
             let mut documents = instruction.heredocs.iter();

@@ -4,9 +4,9 @@ use std::io::{self, PipeReader, Read};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use berth_archive::{IdMapping, PackMode, end_archive, pack_directory};
+
 use crate::error::ArchiveError;
-use crate::id_map::IdMapping;
-use crate::pack::{PackMode, end_archive, pack_directory};
 use crate::permissions::ChmodSpec;
 use crate::unpack::{ArchiveLimits, UnpackTarget, unpack_files, unpack_into_subdir};
 
@@ -109,3 +109,27 @@ pub(crate) fn pipe_archive<T, E>(
 
 /// The capacity of a kernel pipe buffer.
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::os::fd::OwnedFd;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+    use std::path::Path;
+
+    use super::copy_tree;
+
+    #[test]
+    fn copy_tree_preserves_files_symlinks_and_modes() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::create_dir(from.path().join("d")).unwrap();
+        fs::write(from.path().join("d/.wh.file"), "no whiteout").unwrap();
+        symlink("/etc/passwd", from.path().join("link")).unwrap();
+        fs::set_permissions(from.path(), fs::Permissions::from_mode(0o1777)).unwrap();
+        let open = |path: &Path| OwnedFd::from(File::open(path).unwrap());
+        copy_tree(open(from.path()), open(to.path())).unwrap();
+        assert_eq!(fs::read_to_string(to.path().join("d/.wh.file")).unwrap(), "no whiteout");
+        assert_eq!(fs::read_link(to.path().join("link")).unwrap(), Path::new("/etc/passwd"));
+        assert_eq!(fs::metadata(to.path()).unwrap().mode() & 0o7777, 0o1777);
+    }
+}

@@ -4,16 +4,15 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
+use berth_archive::digest::{self, SharedDigest};
+use berth_archive::{GzipWriter, canonical_digest};
 use berth_wire::labels::COMPOSE_COPY_LABEL;
 use berth_wire::oci::{Descriptor, MAX_DOCUMENT, MAX_LAYERS, Manifest, OCI_LAYER_GZIP, OCI_LAYER_ZSTD, is_digest};
 use berth_wire::reference::Reference;
 
 use crate::compression::{Compression, decompress, with_read_ahead};
 use crate::copy_image::touch_all;
-use crate::digest::{self, SharedDigest};
 use crate::error::{ArchiveError, ImageError};
-use crate::gzip::GzipWriter;
-use crate::pack::canonical_digest;
 use crate::store::{ConfigDocument, Image, ImageStore, LayerPin, NewImage};
 use crate::unpack::UnpackedLayer;
 

@@ -9,51 +9,40 @@ mod compression;
 mod copy_image;
 mod copying;
 mod diff;
-mod digest;
 mod disk_space;
 mod dockerfile;
-mod erase;
 mod error;
 mod extraction;
-mod gzip;
-mod host_paths;
-mod id_map;
 mod implicit_dirs;
 mod incoming;
 mod init_layer;
 mod merged;
 mod outgoing;
-mod pack;
-mod patterns;
 mod permissions;
 mod platform;
 mod save_load;
 mod store;
-mod text;
 mod throttle;
 mod unpack;
 
+pub use berth_archive::digest::{Writer as DigestWriter, sha256 as digest_of};
+pub use berth_archive::{
+    IdMapping, IgnoreError, IgnoreRules, PackMode, decode_text, end_archive, erase, is_pattern, pack_directory,
+    pack_file, path_digest, path_state,
+};
 pub use berth_wire::reference::{Reference, ReferenceError};
 pub use builtin::install_with_libraries;
 pub use changes::{
     ChangeError, apply_instruction as change_config, expand_heredoc, expand_variables, shell_command, shell_split,
 };
-pub use copy_image::CopyImage;
 pub use copying::{CopyFilter, CopySource, is_archive, matching_names, open_file};
 pub use diff::{CommitOptions, DiffEntry, DiffKind, open_dir_beneath};
-pub use digest::{Writer as DigestWriter, sha256 as digest_of};
 pub use disk_space::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
 pub use dockerfile::{Dockerfile, DockerfileError, HereDocument, Instruction, Keyword};
-pub use erase::erase;
 pub use error::{ArchiveError, ImageError, ImageErrorKind};
 pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};
-pub use host_paths::{path_digest, path_state};
-pub use id_map::IdMapping;
 pub use incoming::{IncomingImage, IncomingLayer};
 pub use outgoing::{OutgoingImage, OutgoingLayer};
-pub use pack::portable::{COPY_SUBPATH, CopyError, EntryCount, MountPoint, without_group_write};
-pub use pack::{PackMode, end_archive, pack_directory, pack_file, pack_text_file, pack_text_with_owner};
-pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern};
 pub use permissions::ChmodSpec;
 pub use platform::{is_host_platform, parse_platform};
 pub use save_load::{LoadedImage, LoadedLayer, PreparedSave};
@@ -61,6 +50,5 @@ pub use store::{
     BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, ContainerUsingImage, Image, ImageHistoryEntry,
     ImageStore, LayerPin, PendingImage, RemoveImageOptions, RemovedImageItem, drop_mount_points, host_architecture,
 };
-pub use text::decode as decode_text;
 pub use throttle::UnpackThrottle;
 pub use unpack::ArchiveLimits;

@@ -4,7 +4,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::pack::is_opaque_at;
+use berth_archive::is_opaque_at;
 
 /// The result of looking up a path in one layer.
 enum LayerLookup {

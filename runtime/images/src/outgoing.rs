@@ -6,6 +6,7 @@ use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use berth_archive::{canonical_digest_and_size, digest, pack_layer};
 use berth_wire::oci::{
     DOCKER_CONFIG, DOCKER_LAYER, DOCKER_MANIFEST, Descriptor, Manifest, OCI_CONFIG, OCI_LAYER, OCI_LAYER_GZIP,
     OCI_LAYER_ZSTD, OCI_MANIFEST,
@@ -13,10 +14,8 @@ use berth_wire::oci::{
 use berth_wire::reference::Reference;
 use serde_json::Value;
 
-use crate::digest;
 use crate::error::ImageError;
 use crate::incoming::ArchiveWriter;
-use crate::pack::{canonical_digest_and_size, pack_layer};
 use crate::store::{ImageStore, LayerPin};
 
 /// Annotation key in a layer's `archive.json`. It holds the new diff ID of a layer whose tar was regenerated

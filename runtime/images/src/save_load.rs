@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use berth_archive::{end_archive, file_header, padding};
 use berth_wire::oci::{Descriptor, Index, MAX_DOCUMENT, Manifest, OCI_INDEX};
 use berth_wire::reference::Reference;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,6 @@ use crate::disk_space::check_free_space;
 use crate::error::{ArchiveError, ImageError};
 use crate::incoming::IncomingLayer;
 use crate::outgoing::OutgoingImage;
-use crate::pack::{end_archive, file_header, padding};
 use crate::store::{Image, ImageStore, digest_hex, host_architecture};
 
 /// Maximum number of entries in an image archive.
@@ -431,7 +431,7 @@ fn read_docker_image(
 ) -> Result<ArchivedImage, ImageError> {
     let missing = || ImageError::InvalidImage(format!("{:?} is missing in the archive", saved.config));
     let config = members.read_document(&saved.config)?.ok_or_else(missing)?;
-    let id = crate::digest::sha256(&config);
+    let id = berth_archive::digest::sha256(&config);
     let manifest = manifests.iter().find(|found| {
         let manifest: Manifest = serde_json::from_slice(&found.bytes).unwrap_or_default();
         let layers = manifest.layers.iter().map(|layer| blob_name(&layer.digest));

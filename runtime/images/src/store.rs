@@ -30,16 +30,16 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_archive::{canonical_digest, digest, erase};
 use berth_wire::docker::ImageConfig;
 use berth_wire::oci::{Manifest, Platform};
 use berth_wire::reference::Reference;
 
 use crate::builtin::BuiltinImage;
 use crate::error::{ArchiveError, ImageError};
-use crate::pack::canonical_digest;
 use crate::throttle::UnpackThrottle;
 use crate::unpack::{ArchiveLimits, UnpackedLayer};
-use crate::{changes, digest, erase, init_layer};
+use crate::{changes, init_layer};
 pub use berth_wire::oci::host_architecture;
 pub use build_cache::BuildCacheEntry;
 pub(crate) use config::ConfigDocument;
@@ -177,7 +177,7 @@ impl ImageStore {
         let failed = || ImageError::io(format!("image directory {root:?}"));
         create_directory(root, PRIVATE_DIR_MODE).map_err(failed())?;
         files::check_format(root, FORMAT_MARKER, FORMAT_MARKER_V1)?;
-        erase::erase(&root.join("tmp")).map_err(failed())?;
+        erase(&root.join("tmp")).map_err(failed())?;
         for name in ["tmp", "configs", "layers", "manifests", "partial"] {
             create_directory(&root.join(name), PRIVATE_DIR_MODE).map_err(failed())?;
         }
@@ -332,7 +332,7 @@ impl ImageStore {
 
     /// Removes a temporary file or directory, logging any failure.
     pub(crate) fn remove_temp(&self, path: &Path) {
-        if let Err(error) = erase::erase(path) {
+        if let Err(error) = erase(path) {
             tracing::warn!(?path, %error, "an unfinished layer could not be removed");
         }
     }

@@ -9,9 +9,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::archive::{Archive, Entry, TarEntryKind, WHITEOUT_PREFIX};
+use berth_archive::{WHITEOUT_PREFIX, digest};
+
+use crate::archive::{Archive, Entry, TarEntryKind};
 use crate::compression::decompress;
-use crate::digest;
 use crate::error::ArchiveError;
 use crate::extraction::ExtractOptions;
 use entry_writer::{EntryMetadata, EntryWriter};

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::Context;
-use berth_images::{PackMode, pack_directory, pack_text_file};
+use berth_archive::{PackMode, pack_directory, pack_text_file};
 use berth_wire::build_context::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext};
 
 use super::excluded_paths;

@@ -8,7 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use berth_images::{DigestWriter, digest_of, without_group_write};
+use berth_archive::digest::{Writer as DigestWriter, sha256 as digest_of};
+use berth_archive::without_group_write;
 
 use super::contexts::NamedBuildContexts;
 use super::{ContextSource, is_remote, local_build_context};

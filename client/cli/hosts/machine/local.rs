@@ -157,6 +157,6 @@ pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
         Ok(())
     };
     power_off(machine)?;
-    berth_images::erase(Path::new(directory)).with_context(|| format!("cannot remove {directory}"))?;
+    berth_archive::erase(Path::new(directory)).with_context(|| format!("cannot remove {directory}"))?;
     cleared
 }

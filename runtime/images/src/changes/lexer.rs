@@ -1,6 +1,6 @@
 //! Shell-style lexer for instruction arguments: quotes, escapes and variable expansion.
 
-use crate::patterns::name_matches;
+use berth_archive::name_matches;
 
 /// The variables and escape character used for expansion.
 #[derive(Debug, Clone, Copy)]

@@ -1,11 +1,13 @@
 //! What counts for the ID of a copy, what an engine unpacks, and what is refused.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
+use berth_archive::{CopyError, CopyImage, EntryCount, MountPoint};
 use tempfile::TempDir;
 
-use super::*;
 use crate::store::ImageStore;
 
 fn shell(directory: &Path, script: &str) -> String {
@@ -48,10 +50,11 @@ fn in_layer(image: &CopyImage, script: &str) -> String {
     let [first, second] = [(); 2].map(|()| {
         let root = tempfile::tempdir().unwrap();
         let store = ImageStore::open(&root.path().join("images")).unwrap();
-        assert_eq!(store.load(archive.as_slice(), |_| ()).unwrap()[0].image.id, image.id());
+        let loaded = store.load(archive.as_slice(), |_| ()).unwrap();
+        assert_eq!(loaded[0].image.id, image.id());
         archive.clear();
         store.prepare_save(&[image.id()]).unwrap().write(&mut archive).unwrap();
-        shell(&store.diff_dir(&image.diff_id), script)
+        shell(&store.diff_dir(&loaded[0].image.layers[0]), script)
     });
     assert_eq!(first, second);
     first

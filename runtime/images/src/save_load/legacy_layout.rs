@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 
+use berth_archive::digest;
 use berth_wire::oci::MAX_LAYERS;
 use berth_wire::reference::Reference;
 use serde_json::{Map, Value, json};
 
 use super::{ArchivedImage, ExtractedArchive};
 use crate::compression::decompress;
-use crate::digest;
 use crate::error::{ArchiveError, ImageError};
 
 /// The file that maps names and tags to layer IDs.

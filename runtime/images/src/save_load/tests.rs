@@ -34,7 +34,7 @@ fn archive_files(archive: &[u8]) -> BTreeMap<String, Vec<u8>> {
 fn docker_save_archive(layers: &[Vec<u8>], name: &str) -> Vec<u8> {
     let config = serde_json::to_vec(&json!({
         "architecture": "amd64", "os": "linux", "config": null, "created": null,
-        "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| crate::digest::sha256(layer)).collect::<Vec<_>>()},
+        "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| berth_archive::digest::sha256(layer)).collect::<Vec<_>>()},
         "history": [{"created_by": "/bin/sh -c #(nop) ADD x", "created": "2026-01-02T03:04:05Z"}, {"created_by": "ENV A=1", "empty_layer": true}],
     }))
     .unwrap();
@@ -99,7 +99,7 @@ fn save_and_load_round_trip() {
     let index: Index = serde_json::from_slice(&found["index.json"]).unwrap();
     for manifest in &index.manifests {
         assert_eq!(
-            crate::digest::sha256(&found[&blob_name(&manifest.digest)]),
+            berth_archive::digest::sha256(&found[&blob_name(&manifest.digest)]),
             manifest.digest
         );
     }
@@ -277,7 +277,9 @@ fn aborted_pull_keeps_downloads_for_reuse() {
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(&layers[0]).unwrap();
     let packed = packed.finish().unwrap();
-    let partial = store.partial_download_path(&crate::digest::sha256(&packed)).unwrap();
+    let partial = store
+        .partial_download_path(&berth_archive::digest::sha256(&packed))
+        .unwrap();
     fs::write(&partial, &packed).unwrap();
     let layer = &expected.layers()[0];
     let file = File::open(&partial).unwrap();
@@ -372,7 +374,7 @@ fn loads_legacy_docker_archives() {
         ]
     );
     let image = &loaded[1].image;
-    let digests = [&layers[0].2, &layers[1].2].map(|layer| crate::digest::sha256(layer));
+    let digests = [&layers[0].2, &layers[1].2].map(|layer| berth_archive::digest::sha256(layer));
     assert_eq!(image.layers, digests);
     let steps = store.history(&image.id).unwrap();
     let steps: Vec<&str> = steps.iter().map(|(step, _)| step.created_by.as_str()).collect();

@@ -6,11 +6,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use berth_archive::digest;
 use rustix::fs::statvfs;
 
 use super::pending_images::directory_size;
 use super::{ConfigDocument, ImageStore, LayerPin, PRIVATE_DIR_MODE, create_directory, digest_hex};
-use crate::digest;
 use crate::error::ImageError;
 
 /// The build cache may use the disk's size divided by this number. Beyond that, the least recently used

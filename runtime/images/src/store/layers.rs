@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use berth_archive::erase;
 use berth_wire::oci::{Descriptor, is_digest};
 
 use super::{
@@ -15,9 +16,9 @@ use super::{
     write_atomic,
 };
 use crate::error::ImageError;
+use crate::implicit_dirs;
 use crate::throttle::ThrottledReader;
 use crate::unpack::{UnpackTarget, UnpackedFiles, UnpackedLayer, unpack, unpack_files, unpack_uncompressed};
-use crate::{erase, implicit_dirs};
 
 /// How long an interrupted download is kept for resuming.
 const PARTIAL_DOWNLOAD_TTL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -261,7 +262,7 @@ impl ImageStore {
         if !is_known || !self.diff_dir(&layer.diff_id).is_dir() {
             let directory = self.layer_dir(&layer.diff_id);
             // The layer's directory may exist but be incomplete; remove it before moving the new one into place.
-            erase::erase(&directory).map_err(failed())?;
+            erase(&directory).map_err(failed())?;
             fs::rename(temp_dir, &directory).map_err(failed())?;
             let fresh = Layer {
                 size: layer.size,
@@ -453,7 +454,7 @@ impl ImageStore {
     pub fn empty_trash(&self) {
         let trashed = std::mem::take(&mut *self.lock_trash());
         for path in trashed {
-            if let Err(error) = erase::erase(&path) {
+            if let Err(error) = erase(&path) {
                 tracing::warn!(?path, %error, "a removed layer could not be erased");
             }
         }

@@ -46,7 +46,7 @@ impl ImageStore {
 
     /// Path of the empty marker file whose mtime records when a tag was set.
     fn tag_marker_path(&self, name: &Reference) -> PathBuf {
-        let digest = crate::digest::sha256(name.to_string().as_bytes());
+        let digest = berth_archive::digest::sha256(name.to_string().as_bytes());
         self.root.join("named").join(digest.trim_start_matches("sha256:"))
     }
 

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
+use berth_archive::{IdMapping, PackMode, canonical_digest, digest};
 use berth_wire::docker::ImageConfig;
 use berth_wire::reference::Reference;
 use rustix::fs::{AtFlags, FileType, statat, unlinkat};
@@ -15,11 +16,8 @@ use super::{
     ConfigDocument, ContainerLayers, Image, ImageStore, LayerPin, NewImage, PRIVATE_DIR_MODE, create_directory,
 };
 use crate::diff::open_dir_beneath;
-use crate::digest;
 use crate::error::ImageError;
 use crate::extraction::stream_directory_as_tar;
-use crate::id_map::IdMapping;
-use crate::pack::{PackMode, canonical_digest};
 use crate::unpack::UnpackedLayer;
 
 /// An image being built. Its layers are pinned until it is dropped.
@@ -51,7 +49,7 @@ impl BuildTempDir {
 
 impl Drop for BuildTempDir {
     fn drop(&mut self) {
-        if let Err(error) = crate::erase(&self.0) {
+        if let Err(error) = berth_archive::erase(&self.0) {
             tracing::warn!(path = ?self.0, %error, "cannot remove temporary build files; they will be removed at the next start");
         }
     }

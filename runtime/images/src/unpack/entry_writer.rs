@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
+use berth_archive::{CAPABILITY_XATTR, IdMapping};
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod, fchown,
     fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat, openat2, statat, symlinkat, unlinkat, utimensat,
@@ -14,7 +15,6 @@ use rustix::io::Errno;
 use super::{EntryError, UnpackTarget};
 use crate::archive::{Entry, SparseMap, TarEntryKind};
 use crate::disk_space::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
-use crate::id_map::{CAPABILITY_XATTR, IdMapping};
 use crate::permissions::ChmodSpec;
 
 const USER_XATTR_PREFIX: &[u8] = b"user.";

@@ -171,7 +171,7 @@ fn unpacks_valid_archive() {
     let plain = LayerSandbox::new();
     let unpacked = plain.unpack(&archive).unwrap();
     assert_eq!(unpacked.size, 11);
-    assert_eq!(unpacked.diff_id, crate::digest::sha256(&archive));
+    assert_eq!(unpacked.diff_id, berth_archive::digest::sha256(&archive));
     let su = plain.layer().join("usr/bin/su").metadata().unwrap();
     assert_eq!(
         (su.mode() & 0o7777, su.uid(), su.gid(), su.mtime()),
@@ -218,7 +218,11 @@ fn unpacks_all_system_tar_formats() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let sandbox = LayerSandbox::new();
         let unpacked = sandbox.unpack(&output.stdout).unwrap();
-        assert_eq!(unpacked.diff_id, crate::digest::sha256(&output.stdout), "{format}");
+        assert_eq!(
+            unpacked.diff_id,
+            berth_archive::digest::sha256(&output.stdout),
+            "{format}"
+        );
         let layer = sandbox.layer();
         assert_eq!(fs::read(layer.join("big")).unwrap(), vec![7; 300_000]);
         assert_eq!(

@@ -14,8 +14,9 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, Dir, FileType, OFlags, Stat, fstat, readlinkat, statat};
 use rustix::io::Errno;
 
-use super::{DEPTH_LIMIT, PackMode, Packer, end_archive, file_size, join_path, open_entry};
-use crate::archive::{MAX_PATH_BYTES, WHITEOUT_PREFIX};
+use super::{
+    DEPTH_LIMIT, MAX_PATH_BYTES, PackMode, Packer, WHITEOUT_PREFIX, end_archive, file_size, join_path, open_entry,
+};
 
 /// The name of the file or directory in the image of a copy.
 pub const COPY_SUBPATH: &str = "content";

@@ -49,17 +49,17 @@ fn digest_string(digest: &[u8]) -> String {
 
 /// Hashes a sequence of length-prefixed parts, so that their boundaries are unambiguous.
 #[derive(Debug, Default)]
-pub(crate) struct LengthPrefixedHasher(Sha256);
+pub struct LengthPrefixedHasher(Sha256);
 
 impl LengthPrefixedHasher {
     /// Feeds the length of `part` and then its bytes to the hasher.
-    pub(crate) fn add(&mut self, part: &[u8]) {
+    pub fn add(&mut self, part: &[u8]) {
         self.0.update(&part.len().to_be_bytes());
         self.0.update(part);
     }
 
     /// Returns the digest of everything added to the hasher.
-    pub(crate) fn finish(self) -> String {
+    pub fn finish(self) -> String {
         self.0.finish()
     }
 }
@@ -103,11 +103,11 @@ impl<W: Write> Write for Writer<W> {
 
 /// A shared handle to a reader's running digest and byte count, usable after other code takes ownership of the reader.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SharedDigest(Arc<Mutex<(Sha256, u64)>>);
+pub struct SharedDigest(Arc<Mutex<(Sha256, u64)>>);
 
 impl SharedDigest {
     /// Wraps `inner` so that reads update this digest.
-    pub(crate) fn reader<R>(&self, inner: R) -> SharedDigestReader<R> {
+    pub fn reader<R>(&self, inner: R) -> SharedDigestReader<R> {
         SharedDigestReader {
             inner,
             digest: self.clone(),
@@ -115,7 +115,7 @@ impl SharedDigest {
     }
 
     /// Returns the digest and length of the data read so far.
-    pub(crate) fn digest_and_length(&self) -> (String, u64) {
+    pub fn digest_and_length(&self) -> (String, u64) {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (state.0.clone().finish(), state.1)
     }
@@ -123,7 +123,7 @@ impl SharedDigest {
 
 /// A reader that updates a shared digest and byte count.
 #[derive(Debug)]
-pub(crate) struct SharedDigestReader<R> {
+pub struct SharedDigestReader<R> {
     inner: R,
     digest: SharedDigest,
 }
@@ -140,13 +140,14 @@ impl<R: Read> Read for SharedDigestReader<R> {
 
 /// A reader that hashes the data it returns.
 #[derive(Debug)]
-pub(crate) struct Reader<R> {
+pub struct Reader<R> {
     inner: R,
     hash: Sha256,
 }
 
 impl<R: Read> Reader<R> {
-    pub(crate) fn new(inner: R) -> Self {
+    /// Wraps the reader `inner`.
+    pub fn new(inner: R) -> Self {
         Self {
             inner,
             hash: Sha256::default(),
@@ -154,7 +155,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the digest of the data read.
-    pub(crate) fn finish(self) -> String {
+    pub fn finish(self) -> String {
         self.hash.finish()
     }
 }

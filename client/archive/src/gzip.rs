@@ -1,6 +1,7 @@
 //! Parallel gzip: compresses fixed-size blocks on several threads into one standard, deterministic gzip stream.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
@@ -69,7 +70,7 @@ fn compress_block(encoder: &mut DeflateEncoder<Vec<u8>>, block: &[u8]) -> io::Re
 }
 
 /// A writer that gzip-compresses its input in parallel.
-pub(crate) struct GzipWriter<W> {
+pub struct GzipWriter<W> {
     inner: W,
     max_workers: usize,
     workers: Vec<Worker>,
@@ -80,9 +81,15 @@ pub(crate) struct GzipWriter<W> {
     crc: Crc,
 }
 
+impl<W> fmt::Debug for GzipWriter<W> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("GzipWriter").finish_non_exhaustive()
+    }
+}
+
 impl<W: Write> GzipWriter<W> {
     /// Wraps `inner` and writes the gzip header.
-    pub(crate) fn new(mut inner: W) -> io::Result<Self> {
+    pub fn new(mut inner: W) -> io::Result<Self> {
         inner.write_all(&GZIP_HEADER)?;
         Ok(Self {
             inner,
@@ -96,7 +103,7 @@ impl<W: Write> GzipWriter<W> {
     }
 
     /// Writes the remaining blocks and the gzip trailer. Without this call the stream is truncated.
-    pub(crate) fn finish(mut self) -> io::Result<W> {
+    pub fn finish(mut self) -> io::Result<W> {
         if !self.block.is_empty() {
             self.dispatch_block()?;
         }

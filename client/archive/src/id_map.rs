@@ -1,7 +1,7 @@
 //! UID and GID mapping for the files of a container in a user namespace.
 
 /// The xattr that holds file capabilities.
-pub(crate) const CAPABILITY_XATTR: &[u8] = b"security.capability";
+pub const CAPABILITY_XATTR: &[u8] = b"security.capability";
 
 /// The first `u32` of a capability xattr has the revision in its top byte and flags in the rest.
 const VFS_CAP_REVISION_MASK: u32 = 0xff00_0000;
@@ -29,7 +29,7 @@ pub struct IdMapping {
 
 impl IdMapping {
     /// Maps a host UID and GID to container IDs.
-    pub(crate) fn to_container(self, user: u32, group: u32) -> (u32, u32) {
+    pub fn to_container(self, user: u32, group: u32) -> (u32, u32) {
         let inside = |id: u32, first: u32, count: u32| {
             let id = id.checked_sub(first).filter(|id| *id < count);
             id.unwrap_or(OVERFLOW_ID)
@@ -41,7 +41,7 @@ impl IdMapping {
     }
 
     /// Maps a container UID and GID to host IDs. Returns `None` if either is unmapped.
-    pub(crate) fn to_host(self, user: u32, group: u32) -> Option<(u32, u32)> {
+    pub fn to_host(self, user: u32, group: u32) -> Option<(u32, u32)> {
         let on_disk = |id: u32, first: u32, count: u32| {
             let is_mapped = id < count;
             is_mapped.then(|| first.checked_add(id)).flatten()
@@ -64,7 +64,7 @@ impl IdMapping {
     }
 
     /// Converts a capability xattr to revision 3, so that it applies only in the container's user namespace.
-    pub(crate) fn xattr_to_host(self, name: &[u8], value: &mut Vec<u8>) {
+    pub fn xattr_to_host(self, name: &[u8], value: &mut Vec<u8>) {
         if name != CAPABILITY_XATTR || value.len() != VFS_CAP_REVISION_2_BYTES {
             return;
         }

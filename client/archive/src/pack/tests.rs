@@ -56,20 +56,6 @@ fn tar_crate_reads_all_entries() {
 }
 
 #[test]
-fn copy_tree_preserves_files_symlinks_and_modes() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    fs::create_dir(from.path().join("d")).unwrap();
-    fs::write(from.path().join("d/.wh.file"), "no whiteout").unwrap();
-    symlink("/etc/passwd", from.path().join("link")).unwrap();
-    fs::set_permissions(from.path(), fs::Permissions::from_mode(0o1777)).unwrap();
-    let open = |path: &Path| OwnedFd::from(File::open(path).unwrap());
-    crate::copy_tree(open(from.path()), open(to.path())).unwrap();
-    assert_eq!(fs::read_to_string(to.path().join("d/.wh.file")).unwrap(), "no whiteout");
-    assert_eq!(fs::read_link(to.path().join("link")).unwrap(), Path::new("/etc/passwd"));
-    assert_eq!(fs::metadata(to.path()).unwrap().mode() & 0o7777, 0o1777);
-}
-
-#[test]
 fn pax_record_length_includes_its_own_digits() {
     for length in [1, 85, 86, 87, 88, 89, 90, 91, 92, 93, 985, 990, 991, 992, 993] {
         let mut records = Vec::new();

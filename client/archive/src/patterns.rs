@@ -125,7 +125,7 @@ fn glob_matches(mut pattern: &[GlobToken], mut name: &[char]) -> bool {
 }
 
 /// Whether a glob matches a name. An invalid pattern matches nothing.
-pub(crate) fn name_matches(pattern: &str, name: &str) -> bool {
+pub fn name_matches(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
     parse_glob(pattern).is_ok_and(|pattern| glob_matches(&pattern, &name))
 }

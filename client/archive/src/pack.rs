@@ -17,6 +17,12 @@ use rustix::io::Errno;
 use crate::digest;
 use crate::id_map::{CAPABILITY_XATTR, IdMapping};
 
+/// Maximum length of a name or link target: Linux's `PATH_MAX`.
+pub const MAX_PATH_BYTES: usize = 4096;
+
+/// In a layer, a name with this prefix marks a deleted file.
+pub const WHITEOUT_PREFIX: &[u8] = b".wh.";
+
 /// Maximum directory depth; the same limit as for unpacking.
 const DEPTH_LIMIT: usize = 256;
 
@@ -81,7 +87,7 @@ pub fn pack_directory(
 
 /// Like [`pack_directory`] without a prefix, but restricted to the paths in `only` and their parent
 /// directories. An empty `only` selects everything.
-pub(crate) fn pack_filtered(
+pub fn pack_filtered(
     directory: &OwnedFd,
     mode: PackMode,
     (only, skip): (&[&[u8]], &[&[u8]]),
@@ -114,12 +120,12 @@ pub fn pack_file(
 }
 
 /// The digest of the deterministic tar that Berth generates from a layer directory.
-pub(crate) fn canonical_digest(directory: &Path) -> io::Result<String> {
+pub fn canonical_digest(directory: &Path) -> io::Result<String> {
     canonical_digest_and_size(directory).map(|(digest, _)| digest)
 }
 
 /// The digest and size of the deterministic tar generated from a layer directory.
-pub(crate) fn canonical_digest_and_size(directory: &Path) -> io::Result<(String, u64)> {
+pub fn canonical_digest_and_size(directory: &Path) -> io::Result<(String, u64)> {
     let mut writer = digest::Writer::new(io::sink());
     pack_layer(directory, &mut writer)?;
     let (digest, length, _) = writer.finish();
@@ -127,7 +133,7 @@ pub(crate) fn canonical_digest_and_size(directory: &Path) -> io::Result<(String,
 }
 
 /// Writes the archive of a layer's directory.
-pub(crate) fn pack_layer(directory: &Path, writer: &mut dyn Write) -> io::Result<()> {
+pub fn pack_layer(directory: &Path, writer: &mut dyn Write) -> io::Result<()> {
     pack_directory(File::open(directory)?.into(), b".", PackMode::Layer, &[], None, writer)?;
     end_archive(writer)
 }
@@ -434,7 +440,7 @@ impl<'a> Packer<'a> {
 }
 
 /// Opens an entry without following symlinks or, in `OneFileSystem` mode, crossing mounts.
-pub(crate) fn open_entry(parent: &OwnedFd, name: &[u8], flags: OFlags, mode: PackMode) -> rustix::io::Result<OwnedFd> {
+pub fn open_entry(parent: &OwnedFd, name: &[u8], flags: OFlags, mode: PackMode) -> rustix::io::Result<OwnedFd> {
     let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     resolve.set(ResolveFlags::NO_XDEV, mode == PackMode::OneFileSystem);
     // `O_NONBLOCK` keeps a FIFO from blocking the open.
@@ -495,7 +501,7 @@ impl From<&Stat> for HeaderFields {
 }
 
 /// Builds the tar header for a regular file whose content is streamed afterwards. The name must fit a ustar header.
-pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
+pub fn file_header(name: &str, size: u64) -> Vec<u8> {
     let fields = HeaderFields {
         mode: 0o644,
         ..HeaderFields::default()
@@ -557,7 +563,7 @@ pub fn pack_text_with_owner(
 }
 
 /// The zero padding after a file's content, up to the next tar block.
-pub(crate) fn padding(size: u64) -> &'static [u8] {
+pub fn padding(size: u64) -> &'static [u8] {
     let over = usize::try_from(size % TAR_BLOCK_BYTES as u64).unwrap_or_default();
     if over == 0 { &[] } else { &[0; TAR_BLOCK_BYTES][over..] }
 }
@@ -627,7 +633,7 @@ fn is_opaque(directory: &OwnedFd) -> bool {
 }
 
 /// Whether a directory is marked opaque, hiding its contents in lower layers.
-pub(crate) fn is_opaque_at(path: &Path) -> bool {
+pub fn is_opaque_at(path: &Path) -> bool {
     let mut value = [0; 1];
     matches!(getxattr(path, OPAQUE_XATTR, value.as_mut_slice()), Ok(1)) && value == *b"y"
 }
