@@ -89,7 +89,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-wire",
         ],
     ),
-    ("berth-volumes", &["berth-hooks"]),
+    ("berth-volumes", &["berth-hooks", "berth-wire"]),
     ("berth-images", &["berth-archive", "berth-wire"]),
     ("berth-registry", &["berth-tls", "berth-wire"]),
     (

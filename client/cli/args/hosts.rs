@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use berth_cluster::backups::Keep;
+use berth_wire::backups::Keep;
 use berth_wire::network::Cidr;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 

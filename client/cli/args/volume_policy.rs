@@ -1,6 +1,6 @@
 //! Flags of `berth volume policy`.
 
-use berth_cluster::backups::BackupMode;
+use berth_wire::backups::BackupMode;
 use berth_wire::duration::nanoseconds;
 use clap::{Args, ValueEnum};
 

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use berth_cluster::backup_report::ProjectForecast;
 use berth_compose::Project;
 use berth_compose::stack::Summary;
 use berth_sdk::EngineClient;
-use berth_wire::forecast::{ForecastRequest, Workload};
+use berth_wire::forecast::{ForecastRequest, ProjectForecast, Workload};
 use serde_json::json;
 
 use super::state::{Images, inspect_all, list_containers, percent_encode};

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use berth_cluster::backups::{SettingChange, SettingOutcome};
-use berth_cluster::restic::{Access, FILE_VARIABLES};
 use berth_sdk::{EngineClient, SdkError};
+use berth_wire::backups::repository::{Access, FILE_VARIABLES};
+use berth_wire::backups::{SettingChange, SettingOutcome};
 use serde_json::json;
 
 use crate::args::{BackupSettingFlags, Output};

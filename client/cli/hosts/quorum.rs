@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use berth_cluster::QuorumPlan;
 use berth_sdk::EngineClient;
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
+use berth_wire::recovery::QuorumPlan;
 use serde_json::json;
 
 use crate::args::Output;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use berth_cluster::{RecoveryReport, RecoveryRequest};
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::clock::render_zulu;
+use berth_wire::recovery::{RecoveryReport, RecoveryRequest};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 

@@ -6,8 +6,8 @@ mod receiver;
 
 use std::time::Duration;
 
-use berth_cluster::backup_report::Problem;
 use berth_sdk::EtcdClient;
+use berth_wire::backups::report::Problem;
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -2,6 +2,7 @@
 //! Hosts are given by name, and services by their names in the Compose files.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -206,5 +207,24 @@ impl Forecast {
     #[must_use]
     pub fn service(&self, name: &str) -> Option<&ServiceForecast> {
         self.services.iter().find(|service| service.name == name)
+    }
+}
+
+/// The response to a request for a forecast.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ProjectForecast {
+    /// Where the project runs.
+    #[serde(flatten)]
+    pub placement: Forecast,
+    /// A line for each reason why data that pins the project has no backup.
+    #[serde(default)]
+    pub unsaved: Vec<String>,
+}
+
+impl Deref for ProjectForecast {
+    type Target = Forecast;
+
+    fn deref(&self) -> &Forecast {
+        &self.placement
     }
 }

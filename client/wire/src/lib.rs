@@ -4,6 +4,8 @@
 #[doc(hidden)]
 pub mod access;
 #[doc(hidden)]
+pub mod backups;
+#[doc(hidden)]
 pub mod binds;
 #[doc(hidden)]
 pub mod build_context;
@@ -30,9 +32,13 @@ pub mod prometheus;
 #[doc(hidden)]
 pub mod reasons;
 #[doc(hidden)]
+pub mod recovery;
+#[doc(hidden)]
 pub mod reference;
 pub mod registration;
 pub mod request_lines;
+#[doc(hidden)]
+pub mod restores;
 pub mod signal;
 pub mod size;
 #[doc(hidden)]
@@ -41,3 +47,5 @@ pub mod transaction;
 pub mod typed;
 #[doc(hidden)]
 pub mod verbatim;
+#[doc(hidden)]
+pub mod volume_names;

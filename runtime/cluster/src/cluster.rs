@@ -77,7 +77,6 @@ mod superseded;
 pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
 pub use ownership::Ownership;
-pub use recover::RecoveryRequest;
 
 /// Daemon settings that the cluster needs.
 #[derive(Debug, Clone)]

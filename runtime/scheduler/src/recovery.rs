@@ -11,8 +11,9 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{DIRECTORY, HostDocument};
+use berth_wire::recovery::RecoveryReport;
 use berth_wire::transaction::Write;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::model::backups::{self, Setting, Snapshot};
 use crate::model::{Feature, Plan, RunState, State, TransactionBuilder, keys, to_json};
@@ -40,26 +41,6 @@ const HOST_DOCUMENTS: [&str; 14] = [
     "status",
     "tunnels",
 ];
-
-/// What a recovery has brought back.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RecoveryReport {
-    /// The repository's location.
-    pub repository: String,
-    /// The ID of the cluster's snapshot.
-    pub snapshot: String,
-    /// When that was taken, in Unix seconds.
-    pub time: i64,
-    /// The names of the old hosts.
-    pub old_hosts: BTreeSet<String>,
-    /// The names of the services.
-    pub services: BTreeSet<String>,
-    /// The volumes that have a snapshot, and wait for its restore.
-    pub volumes: BTreeSet<String>,
-    /// What is missing, or needs the operator.
-    pub warnings: Vec<String>,
-}
 
 /// The circumstances of a recovery.
 #[derive(Debug, Clone, Copy)]

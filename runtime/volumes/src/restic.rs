@@ -2,7 +2,6 @@
 //!
 //! Each call derives the key again, which takes half a second. Dropping a call's future ends restic.
 
-mod access;
 mod error;
 mod launcher;
 mod output;
@@ -17,7 +16,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-pub use access::{Access, FILE_VARIABLES};
+pub use berth_wire::backups::repository::Access;
 pub use error::{INSTALL_HINT, REQUIREMENT, ResticError};
 use launcher::Launch;
 pub use launcher::{SUBCOMMAND, Source, launch};

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_cluster::backup_report::ProjectForecast;
 use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, Summary, Target};
 use berth_compose::{EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::ServiceState;
+use berth_wire::forecast::ProjectForecast;
 use serde_json::Value;
 
 use super::changes::{Change, plan_changes, read_changes};

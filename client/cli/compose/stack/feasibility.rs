@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_cluster::backup_report::ProjectForecast;
 use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, StackService, Summary};
 use berth_compose::{Condition, EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
-use berth_wire::forecast::{Forecast, ForecastRequest, ObstacleKind, PlannedService, ServiceForecast, Workload};
+use berth_wire::forecast::{
+    Forecast, ForecastRequest, ObstacleKind, PlannedService, ProjectForecast, ServiceForecast, Workload,
+};
 
 use super::changes::{action_of, check_service, is_skipped};
 use crate::compose::images::ImageWork;

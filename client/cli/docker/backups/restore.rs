@@ -3,10 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use berth_cluster::backups::policy::check_volume_name;
-use berth_cluster::restores::plan::{RestoreOrder, RestorePlan};
-use berth_cluster::restores::{RestorePhase, RestoreProgress};
 use berth_sdk::EngineClient;
+use berth_wire::backups::check_volume_name;
+use berth_wire::restores::{RestoreOrder, RestorePhase, RestorePlan, RestoreProgress};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use berth_cluster::backups::policy::{PolicyChange, PolicyReport, check_volume_name};
-use berth_cluster::backups::saver::{ManualBackup, SaveState, SaveStatus};
-use berth_cluster::backups::{BackupMode, CLUSTER};
 use berth_sdk::{EngineClient, SdkError};
+use berth_wire::backups::{
+    BackupMode, CLUSTER, ManualBackup, PolicyChange, PolicyReport, SaveState, SaveStatus, check_volume_name,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::sleep;

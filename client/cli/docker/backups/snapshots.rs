@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use berth_cluster::backup_report::{BackupReport, HistoryRow, RowState};
-use berth_cluster::backups::ForgetOrder;
 use berth_sdk::{EngineClient, query_of};
+use berth_wire::backups::ForgetOrder;
+use berth_wire::backups::report::{BackupReport, HistoryRow, RowState};
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use serde::Deserialize as _;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_cluster::backup_report::{BackupReport, Problem, ProblemKind};
 use berth_sdk::{EtcdClient, Method};
+use berth_wire::backups::report::{BackupReport, Problem, ProblemKind};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

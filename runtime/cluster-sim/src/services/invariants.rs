@@ -34,6 +34,7 @@ use berth_scheduler::services::constraints::task_volumes;
 use berth_scheduler::services::{
     Desired, FailureAction, RestartCondition, Revision, Service, Task, TaskRef, TaskState, keys,
 };
+use berth_scheduler::volumes::VolumeMove;
 use berth_wire::transaction::Write;
 
 use super::Workload;
@@ -160,7 +161,7 @@ fn is_restored_elsewhere(state: &State, task: &Task) -> bool {
         restore.is_committed()
             && restore.is_source_lost
             && restore.source == task.host
-            && !task_volumes(state, task).is_disjoint(&restore.as_move().volumes)
+            && !task_volumes(state, task).is_disjoint(&VolumeMove::of_restore(restore).volumes)
     })
 }
 

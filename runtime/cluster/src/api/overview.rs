@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::report::backups::{BackupReport, ProblemKind};
+use berth_scheduler::report::backups::{backup_report, with_excluded};
 use berth_scheduler::report::stacks::summaries;
 use berth_scheduler::{Container, ContainerState, StoredStatus};
+use berth_wire::backups::report::{BackupReport, ProblemKind};
 use berth_wire::causes::exit_suffix;
 use berth_wire::cluster::{HostDetails, HostRow, ServiceState};
 use berth_wire::docker::ContainerSummary;
@@ -282,7 +283,8 @@ impl Overview {
     }
 
     pub(super) fn backups(&self) -> BackupReport {
-        self.redact_backups(BackupReport::new(&self.view, now(), self.is_current).with_excluded(&self.view))
+        let report = backup_report(&self.view, now(), self.is_current);
+        self.redact_backups(with_excluded(report, &self.view))
     }
 
     fn redact_backups(&self, mut report: BackupReport) -> BackupReport {
@@ -297,7 +299,7 @@ impl Overview {
         if self.view.backups.setting.is_none() {
             return Vec::new();
         }
-        let report = self.redact_backups(BackupReport::new(&self.view, now(), self.is_current));
+        let report = self.redact_backups(backup_report(&self.view, now(), self.is_current));
         let problems = report.problems.iter().filter_map(|problem| {
             let kind = match problem.kind {
                 ProblemKind::NoQuorum | ProblemKind::Unset | ProblemKind::Off => return None,

@@ -10,12 +10,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use berth_scheduler::State;
-use berth_scheduler::recovery::{Recovery, RecoveryReport, choose_snapshot, read_state};
+use berth_scheduler::recovery::{Recovery, choose_snapshot, read_state};
 use berth_scheduler::volumes::backups::{Setting, Snapshot};
 use berth_volumes::pause::wait_at;
-use berth_volumes::restic::{Access, Progress, Restic};
+use berth_volumes::restic::{Progress, Restic};
 use berth_wire::cluster::{HostDocument, JoinRequest};
-use serde::{Deserialize, Serialize};
+use berth_wire::recovery::{RecoveryReport, RecoveryRequest};
 use serde_json::json;
 use tokio::net::TcpListener;
 
@@ -36,25 +36,6 @@ use crate::secrets::KeyRing;
 
 /// Holds the report until a client has shown it, so that an interrupted command can be repeated.
 const REPORT_FILE: &str = "recovery.json";
-
-/// The arguments of `berth recover`.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RecoveryRequest {
-    /// The repository.
-    pub access: Access,
-    /// The start of a snapshot's ID; `None` for the newest.
-    pub snapshot: Option<String>,
-    /// As for a new cluster.
-    pub listen_addr: String,
-    /// As for a new cluster.
-    pub advertise_addr: String,
-    /// Whether the keys of the host's own store may be set aside.
-    pub drop_keys: bool,
-    /// Whether no service or container starts by itself.
-    pub stopped: bool,
-    /// Whether an image that cannot be loaded is only a warning.
-    pub skip_damaged_images: bool,
-}
 
 /// The step that a recovery is at.
 pub(crate) type RecoveryStep = Option<(String, Arc<Progress>)>;

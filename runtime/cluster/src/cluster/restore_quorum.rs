@@ -13,9 +13,9 @@ use berth_scheduler::{Feature, keys};
 use berth_sdk::{SdkError, SetOptions};
 use berth_volumes::pause::wait_at;
 use berth_wire::cluster::HostDocument;
+use berth_wire::recovery::{LostHost, QuorumPlan};
 use berth_wire::transaction::Write;
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -33,51 +33,21 @@ use crate::state::view::View;
 /// How long a survivor has to follow. After that, its containers fail over.
 const SURVIVOR_LEASE_TTL_SECS: u64 = 60;
 
-/// What `berth cluster restore-quorum` would do on a host.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct QuorumPlan {
-    /// Why the command would be refused. The lists are then empty.
-    pub obstacle: Option<String>,
-    /// The names of the hosts that respond, including this one.
-    pub survivors: BTreeSet<String>,
-    /// The other hosts, by name.
-    pub lost: Vec<LostHost>,
-    /// The time since this host last reached a majority, or else since its daemon started.
-    pub silent_secs: u64,
-    /// The latest backup that this host's store records, in Unix seconds. It dates the store across restarts.
-    pub last_backup: Option<i64>,
-}
-
-/// A host that does not respond, with what it last reported.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct LostHost {
-    /// The host's name.
-    pub name: String,
-    /// The names of its running containers.
-    pub containers: BTreeSet<String>,
-    /// Its named volumes.
-    pub volumes: BTreeSet<String>,
-    /// False for a member whose version would resume the old cluster.
-    pub can_follow: bool,
-}
-
-impl LostHost {
-    fn new(host: &HostDocument, view: &View) -> Self {
-        let running = view
-            .containers_remaining_on(&host.id)
-            .filter(|one| one.state == "running");
-        let names = running.filter_map(|one| Some(one.names.first()?.trim_start_matches('/').to_owned()));
-        let volumes = view
-            .status
-            .get(&host.id)
-            .into_iter()
-            .flat_map(|status| status.inventory.volumes.iter());
-        Self {
-            name: host.name.clone(),
-            containers: names.collect(),
-            volumes: volumes.filter(|name| !is_anonymous_volume(name)).cloned().collect(),
-            can_follow: !host.is_member || Feature::Backups.is_supported_by(host),
-        }
+fn lost_host(host: &HostDocument, view: &View) -> LostHost {
+    let running = view
+        .containers_remaining_on(&host.id)
+        .filter(|one| one.state == "running");
+    let names = running.filter_map(|one| Some(one.names.first()?.trim_start_matches('/').to_owned()));
+    let volumes = view
+        .status
+        .get(&host.id)
+        .into_iter()
+        .flat_map(|status| status.inventory.volumes.iter());
+    LostHost {
+        name: host.name.clone(),
+        containers: names.collect(),
+        volumes: volumes.filter(|name| !is_anonymous_volume(name)).cloned().collect(),
+        can_follow: !host.is_member || Feature::Backups.is_supported_by(host),
     }
 }
 
@@ -207,7 +177,7 @@ impl Cluster {
             if survivors.contains(&host.id) {
                 plan.survivors.insert(host.name.clone());
             } else {
-                plan.lost.push(LostHost::new(host, &view));
+                plan.lost.push(lost_host(host, &view));
             }
         }
         plan.silent_secs = joined.heartbeat.renewed.borrow().elapsed().as_secs();

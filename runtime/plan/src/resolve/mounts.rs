@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
 use berth_wire::docker::{CreateRequest, ImageConfig, Mount, TmpfsOptions};
+use berth_wire::volume_names::{MIN_NAME_BYTES, is_well_formed_name};
 
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
@@ -288,14 +289,10 @@ fn parse_propagation(name: &str) -> Option<Propagation> {
 /// # Errors
 /// If the name is too short, too long or has invalid characters.
 pub fn validate_volume_name(text: &str) -> Result<String, PlanError> {
-    /// The kernel's limit for the name of a directory.
-    const MAX_VOLUME_NAME_BYTES: usize = 255;
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-    let first = text.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric());
-    if !first || !text.bytes().all(is_allowed) || text.len() > MAX_VOLUME_NAME_BYTES {
+    if !is_well_formed_name(text) {
         return Err(PlanError::VolumeName(text.to_owned()));
     }
-    if text.len() < 2 {
+    if text.len() < MIN_NAME_BYTES {
         return Err(PlanError::VolumeNameShort(text.to_owned()));
     }
     Ok(text.to_owned())

@@ -14,6 +14,7 @@ mod snapshot;
 use imbl::OrdMap;
 
 use crate::model::{Stored, insert_or_remove, keys, parse_document};
+pub use berth_wire::backups::{BackupMode, BackupSuccess, CLUSTER, Keep, Policy};
 pub use records::*;
 pub use setting::*;
 pub use snapshot::*;

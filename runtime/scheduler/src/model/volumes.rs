@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use berth_wire::docker::is_anonymous_volume;
 use berth_wire::docker::{Mount, VolumeKind};
+use berth_wire::volume_names::MOVE_ID_LEN;
+pub use berth_wire::volume_names::{old_copy_name, original_name};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Image, State, StoredStatus};
@@ -58,19 +60,6 @@ pub(crate) fn local_volumes(mounts: &[Mount]) -> BTreeSet<String> {
         .collect()
 }
 
-/// The name under which a move's source keeps its copy of a volume. The engine knows this form too.
-#[must_use]
-pub fn old_copy_name(volume: &str, move_id: &str) -> String {
-    format!("{volume}.moved-{move_id}")
-}
-
-/// The volume of which `name` is an old copy, if it is one.
-#[must_use]
-pub fn original_name(name: &str) -> Option<&str> {
-    let (volume, id) = name.rsplit_once(".moved-")?;
-    (id.len() == VolumeMove::ID_LEN && id.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(volume)
-}
-
 /// One attempt to move volumes, with everything that uses them, to another host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -103,7 +92,7 @@ pub struct VolumeMove {
 
 impl VolumeMove {
     /// The number of hexadecimal digits in an ID.
-    pub const ID_LEN: usize = 12;
+    pub const ID_LEN: usize = MOVE_ID_LEN;
 }
 
 /// How far a move is. It only increases.

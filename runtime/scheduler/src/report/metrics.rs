@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use berth_wire::backups::report::{BackupReport, ProblemKind};
 use berth_wire::prometheus::Page;
 
-use super::backups::{BackupReport, ProblemKind};
+use super::backups::backup_report;
 use super::docker::{failure_message, job_failure};
 use super::stacks::count_finished_slots;
 use crate::model::{State, Stored};
@@ -131,7 +132,7 @@ pub fn write_backups(state: &State, now: i64, page: &mut Page) {
         mut rows,
         problems,
         ..
-    } = BackupReport::new(state, now, true);
+    } = backup_report(state, now, true);
     let name = "berth_backup_problems";
     page.head("gauge", name, "Reasons not to rely on the backups.");
     for (kind, label) in ProblemKind::LABELS {

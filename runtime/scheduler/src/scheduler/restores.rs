@@ -9,6 +9,7 @@ use crate::containers::group::ColocationGroup;
 use crate::model::backups::{BackupRecord, BackupSuccess, record_key};
 use crate::model::{Stored, TransactionBuilder, keys};
 use crate::services::constraints::slots_have_followed;
+use crate::volumes::VolumeMove;
 use crate::volumes::records::Records;
 use crate::volumes::restores::{RestorePhase, VolumeRestore, check_restore, update};
 
@@ -97,7 +98,7 @@ impl<'a> SchedulingRound<'a, '_> {
         if !restore.changes_host() {
             return Some(next);
         }
-        slots_have_followed(state, &restore.as_move()).then_some(())?;
+        slots_have_followed(state, &VolumeMove::of_restore(restore)).then_some(())?;
         for member in groups
             .iter()
             .filter(|group| can_follow(group, restore))

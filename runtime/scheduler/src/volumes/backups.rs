@@ -7,8 +7,6 @@ mod retention;
 pub mod saver;
 
 pub use crate::model::backups::*;
-pub use forget::{ForgetOrder, snapshots_to_forget};
-pub use maintenance::{
-    SettingChange, SettingOutcome, retire_repository, start_epoch, store_maintenance, store_setting,
-};
+pub use forget::snapshots_to_forget;
+pub use maintenance::{retire_repository, start_epoch, store_maintenance, store_setting};
 pub use retention::{expired_snapshots, missing_snapshots};

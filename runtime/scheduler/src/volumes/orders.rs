@@ -249,7 +249,7 @@ pub fn record_removal(state: &State, host: &str) -> Option<Transaction> {
         .filter(|restore| restore.is_committed());
     for arriving in moves
         .map(|moving| VolumeMove::clone(moving))
-        .chain(restores.map(|restore| restore.as_move()))
+        .chain(restores.map(|restore| VolumeMove::of_restore(restore)))
     {
         let VolumeMove {
             source,

@@ -14,8 +14,8 @@ pub mod plan;
 pub mod restorer;
 mod target;
 
+use berth_wire::restores::RestoreProgress;
 use berth_wire::transaction::Transaction;
-use serde::{Deserialize, Serialize};
 
 use super::commands::volume_moving_error;
 use super::{VolumeMove, is_anonymous_volume, old_copy_name, original_name};
@@ -26,27 +26,6 @@ use crate::services::{ServiceError, error};
 
 /// Beyond this many, a new restore deletes the oldest finished one. Then only the snapshots say what that superseded.
 const MAX_KEPT_RESTORES: usize = 1_000;
-
-/// A restore as the API shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreProgress {
-    /// The restore's ID.
-    pub id: String,
-    /// The names of the volumes.
-    pub volumes: Vec<String>,
-    /// The target's name.
-    pub host: String,
-    /// How far it is.
-    pub phase: RestorePhase,
-    /// How much has been downloaded.
-    pub copied_bytes: u64,
-    /// The size of the snapshots.
-    pub total_bytes: u64,
-    /// What has gone wrong. Before `Done`, the restore continues once that has passed.
-    pub error: String,
-    /// The names under which the replaced data stays, each with its host's name.
-    pub old_copies: Vec<(String, String)>,
-}
 
 /// Reports how far a restore is.
 #[must_use]

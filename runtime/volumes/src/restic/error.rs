@@ -1,5 +1,6 @@
 //! Why a call of restic failed. No message contains the key or credentials.
 
+use berth_wire::backups::repository::InvalidAccess;
 use serde::{Deserialize, Serialize};
 
 /// The start of the message about a missing or old restic.
@@ -36,6 +37,12 @@ pub enum ResticError {
     /// Any other failure.
     #[error("restic failed: {0}")]
     Failed(String),
+}
+
+impl From<InvalidAccess> for ResticError {
+    fn from(error: InvalidAccess) -> Self {
+        Self::Invalid(error.0)
+    }
 }
 
 impl From<std::io::Error> for ResticError {

@@ -8,12 +8,11 @@ use std::os::unix::process::{CommandExt as _, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{Command, exit};
 
+use berth_wire::backups::repository::{Access, FILE_VARIABLES, SSH_KEY, SSH_KNOWN_HOSTS};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change, mount_remount};
 use serde::{Deserialize, Serialize};
-
-use super::access::{Access, FILE_VARIABLES, SSH_KEY, SSH_KNOWN_HOSTS};
 
 /// The first argument with which the binary must call [`launch`].
 pub const SUBCOMMAND: &str = "__restic";

@@ -8,10 +8,11 @@ use berth_scheduler::volumes::backups::{
     BackupFailure, BackupSuccess, CLUSTER, Contents, Keep, RepositoryEntry, SavedVolume, Setting, Snapshot,
     complete_snapshots, expired_snapshots, key,
 };
-use berth_scheduler::volumes::restores::plan::{RestoreOrder, plan_restores};
+use berth_scheduler::volumes::restores::plan::plan_restores;
 use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, start_restore};
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::docker::VolumeKind;
+use berth_wire::restores::RestoreOrder;
 use berth_wire::transaction::Write;
 use serde_json::json;
 

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_scheduler::State;
-use berth_scheduler::report::backups::{BackupReport, RowState};
+use berth_scheduler::report::backups::backup_report;
 use berth_scheduler::services::constraints::task_volumes;
+use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::backups::{CLUSTER, Snapshot};
 use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
+use berth_wire::backups::report::RowState;
 
 use super::disk::Volume;
 use crate::invariants::{CheckResult, check_invariant};
@@ -75,7 +77,7 @@ impl World {
                 _ if old.phase == new.phase => {}
                 RestorePhase::Downloading | RestorePhase::Downloaded | RestorePhase::Followed => {}
                 RestorePhase::Committed => self.note_commit(new),
-                RestorePhase::Arrived => self.note_new_home(after, &new.as_move()),
+                RestorePhase::Arrived => self.note_new_home(after, &VolumeMove::of_restore(new)),
                 RestorePhase::Done if new.is_source_lost => self.log("lost volumes restored", id),
                 RestorePhase::Done if new.changes_host() => self.log("restores on another host", id),
                 RestorePhase::Done => self.log("restores in place", id),
@@ -140,7 +142,7 @@ impl World {
         // No backup has begun since then.
         let time =
             self.unix_time() - i64::try_from(self.now.saturating_sub(RECOVERY_END_MS) / 1_000).expect("a short run");
-        let mut rows = BackupReport::new(state, time, true).rows;
+        let mut rows = backup_report(state, time, true).rows;
         rows.retain(|row| row.name != CLUSTER);
         for host in self.hosts.iter().filter(|host| !host.is_gone()) {
             let (id, disk) = (&host.id, &host.engine.disk);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::volumes::backups::SavedVolume;
-use berth_scheduler::volumes::backups::saver::{LocalCopy, SaveState, SaveStatus, Saver};
+use berth_scheduler::volumes::backups::saver::{LocalCopy, Saver};
 use berth_scheduler::volumes::is_anonymous_volume;
 use berth_volumes::is_short_of_space;
+use berth_wire::backups::{SaveState, SaveStatus};
 use berth_wire::docker::VolumeKind;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{self, JoinSet, spawn_blocking};

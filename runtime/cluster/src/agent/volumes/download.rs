@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::restores::restorer::Download;
 use berth_scheduler::volumes::restores::{RestoredVolume, VolumeRestore, container_images, is_active};
 use berth_volumes::restic::{Progress, Restic};
@@ -196,7 +197,7 @@ impl Downloader {
                     .await
                     .map_err(io::Error::other)?;
             }
-            check_tasks(agent, &restore.as_move()).await?;
+            check_tasks(agent, &VolumeMove::of_restore(restore)).await?;
         }
         Ok(())
     }

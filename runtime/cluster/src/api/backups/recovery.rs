@@ -7,9 +7,10 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::routing::get;
 use berth_wire::docker::{ProgressDetail, ProgressMessage};
+use berth_wire::recovery::RecoveryRequest;
 
 use crate::api::{ApiResult, json_response};
-use crate::cluster::{Cluster, RecoveryRequest};
+use crate::cluster::Cluster;
 use crate::error::ClusterError;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {

@@ -9,8 +9,9 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::routing::{delete, get, post};
 use berth_scheduler::State;
-use berth_scheduler::volumes::restores::plan::{RestoreOrder, plan_restores};
+use berth_scheduler::volumes::restores::plan::plan_restores;
 use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, restore_progress, start_restore};
+use berth_wire::restores::RestoreOrder;
 use serde::Deserialize;
 use tokio::task::JoinSet;
 

@@ -9,10 +9,9 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use berth_scheduler::State;
 use berth_scheduler::volumes::backups::CLUSTER;
-use berth_scheduler::volumes::backups::policy::{
-    PolicyChange, change_policy, check_volume_name, is_known_volume, report_policy,
-};
-use berth_scheduler::volumes::backups::saver::{ManualBackup, SaveState, SaveStatus, unreached_volumes};
+use berth_scheduler::volumes::backups::policy::{change_policy, is_known_volume, report_policy};
+use berth_scheduler::volumes::backups::saver::unreached_volumes;
+use berth_wire::backups::{ManualBackup, PolicyChange, SaveState, SaveStatus, check_volume_name};
 use http::Method;
 use serde::Deserialize;
 use serde_json::json;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use berth_scheduler::volumes::backups::{Setting, SettingChange, SettingOutcome, store_setting};
+use berth_scheduler::volumes::backups::{Setting, store_setting};
 use berth_scheduler::{Feature, State};
-use berth_volumes::restic::{Access, Restic};
+use berth_volumes::restic::{Access, Restic, ResticError};
+use berth_wire::backups::{SettingChange, SettingOutcome};
 
 use super::probe::open_on_all_hosts;
 use crate::api::access_change::read_after_upgrades;
@@ -79,7 +80,7 @@ async fn merge_access(
     }
     access.key = change.key.unwrap_or(access.key);
     access.env = change.env.unwrap_or(access.env);
-    access.validate()?;
+    access.validate().map_err(ResticError::from)?;
     Ok(access)
 }
 

@@ -7,8 +7,10 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::routing::{get, post};
-use berth_scheduler::report::backups::{BackupReport, RowState, history};
-use berth_scheduler::volumes::backups::{ForgetOrder, snapshots_to_forget};
+use berth_scheduler::report::backups::{backup_report, history, with_excluded};
+use berth_scheduler::volumes::backups::snapshots_to_forget;
+use berth_wire::backups::ForgetOrder;
+use berth_wire::backups::report::RowState;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -39,9 +41,9 @@ async fn report(InCluster(joined): InCluster) -> ApiResult {
     let deadline = Instant::now() + RECORD_TIMEOUT;
     loop {
         let view = joined.store.snapshot();
-        let report = BackupReport::new(&view, now(), is_current);
+        let report = backup_report(&view, now(), is_current);
         if report.rows.iter().all(|row| row.state != RowState::Unknown) || Instant::now() >= deadline {
-            return json_response(&report.with_excluded(&view));
+            return json_response(&with_excluded(report, &view));
         }
         sleep(RECORD_POLL_INTERVAL).await;
     }

@@ -1,46 +1,9 @@
 //! How each volume is to be saved, and how that went. Times are Unix seconds on the clock of the volume's host.
 
+use berth_wire::backups::{BackupMode, BackupSuccess, CLUSTER, Policy};
 use serde::{Deserialize, Serialize};
 
 use crate::model::State;
-
-/// Stands for the cluster's state where a volume's name or copy ID is expected. No volume can have this name.
-pub const CLUSTER: &str = "(cluster)";
-
-/// How a volume's files are read.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum BackupMode {
-    /// From a mirror, which is completed while the volume's writers are frozen.
-    #[default]
-    Pause,
-    /// While they change.
-    Live,
-    /// Never.
-    Off,
-}
-
-/// How the volumes of one name are saved, on all hosts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Policy {
-    /// How the files are read.
-    pub mode: BackupMode,
-    /// The interval between snapshots.
-    pub every_secs: u32,
-    /// A backup fails rather than freeze a container for longer.
-    pub max_pause_ms: u32,
-}
-
-impl Default for Policy {
-    fn default() -> Self {
-        Self {
-            mode: BackupMode::Pause,
-            every_secs: 3_600,
-            max_pause_ms: 10_000,
-        }
-    }
-}
 
 /// Why a named volume is not saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,24 +59,6 @@ pub struct BackupRecord {
     /// The last attempt, if it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<BackupFailure>,
-}
-
-/// A complete snapshot.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct BackupSuccess {
-    /// Its ID, which the volumes of a set share.
-    pub snapshot: String,
-    /// The ID of the repository that has it.
-    pub repository: String,
-    /// The moment that it shows.
-    pub time: i64,
-    /// For how long writers were held; `None` in live mode and for the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub pause_ms: Option<u64>,
-    /// Which images a snapshot of the cluster lacks, or that the repository was damaged.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
 }
 
 /// An attempt that has left no usable snapshot.

@@ -1,9 +1,8 @@
 //! Where backups go, for how long they stay, and the state of the repository's maintenance. Times are Unix seconds.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::str::FromStr;
 
+use berth_wire::backups::Keep;
 use serde::{Deserialize, Serialize};
 
 /// The cluster's repository. It stays when backups are switched off, for restores.
@@ -56,53 +55,6 @@ impl Setting {
     #[must_use]
     pub fn includes(&self, cluster: &str) -> bool {
         self.cluster == cluster || self.ancestors.iter().any(|ancestor| ancestor == cluster)
-    }
-}
-
-/// Which snapshots of a copy stay, besides its newest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keep {
-    /// All of this many hours.
-    pub hours: u32,
-    /// The last one of this many days that have one, in UTC.
-    pub days: u32,
-    /// The same for weeks, which start on Monday.
-    pub weeks: u32,
-}
-
-impl Default for Keep {
-    fn default() -> Self {
-        Self {
-            hours: 24,
-            days: 7,
-            weeks: 4,
-        }
-    }
-}
-
-impl fmt::Display for Keep {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}h,{}d,{}w", self.hours, self.days, self.weeks)
-    }
-}
-
-impl FromStr for Keep {
-    type Err = &'static str;
-
-    /// Needs all three numbers, so that no omission deletes snapshots.
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut parts = text.splitn(3, ',');
-        let mut number = |unit: char| {
-            let number = parts
-                .next()
-                .and_then(|part| part.strip_suffix(unit)?.parse::<u32>().ok());
-            number.ok_or("expected hours, days and weeks, such as 24h,7d,4w or 48h,0d,0w")
-        };
-        Ok(Self {
-            hours: number('h')?,
-            days: number('d')?,
-            weeks: number('w')?,
-        })
     }
 }
 

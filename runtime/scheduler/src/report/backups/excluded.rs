@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::backups::report::{DataKind, Exclusion};
 use berth_wire::docker::{ContainerSummary, is_anonymous_volume};
-use serde::{Deserialize, Serialize};
 
 use super::rows::records;
 use crate::containers::group::colocation_groups;
@@ -15,60 +15,6 @@ use crate::services::writers::{is_data_path, written_sources};
 /// Why binds and anonymous volumes are left out.
 pub(super) const UNNAMED: &str = "only named volumes are saved";
 const UNPLACED: &str = "created at its host's own socket, so berth recover omits it and its image";
-
-/// Data that backups leave out.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Exclusion {
-    /// Where it is.
-    pub kind: DataKind,
-    /// A volume's or container's name, a bind's source, or an anonymous volume's mount point.
-    pub name: String,
-    /// The host of a named volume or container; otherwise the service or container that mounts it.
-    pub owner: String,
-    /// Why it is left out.
-    pub reason: String,
-}
-
-/// The kinds of [`Exclusion`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum DataKind {
-    /// A writable path of a host.
-    Bind,
-    /// An anonymous volume that a container has.
-    Anonymous,
-    /// A named volume.
-    Volume,
-    /// A container that the cluster has not placed, or that cannot leave its host.
-    Container,
-}
-
-impl DataKind {
-    fn of(self, name: &str, owner: &str, reason: &str) -> Exclusion {
-        Exclusion {
-            kind: self,
-            name: name.to_owned(),
-            owner: owner.to_owned(),
-            reason: reason.to_owned(),
-        }
-    }
-}
-
-impl Exclusion {
-    /// Names the data and the reason.
-    #[must_use]
-    pub fn describe(&self) -> String {
-        let Self {
-            name, owner, reason, ..
-        } = self;
-        match self.kind {
-            DataKind::Bind => format!("bind {name} of {owner} ({reason})"),
-            DataKind::Anonymous => format!("anonymous volume {name} of {owner} ({reason})"),
-            DataKind::Container => format!("container {name} on {owner} ({reason})"),
-            DataKind::Volume => format!("volume {name} on {owner} ({reason})"),
-        }
-    }
-}
 
 pub(super) fn written_binds(spec: &TaskSpec) -> impl Iterator<Item = String> {
     written_sources(spec)

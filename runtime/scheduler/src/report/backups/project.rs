@@ -1,15 +1,14 @@
 //! The data of one project that has no backup, for the summary of a deploy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 
+use berth_wire::backups::report::{BackupRow, RowState};
 use berth_wire::docker::{HostConfig, VolumeCreate, VolumeKind, is_anonymous_volume};
-use berth_wire::forecast::Forecast;
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::excluded::{UNNAMED, written_binds};
-use super::rows::{self, BackupRow, RowState};
+use super::rows::{self};
 use crate::model::backups::{BackupMode, Exemption};
 use crate::model::{Request, State};
 use crate::report::forecast::DeployStep;
@@ -20,25 +19,6 @@ use crate::services::{Settings, TaskSpec};
 
 /// Keeps a line readable. Further volumes and binds are only counted.
 const MAX_LISTED: usize = 6;
-
-/// The response to a request for a forecast.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ProjectForecast {
-    /// Where the project runs.
-    #[serde(flatten)]
-    pub placement: Forecast,
-    /// See [`unsaved_data`].
-    #[serde(default)]
-    pub unsaved: Vec<String>,
-}
-
-impl Deref for ProjectForecast {
-    type Target = Forecast;
-
-    fn deref(&self) -> &Forecast {
-        &self.placement
-    }
-}
 
 /// The data that a project keeps on its hosts.
 #[derive(Default)]

@@ -2,66 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use berth_wire::backups::report::{BackupRow, ProblemKind, RowState};
 
-use super::ProblemKind;
 use crate::model::State;
 use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, CLUSTER, cluster_job_host};
 use crate::model::volumes::original_name;
-
-/// One copy of a volume, or the cluster.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct BackupRow {
-    /// The volume's name, or `(cluster)`.
-    pub name: String,
-    /// The host that saves it.
-    pub host: String,
-    /// The verdict.
-    pub state: RowState,
-    /// The time of its newest snapshot in the current repository.
-    pub last_success: Option<i64>,
-    /// For how long that one held the writers.
-    pub pause_ms: Option<u64>,
-    /// Whether its files are read while they change.
-    pub is_live: bool,
-    /// The interval between its snapshots.
-    pub every_secs: u32,
-    /// What is known to prevent the next one; otherwise empty.
-    pub error: String,
-}
-
-/// How a backup is doing, the least urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RowState {
-    /// It has succeeded within two intervals.
-    Ok,
-    /// It has not, but has been due for less than that.
-    Pending,
-    /// The cluster takes no snapshots.
-    Off,
-    /// Its host runs and has written no record, so it may be new or long overdue.
-    Unknown,
-    /// The last attempt has failed, its snapshot may be incomplete, or the copy has vanished or is lost without one.
-    Failed,
-    /// Two intervals have passed without a success.
-    Overdue,
-}
-
-impl RowState {
-    /// The name in tables and metrics.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Pending => "pending",
-            Self::Off => "off",
-            Self::Unknown => "unknown",
-            Self::Failed => "failed",
-            Self::Overdue => "overdue",
-        }
-    }
-}
 
 /// Why the cluster takes no snapshots.
 pub(super) fn why_off(state: &State) -> Option<(ProblemKind, &'static str)> {

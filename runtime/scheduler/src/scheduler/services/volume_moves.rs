@@ -29,7 +29,7 @@ impl Slot<'_> {
         self.leave_source(rollout, |task| uses_replaced_volume(rollout.state, task));
         for restore in rollout.state.restores.unfinished.values() {
             if restore.phase == RestorePhase::Arrived && restore.changes_host() {
-                let moving = restore.as_move();
+                let moving = VolumeMove::of_restore(restore);
                 self.leave_source(rollout, |task| belongs_to_move(rollout.state, task, &moving));
                 self.point_to_target(rollout.state, &moving);
             }

@@ -1,5 +1,6 @@
 //! The state of backups, as their readers judge it.
 
+use berth_wire::backups::report::{BackupReport, Exclusion, ProblemKind};
 use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
 use berth_wire::prometheus::Page;
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::model::volumes::local_volumes;
-use crate::report::backups::{BackupReport, Exclusion, ProblemKind, history, unsaved_data};
+use crate::report::backups::{backup_report, history, unsaved_data, with_excluded};
 use crate::report::metrics::write_backups;
 use crate::volumes::backups::{CLUSTER, Contents, Maintenance, SavedVolume, Setting, Snapshot, key, record_key};
 
@@ -45,7 +46,7 @@ fn saving() -> Cluster {
 }
 
 fn report(cluster: &Cluster, elapsed: i64) -> BackupReport {
-    BackupReport::new(&cluster.state, START + elapsed, true).with_excluded(&cluster.state)
+    with_excluded(backup_report(&cluster.state, START + elapsed, true), &cluster.state)
 }
 
 fn states(cluster: &Cluster, elapsed: i64) -> Vec<&'static str> {
@@ -154,7 +155,7 @@ fn nothing_is_well_without_backups_or_quorum() {
     let mut cluster = saving();
     record(&mut cluster, "data", &json!({}));
     assert_eq!(
-        BackupReport::new(&cluster.state, START, false).problems[0].kind,
+        backup_report(&cluster.state, START, false).problems[0].kind,
         ProblemKind::NoQuorum
     );
     set(&mut cluster, |setting| setting.is_saving = false);

@@ -1,11 +1,13 @@
 //! What a new cluster makes of an old one's snapshot.
 
 use berth_wire::cluster::HostDocument;
+use berth_wire::recovery::RecoveryReport;
 use berth_wire::transaction::Transaction;
 
 use super::*;
 use crate::model::backups::{BackupRecord, Contents, SavedVolume, Setting, Snapshot, record_key};
-use crate::recovery::{Recovery, RecoveryReport, choose_snapshot, needed_images};
+use crate::recovery::{Recovery, choose_snapshot, needed_images};
+use crate::report::backups::{backup_report, with_excluded};
 use crate::services::Job;
 
 fn cluster_snapshot(id: &str, cluster: &str) -> Snapshot {
@@ -229,7 +231,7 @@ fn a_container_that_is_tied_to_its_host_is_named_before_the_loss() {
     request.requirements.bound = Some("bind mount /srv/zone".to_owned());
     web.cluster.run_container(&request);
     let state = &web.cluster.state;
-    let report = crate::report::backups::BackupReport::new(state, 0, true).with_excluded(state);
+    let report = with_excluded(backup_report(state, 0, true), state);
     assert!(
         report
             .excluded

@@ -1,5 +1,6 @@
 //! Restores with the real plan, scheduler and restorer, on disks that act instantly.
 
+use berth_wire::restores::{RestoreOrder, RestorePlan};
 use berth_wire::transaction::Transaction;
 use serde_json::json;
 
@@ -12,7 +13,7 @@ use crate::volumes::commands::drain_with_volumes;
 use crate::volumes::old_copy_name;
 use crate::volumes::orders::{check_creation, check_not_lost, check_replacement};
 use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
-use crate::volumes::restores::plan::{RestoreOrder, RestorePlan, plan_restores};
+use crate::volumes::restores::plan::plan_restores;
 use crate::volumes::restores::restorer::{self, Download, LocalRestores, RestoreStep};
 use crate::volumes::restores::{RestorePhase, cancel_restore, start_restore};
 

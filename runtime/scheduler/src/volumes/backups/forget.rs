@@ -2,24 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use berth_wire::backups::ForgetOrder;
 
 use super::retention::recorded_snapshots;
 use crate::model::State;
 use crate::model::backups::{CLUSTER, Snapshot};
 use crate::model::services::{ServiceError, error};
-
-/// The request of `/berth/backups/forget`.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ForgetOrder {
-    /// A volume's name, or [`CLUSTER`].
-    pub volume: String,
-    /// The beginning of one ID. Without it, all snapshots whose copies no longer exist.
-    pub snapshot: Option<String>,
-    /// The IDs that the user has confirmed. Without any, nothing is deleted.
-    pub confirmed: Vec<String>,
-}
 
 /// Chooses among the snapshots that this cluster has saved. `snapshots` are sorted, newest first.
 ///

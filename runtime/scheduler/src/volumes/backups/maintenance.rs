@@ -1,52 +1,13 @@
 //! Changes of the backup setting, and the schedule of the repository's maintenance.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use berth_wire::network::NetworkRejection;
 use berth_wire::transaction::Transaction;
-use serde::{Deserialize, Serialize};
 
 use super::retention::{DAY, HOUR};
-use crate::model::backups::{Keep, Maintenance, Setting, key};
+use crate::model::backups::{Maintenance, Setting, key};
 use crate::model::{Feature, State, Stored, TransactionBuilder};
-
-/// The request of `/berth/backups/setting`. What it omits stays as it is.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct SettingChange {
-    /// The repository, or [`Self::OFF`].
-    pub to: Option<String>,
-    /// The repository's key.
-    pub key: Option<String>,
-    /// The credentials. They never carry over to another location.
-    pub env: Option<BTreeMap<String, String>>,
-    /// Which snapshots stay.
-    pub keep: Option<Keep>,
-}
-
-impl SettingChange {
-    /// Stops all writes to the repository.
-    pub const OFF: &'static str = "off";
-}
-
-impl std::fmt::Debug for SettingChange {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SettingChange").finish_non_exhaustive()
-    }
-}
-
-/// The response of `/berth/backups/setting`.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct SettingOutcome {
-    /// The repository; empty if there has never been one.
-    pub location: String,
-    /// Whether backups are on.
-    pub is_on: bool,
-    /// Which snapshots stay.
-    pub keep: Keep,
-    /// What the user should know.
-    pub warnings: Vec<String>,
-}
 
 /// Replaces the setting `old`. For the same repository, maintenance is due at once if `applies_keep`, or if it has
 /// failed.

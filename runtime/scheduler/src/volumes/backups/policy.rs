@@ -2,61 +2,17 @@
 
 use std::ops::RangeInclusive;
 
+use berth_wire::backups::{PolicyChange, PolicyReport};
 use berth_wire::transaction::Transaction;
-use serde::{Deserialize, Serialize};
 
 use crate::model::backups::{BackupMode, CLUSTER, Exemption, Policy, key};
 use crate::model::services::{ServiceError, error};
-use crate::model::volumes::{is_anonymous_volume, original_name};
 use crate::model::{State, TransactionBuilder};
 
 /// restic needs seconds for the smallest snapshot. Other intervals are rejected.
 const EVERY_SECS: RangeInclusive<u32> = 10..=31 * 86_400;
 /// A longer pause is an outage. Other limits are rejected.
 const MAX_PAUSE_MS: RangeInclusive<u32> = 1..=600_000;
-
-/// The fields of a [`Policy`] to change.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct PolicyChange {
-    /// See [`Policy::mode`].
-    pub mode: Option<BackupMode>,
-    /// See [`Policy::every_secs`].
-    pub every_secs: Option<u32>,
-    /// See [`Policy::max_pause_ms`].
-    pub max_pause_ms: Option<u32>,
-    /// Accepts a volume that does not exist yet.
-    pub force: bool,
-}
-
-/// A volume's policy, and what its user should know.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct PolicyReport {
-    /// The volume's name.
-    pub volume: String,
-    /// Its policy.
-    #[serde(flatten)]
-    pub policy: Policy,
-    /// Why its data may not be safe.
-    pub warnings: Vec<String>,
-}
-
-/// Checks that a volume of this name could be saved. [`CLUSTER`] passes too.
-///
-/// # Errors
-/// 400 for an invalid name, an anonymous volume or an old copy.
-pub fn check_volume_name(name: &str) -> Result<(), ServiceError> {
-    if name != CLUSTER && berth_plan::validate_volume_name(name).is_err() {
-        return Err(error(400, format!("{name:?} is not the name of a volume")));
-    }
-    if is_anonymous_volume(name) || original_name(name).is_some() {
-        return Err(error(
-            400,
-            format!("volume {name}: anonymous volumes and old copies are not backed up"),
-        ));
-    }
-    Ok(())
-}
 
 /// Whether the store knows a volume or a policy of this name.
 #[must_use]

@@ -14,7 +14,7 @@ use berth_wire::docker::VolumeKind;
 
 use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, BackupSuccess, CLUSTER, SavedVolume};
 use crate::model::{Feature, State};
-pub use requests::{ManualBackup, SaveState, SaveStatus, unreached_volumes};
+pub use requests::unreached_volumes;
 
 /// Further jobs wait while this many run that are younger than [`LONG_JOB_SECS`].
 const MAX_SHORT_JOBS: usize = 2;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use berth_wire::restores::{RestoreOrder, RestorePlan};
 
 use super::choice::{History, Holder, Version, holders};
 use super::target::Users;
@@ -17,35 +17,6 @@ use crate::volumes::{VolumeCopy, old_copy_name};
 
 /// What its users add to the weight of a restore, so that small volumes spread by their number.
 const BYTES_PER_RESTORE: u64 = 10 << 30;
-
-/// The arguments of `berth volume restore`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct RestoreOrder {
-    /// `None` stands for all lost volumes.
-    pub volume: Option<String>,
-    /// The beginning of a snapshot's ID.
-    pub snapshot: Option<String>,
-    /// The target's ID. The API also takes its name.
-    pub to: Option<String>,
-    /// Restore only this volume, as a new one with that name.
-    pub new_name: Option<String>,
-    /// Leave out the other volumes of its snapshot.
-    pub is_alone: bool,
-}
-
-/// What an order would do.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestorePlan {
-    /// The common beginning of the restores' IDs.
-    pub id: String,
-    /// Each is started by itself.
-    pub restores: Vec<VolumeRestore>,
-    /// What the user confirms, line by line.
-    pub notes: Vec<String>,
-    /// Why lost volumes are left out that have snapshots or waiting replicas.
-    pub errors: Vec<String>,
-}
 
 /// Plans an order. `snapshots` are newest first, and `seed` begins with 8 random hexadecimal digits.
 ///

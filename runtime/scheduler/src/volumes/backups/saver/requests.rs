@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use serde::{Deserialize, Serialize};
+use berth_wire::backups::{SaveState, SaveStatus};
 
 use super::Saver;
 use crate::model::State;
@@ -11,72 +11,6 @@ use crate::model::volumes::original_name;
 
 /// A host forgets the oldest request beyond this number, and a command that still waits for it fails.
 const MAX_REQUESTS: usize = 256;
-
-/// An accepted `berth volume backup`.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ManualBackup {
-    /// The ID under which each host reports its progress.
-    pub id: String,
-    /// The volumes on all hosts.
-    pub volumes: Vec<SaveStatus>,
-}
-
-/// How far the manual backup of one copy is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SaveStatus {
-    /// The volume's name, or [`CLUSTER`].
-    pub volume: String,
-    /// The ID of its host; empty if none has it.
-    pub host: String,
-    /// That host's name.
-    pub host_name: String,
-    /// Its progress or result.
-    #[serde(flatten)]
-    pub state: SaveState,
-}
-
-/// The progress or result of a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "state", rename_all = "lowercase")]
-pub enum SaveState {
-    /// Other backups, or the repository's maintenance, come first.
-    Waiting,
-    /// The host takes its local copy.
-    Copying {
-        /// The bytes so far, in all passes.
-        bytes: u64,
-    },
-    /// restic runs.
-    Uploading {
-        /// The bytes that it has read.
-        bytes: u64,
-        /// The bytes that it has found.
-        total_bytes: u64,
-    },
-    /// The repository has a complete snapshot.
-    Saved(BackupSuccess),
-    /// No snapshot is confirmed.
-    Failed {
-        /// The cause.
-        error: String,
-    },
-}
-
-impl SaveState {
-    /// Whether it is a result.
-    #[must_use]
-    pub fn is_final(&self) -> bool {
-        matches!(self, Self::Saved(_) | Self::Failed { .. })
-    }
-
-    /// A failure with this cause.
-    #[must_use]
-    pub fn failed(error: &str) -> Self {
-        Self::Failed {
-            error: error.to_owned(),
-        }
-    }
-}
 
 /// The ID and the volumes of each request, oldest first.
 #[derive(Debug, Default)]

@@ -1,5 +1,6 @@
 //! Tests of the schedule, the records and manual backups, on host `a`.
 
+use berth_wire::backups::PolicyChange;
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 use serde_json::json;
@@ -8,7 +9,7 @@ use super::*;
 use crate::model::backups::{Exemption, Policy, Setting, cluster_job_host};
 use crate::model::services::{Service, Task};
 use crate::model::{Agent, Request, StoredStatus, to_json};
-use crate::volumes::backups::policy::{PolicyChange, change_policy};
+use crate::volumes::backups::policy::change_policy;
 
 #[derive(Default)]
 struct Host {

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::error::ResticError;
-
-pub(super) const SSH_KEY: &str = "BERTH_SSH_KEY";
-pub(super) const SSH_KNOWN_HOSTS: &str = "BERTH_SSH_KNOWN_HOSTS";
+/// The variable with the private key for `sftp:`.
+pub const SSH_KEY: &str = "BERTH_SSH_KEY";
+/// The variable with the host keys for `sftp:`.
+pub const SSH_KNOWN_HOSTS: &str = "BERTH_SSH_KNOWN_HOSTS";
 /// The variables that name a file. [`Access::env`] has its contents, so that no host needs a copy.
 pub const FILE_VARIABLES: [&str; 4] = ["RESTIC_CACERT", "RESTIC_TLS_CLIENT_CERT", SSH_KEY, SSH_KNOWN_HOSTS];
 /// Without both, restic would ask the cloud's metadata address.
@@ -46,6 +46,18 @@ impl fmt::Debug for Access {
     }
 }
 
+/// Why an [`Access`] is not accepted. It quotes no value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InvalidAccess(pub String);
+
+impl fmt::Display for InvalidAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for InvalidAccess {}
+
 impl Access {
     /// The repository's directory, unless it is on a server.
     #[must_use]
@@ -56,8 +68,8 @@ impl Access {
     /// Accepts only what cannot make restic run another program, or search for credentials.
     ///
     /// # Errors
-    /// [`ResticError::Invalid`], which quotes no value.
-    pub fn validate(&self) -> Result<(), ResticError> {
+    /// If the location, the key or a variable is not acceptable.
+    pub fn validate(&self) -> Result<(), InvalidAccess> {
         let allowed = [
             &S3_VARIABLES[..],
             &SECRET_VARIABLES[..],
@@ -69,7 +81,7 @@ impl Access {
         let others: Vec<&str> = names.filter(|name| !allowed.contains(name)).collect();
         if !others.is_empty() {
             let (others, allowed) = (others.join(", "), allowed.join(", "));
-            return Err(ResticError::Invalid(format!(
+            return Err(InvalidAccess(format!(
                 "--backup-env cannot set {others}: the repository is an argument, and --backup-key names the file \
                  with its password. It can set {allowed}"
             )));
@@ -82,7 +94,7 @@ impl Access {
         } else {
             self.location_problem()
         };
-        problem.map_or(Ok(()), |problem| Err(ResticError::Invalid(problem.to_owned())))
+        problem.map_or(Ok(()), |problem| Err(InvalidAccess(problem.to_owned())))
     }
 
     fn location_problem(&self) -> Option<&'static str> {
@@ -116,7 +128,8 @@ impl Access {
     }
 
     /// Removes the secrets from a message, since a server may echo them.
-    pub(super) fn redact(&self, message: &str) -> String {
+    #[must_use]
+    pub fn redact(&self, message: &str) -> String {
         let names = S3_VARIABLES.iter().chain(&SECRET_VARIABLES);
         let mut secrets: Vec<&String> = names
             .filter_map(|name| self.env.get(*name))

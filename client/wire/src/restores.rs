@@ -1,0 +1,163 @@
+//! The documents of `berth volume restore`: the order, its plan, and the restores as they are stored and shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// The arguments of `berth volume restore`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RestoreOrder {
+    /// `None` stands for all lost volumes.
+    pub volume: Option<String>,
+    /// The beginning of a snapshot's ID.
+    pub snapshot: Option<String>,
+    /// The target's ID. The API also takes its name.
+    pub to: Option<String>,
+    /// Restore only this volume, as a new one with that name.
+    pub new_name: Option<String>,
+    /// Leave out the other volumes of its snapshot.
+    pub is_alone: bool,
+}
+
+/// What an order would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePlan {
+    /// The common beginning of the restores' IDs.
+    pub id: String,
+    /// Each is started by itself.
+    pub restores: Vec<VolumeRestore>,
+    /// What the user confirms, line by line.
+    pub notes: Vec<String>,
+    /// Why lost volumes are left out that have snapshots or waiting replicas.
+    pub errors: Vec<String>,
+}
+
+/// A restore as the API shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreProgress {
+    /// The restore's ID.
+    pub id: String,
+    /// The names of the volumes.
+    pub volumes: Vec<String>,
+    /// The target's name.
+    pub host: String,
+    /// How far it is.
+    pub phase: RestorePhase,
+    /// How much has been downloaded.
+    pub copied_bytes: u64,
+    /// The size of the snapshots.
+    pub total_bytes: u64,
+    /// What has gone wrong. Before `Done`, the restore continues once that has passed.
+    pub error: String,
+    /// The names under which the replaced data stays, each with its host's name.
+    pub old_copies: Vec<(String, String)>,
+}
+
+/// One attempt to fill volumes from the repository, and to give them to their users.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeRestore {
+    /// Identifies the attempt and its old copies, like the ID of a move.
+    pub id: String,
+    /// The host that has the volumes or has lost them; empty if there is none.
+    pub source: String,
+    /// Whether the plan said that the source is lost.
+    pub is_source_lost: bool,
+    /// The host that gets the volumes, which may be the source.
+    pub target: String,
+    /// The value of the target's lease at the start. A download does not outlive its process.
+    pub target_lease: String,
+    /// By the names that they get.
+    pub volumes: BTreeMap<String, RestoredVolume>,
+    /// The IDs of the placed containers that change their host with them.
+    pub followers: BTreeSet<String>,
+    /// How far it is.
+    pub phase: RestorePhase,
+    /// From the commit on, the hosts that have yet to set aside their volumes of these names.
+    pub unreleased: BTreeSet<String>,
+    /// The containers other than tasks that were stopped for it, by ID.
+    pub stopped: BTreeMap<String, StoppedContainer>,
+    /// The size of the snapshots.
+    pub total_bytes: u64,
+    /// How much of that has arrived.
+    pub copied_bytes: u64,
+    /// Whether to begin although that size exceeds the free space.
+    pub skips_space_check: bool,
+    /// Why it has failed, a step is being retried, or a container does not run again; otherwise empty.
+    pub error: String,
+}
+
+impl VolumeRestore {
+    /// Whether the new copies are the current ones.
+    #[must_use]
+    pub fn is_committed(&self) -> bool {
+        (RestorePhase::Committed..=RestorePhase::Done).contains(&self.phase)
+    }
+
+    /// Whether the volumes' users have to change their host.
+    #[must_use]
+    pub fn changes_host(&self) -> bool {
+        !self.source.is_empty() && self.source != self.target
+    }
+
+    /// The same restore after a step.
+    #[must_use]
+    pub fn in_phase(&self, phase: RestorePhase, error: &str) -> Self {
+        let mut next = self.clone();
+        (next.phase, next.error) = (phase, error.to_owned());
+        if phase == RestorePhase::Failed {
+            next.unreleased.clear();
+        }
+        next
+    }
+}
+
+/// Where one volume's data comes from, and what it replaces.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoredVolume {
+    /// Its new copy ID.
+    pub copy: String,
+    /// The ID of the snapshot.
+    pub snapshot: String,
+    /// The snapshot's time, in Unix seconds.
+    pub time: i64,
+    /// Its name in the snapshot.
+    pub saved_name: String,
+    /// Its copy ID there; empty if it gets another name, and so succeeds no copy.
+    pub saved_copy: String,
+    /// The ID of the copy that it replaces on each host; empty if that is unknown.
+    pub replaced: BTreeMap<String, String>,
+}
+
+/// A container that runs again after the restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoppedContainer {
+    /// The host that has stopped it.
+    pub host: String,
+    /// Whether its user had paused it.
+    pub is_paused: bool,
+}
+
+/// How far a restore is. It only increases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RestorePhase {
+    /// The target fills a directory that no container can reach.
+    #[default]
+    Downloading,
+    /// That directory is verified and durable.
+    Downloaded,
+    /// The old data is superseded: its users stop, and its hosts set it aside.
+    Committed,
+    /// The target has the volumes under their names.
+    Arrived,
+    /// Slots and placed containers belong to the target.
+    Followed,
+    /// The stopped containers have been started again.
+    Done,
+    /// It has ended and supersedes nothing.
+    Failed,
+}
