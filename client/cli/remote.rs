@@ -9,8 +9,8 @@ use std::io;
 use std::net::UdpSocket;
 use std::sync::OnceLock;
 
-use berth_cluster::grants::{DOCKER_PORT, KEYS_PORT};
 use berth_sdk::{ClientTls, Endpoint, EngineClient, EtcdClient};
+use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
 
 use crate::args::{Command, ComposeCommand, DockerCommand, GlobalFlags, LOCAL_SOCKET};
 use crate::exit::{FAILED, Failure, Outcome};

@@ -53,5 +53,5 @@ pub(crate) enum RoleName {
 }
 
 fn parse_name(name: &str) -> Result<String, String> {
-    berth_cluster::grants::check_name(name).map(|()| name.to_owned())
+    berth_wire::grants::check_name(name).map(|()| name.to_owned())
 }

@@ -5,9 +5,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Error;
-use berth_cluster::grants::{DOCKER_PORT, KEYS_PORT};
 use berth_sdk::{Endpoint, SdkError};
 use berth_wire::failure::chain;
+use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
 use nix::unistd::{Gid, Group};
 
 /// Error message suffixes that mean nothing is listening on an endpoint.

@@ -7,10 +7,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use berth_cluster::grants::{DOCKER_PORT, Grant, GrantResponse, KEYS_PORT};
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::access::Role;
 use berth_wire::clock;
+use berth_wire::cluster::host_prefix;
+use berth_wire::grants::{DOCKER_PORT, Grant, GrantResponse, KEYS_PORT};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 use serde_json::json;
 
@@ -104,7 +105,7 @@ async fn fill_directory(
     let (grant, password) = write_credentials(args, dir).map_err(failed)?;
     let hosts = engine.hosts().await.unwrap_or_default();
     let own = hosts.iter().find(|row| row.is_own);
-    let prefix = own.and_then(|row| berth_cluster::host_prefix(&row.host));
+    let prefix = own.and_then(|row| host_prefix(&row.host));
     let response: GrantResponse = serde_json::from_value(engine.post_value(GRANTS_PATH, &json!(grant)).await?)?;
     let env = include_str!("access/env.sh")
         .replace("{fingerprint}", &grant.fingerprint)

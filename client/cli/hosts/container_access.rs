@@ -1,8 +1,7 @@
 //! `berth access containers`: shows or changes whether containers can use the keys API.
 
-use berth_cluster::Feature;
 use berth_sdk::EngineClient;
-use berth_wire::cluster::HostRow;
+use berth_wire::cluster::{ACCESS_ATTRIBUTE, HostRow};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -32,7 +31,7 @@ pub(super) async fn run(engine: &EngineClient, args: &ContainerAccessArgs, outpu
 
 /// Names the hosts whose containers lack the keys API although it is on.
 pub(super) async fn warn_about_older_hosts(engine: &EngineClient, hosts: &[HostRow]) {
-    if hosts.iter().any(|row| !Feature::Access.is_supported_by(&row.host))
+    if hosts.iter().any(|row| !row.host.supports(ACCESS_ATTRIBUTE))
         && let Ok(Ok(response)) = timeout(WARNINGS_TIMEOUT, engine.get_value(PATH)).await
     {
         strings(&response["warnings"]).for_each(eprint_line);

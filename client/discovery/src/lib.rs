@@ -8,6 +8,7 @@ pub mod dns;
 pub mod endpoints;
 pub mod error_codes;
 pub mod follow;
+pub mod key_count;
 pub mod layout;
 pub mod network;
 pub mod reachability;

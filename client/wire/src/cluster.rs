@@ -12,6 +12,14 @@ pub const DIRECTORY: &str = "/_berth/cluster";
 /// Key in a host's built-in attributes (`facts`) that advertises support for encrypted backups and CA rotation.
 pub const SECRETS_FACT: &str = "secrets";
 
+/// The host attribute that advertises the identities of people and containers.
+#[doc(hidden)]
+pub const ACCESS_ATTRIBUTE: &str = "access";
+
+/// The host attribute with its `--prefix`.
+#[doc(hidden)]
+pub const PREFIX_ATTRIBUTE: &str = "store.prefix";
+
 /// File name of the cluster socket, in the same directory as the engine socket.
 pub const SOCKET: &str = "cluster.sock";
 
@@ -63,6 +71,13 @@ impl HostDocument {
     pub fn supports(&self, attribute: &str) -> bool {
         self.facts.contains_key(attribute)
     }
+}
+
+/// A host's `--prefix`; `None` for an older version.
+#[doc(hidden)]
+#[must_use]
+pub fn host_prefix(host: &HostDocument) -> Option<&str> {
+    host.facts.get(PREFIX_ATTRIBUTE).map(String::as_str)
 }
 
 /// Whether containers are scheduled on a host.

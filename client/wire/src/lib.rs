@@ -20,11 +20,15 @@ pub mod failure;
 #[doc(hidden)]
 pub mod forecast;
 #[doc(hidden)]
+pub mod grants;
+#[doc(hidden)]
 pub mod host_paths;
 #[doc(hidden)]
 pub mod keys_labels;
 #[doc(hidden)]
 pub mod labels;
+#[doc(hidden)]
+pub mod leftovers;
 pub mod network;
 pub mod oci;
 pub mod ports;
@@ -36,6 +40,8 @@ pub mod recovery;
 #[doc(hidden)]
 pub mod reference;
 pub mod registration;
+#[doc(hidden)]
+pub mod releases;
 pub mod request_lines;
 #[doc(hidden)]
 pub mod restores;

@@ -49,11 +49,8 @@ mod state;
 mod transport;
 
 pub use api::{Api, check_label};
-pub use berth_scheduler::Feature;
-pub use berth_scheduler::grants;
+pub use berth_discovery::key_count::KeyCount;
 pub use berth_scheduler::keys::quorum_recovery as quorum_recovery_key;
-pub use berth_scheduler::report::leftovers::Leftovers;
-pub use berth_scheduler::services::releases;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::{restore_warnings, writes_after_restore};
 pub use berth_volumes::restic;
@@ -65,8 +62,7 @@ pub use local_engine::{EngineFuture, LocalEngine, VolumeUsers};
 pub use membership::roles::{
     ClusterFuture, ClusterRegistration, MemberSettings, MemberState, StoreBackup, StoreControl, StoreRole,
 };
-pub use membership::store_flags::{ClientPorts, host_prefix};
+pub use membership::store_flags::ClientPorts;
 pub use repository::all_snapshots;
 pub use secrets::detach_task_files;
-pub use state::key_count::KeyCount;
 pub use transport::relay::{HostFilter, RelayHandle, in_process_client};

@@ -2,7 +2,6 @@
 
 pub(crate) mod commit;
 mod follow;
-pub(crate) mod key_count;
 mod lag;
 pub(crate) mod recovery;
 mod services;

@@ -1,10 +1,9 @@
 //! Grants: the pinned client certificates with which people use the access ports of every host.
 
+use berth_wire::grants::{DOCKER_PORT, Grant, KEYS_PORT, check_name};
 use berth_wire::network::NetworkRejection;
 use berth_wire::transaction::Transaction;
-use serde::{Deserialize, Serialize};
 
-pub use crate::model::grants::{DOCKER_PORT, Grant, KEYS_PORT, directory};
 use crate::model::services::error;
 use crate::model::{Feature, State, TransactionBuilder, keys};
 use crate::services::commands::service_on_port;
@@ -13,33 +12,7 @@ use crate::services::commands::service_on_port;
 const MAX_GRANTS: usize = 256;
 /// Further ones of a name are rejected, so that one transaction revokes them all.
 const MAX_GRANTS_PER_NAME: usize = 32;
-/// The longest common name that X.509 allows.
-const MAX_NAME_BYTES: usize = 64;
 const FINGERPRINT_DIGITS: usize = 64;
-
-/// The response to a new grant.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct GrantResponse {
-    /// The cluster's CA certificate, in PEM.
-    pub ca: String,
-    /// The advertised address of the host that responds.
-    pub address: String,
-    /// Names the hosts that do not serve the grant, or that serve keys without one.
-    pub warnings: Vec<String>,
-}
-
-/// Checks that a name is safe in paths, shells and logs.
-///
-/// # Errors
-/// What a valid name looks like.
-pub fn check_name(name: &str) -> Result<(), String> {
-    let is_valid = name.len() <= MAX_NAME_BYTES
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
-    let rule =
-        || format!("a name has up to {MAX_NAME_BYTES} letters, digits and ._-@, and starts with a letter or digit");
-    is_valid.then_some(()).ok_or_else(rule)
-}
 
 /// Adds a grant, and removes the expired ones of its name. `now` is in Unix seconds.
 ///

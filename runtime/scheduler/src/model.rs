@@ -8,7 +8,6 @@ mod changes;
 mod documents;
 mod features;
 mod former_ids;
-pub(crate) mod grants;
 pub mod keys;
 pub(crate) mod network;
 pub(crate) mod parts;

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_cluster::releases::{Beginning, Ending, ReleaseList, ReleaseOutcome, ReleaseRow};
 use berth_compose::LoadOptions;
 use berth_compose::stack::{StackService, StackStatus};
 use berth_sdk::EngineClient;
 use berth_wire::clock::parse_rfc3339;
+use berth_wire::releases::{Beginning, Ending, ReleaseList, ReleaseOutcome, ReleaseRow};
 use nix::unistd::{Uid, User, gethostname};
 use serde::Deserialize;
 use serde_json::json;

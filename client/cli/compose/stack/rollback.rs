@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use berth_cluster::releases::RollbackPlan;
 use berth_compose::names;
 use berth_compose::stack::{StackService, Target};
 use berth_sdk::{EngineClient, SdkError};
+use berth_wire::releases::RollbackPlan;
 
 use super::releases::{self, OpenRelease};
 use super::removal::remove_services;

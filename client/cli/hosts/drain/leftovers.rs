@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use berth_cluster::Leftovers;
 use berth_sdk::EngineClient;
+use berth_wire::leftovers::Leftovers;
 use tokio::time::sleep;
 
 use crate::exit::Failure;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, bail, ensure};
-use berth_wire::cluster::{HostRow, Machine, MachineDriver, SshAccess};
+use berth_wire::cluster::{HostRow, Machine, MachineDriver, SshAccess, host_prefix};
 use tokio::time::timeout;
 use toml::{Table, Value};
 
@@ -81,7 +81,7 @@ impl Machines {
 
     async fn provision(&self, machine: &mut Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
         let hosts = self.engine.hosts().await?;
-        let prefix = hosts.iter().find_map(|row| berth_cluster::host_prefix(&row.host));
+        let prefix = hosts.iter().find_map(|row| host_prefix(&row.host));
         let settings = render_config_file(machine, args, prefix)?;
         match args.driver {
             DriverName::Generic => {}

@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use berth_cluster::grants::KEYS_PORT;
 use berth_sdk::{Endpoint, KeysCall, SdkError};
+use berth_wire::grants::KEYS_PORT;
 use serde::Serialize;
 
 use super::StoreSession;

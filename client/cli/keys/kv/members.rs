@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use berth_cluster::grants::KEYS_PORT;
 use berth_sdk::{Endpoint, MembersError, Method, SdkError, key_path};
 use berth_wire::access::KEYS_URL;
 use berth_wire::etcd::{Health, Member, Standing, StandingsBody};
+use berth_wire::grants::KEYS_PORT;
 
 use super::{CliStyle, KeyFormat, StoreSession, failures};
 use crate::args::{HealthArgs, MemberCommand};

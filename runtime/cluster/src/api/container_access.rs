@@ -8,6 +8,7 @@ use axum::extract::{Path, State};
 use axum::routing::get;
 use berth_access::audit;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
+use berth_discovery::key_count::KeyCount;
 use berth_scheduler::Feature;
 use berth_sdk::{EtcdClient, GetOptions};
 use berth_wire::access::CONTAINER_ACCESS_KEY;
@@ -23,7 +24,6 @@ use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::membership::protection::DEFAULT_DIRECTORIES;
 use crate::state::change_rejected_error;
-use crate::state::key_count::KeyCount;
 
 const OLD_CONTAINERS_WARNING: &str =
     "containers and tasks that an older version created get only lookups until you recreate them";
@@ -96,7 +96,8 @@ async fn count_project_keys(State(cluster): State<Arc<Cluster>>, Path(name): Pat
     if let Some(reason) = key_segment_error(&name) {
         return Err(ClusterError::bad_request(format!("project {name:?}: {reason}")));
     }
-    json_response(&KeyCount::read(&store_of(&cluster), &format!("/projects/{name}")).await?)
+    let count = KeyCount::read(&store_of(&cluster), &format!("/projects/{name}")).await;
+    json_response(&count.map_err(ClusterError::unavailable)?)
 }
 
 fn store_of(cluster: &Cluster) -> EtcdClient {
@@ -120,7 +121,9 @@ async fn is_enabled(store: &EtcdClient) -> Result<bool, ClusterError> {
 async fn require_no_keys(store: &EtcdClient) -> Result<(), ClusterError> {
     let mut exposed = Vec::new();
     for directory in DEFAULT_DIRECTORIES {
-        let count = KeyCount::read(store, directory).await?;
+        let count = KeyCount::read(store, directory)
+            .await
+            .map_err(ClusterError::unavailable)?;
         match count.v2 + count.v3 {
             0 if count.directories == 0 => {}
             0 => exposed.push(format!(

@@ -6,9 +6,10 @@ use axum::Router;
 use axum::extract::{Path, Query};
 use axum::routing::get;
 use berth_scheduler::State;
-use berth_scheduler::report::leftovers::{Leftovers, leftovers};
+use berth_scheduler::report::leftovers::leftovers;
 use berth_scheduler::volumes::commands::{drain_progress, drain_with_volumes};
 use berth_wire::cluster::HostDetails;
+use berth_wire::leftovers::Leftovers;
 use serde::Deserialize;
 
 use super::{ApiResult, BoolQueryParam, InCluster, json_response};

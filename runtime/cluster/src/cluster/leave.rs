@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_discovery::key_count::KeyCount;
 use berth_scheduler::keys::document_key as key;
 use berth_scheduler::services::constraints::stranded_services;
 use berth_scheduler::volumes::orders::{abandon_on_host, check_joint_removal, check_removal, record_removal};
@@ -22,7 +23,6 @@ use crate::membership::roles::StoreRole;
 use crate::membership::store_flags::ClientPorts;
 use crate::state::ClusterStore;
 use crate::state::commit::{is_conflict, write_error};
-use crate::state::key_count::KeyCount;
 use crate::state::view::QuorumView;
 
 /// How long a store operation is retried while removing a host. Long enough for a leader election.

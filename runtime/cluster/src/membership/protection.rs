@@ -5,11 +5,11 @@ use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_scheduler::State;
 use berth_sdk::{EtcdClient, GetOptions, MembersError};
 use berth_wire::access::CONTAINER_ACCESS_KEY;
-use berth_wire::cluster::HostDocument;
+use berth_wire::cluster::{HostDocument, host_prefix};
 use berth_wire::etcd::KeyPermissions;
 use serde::{Deserialize, Serialize};
 
-use super::store_flags::{ClientPorts, host_prefix, known_prefix};
+use super::store_flags::{ClientPorts, known_prefix};
 use crate::error::ClusterError;
 
 /// The directories in which containers get keys without a label.

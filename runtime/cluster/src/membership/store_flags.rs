@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use berth_scheduler::{Feature, State};
-use berth_wire::cluster::HostDocument;
+use berth_wire::cluster::{HostDocument, PREFIX_ATTRIBUTE, host_prefix};
 
 use crate::error::ClusterError;
 
-const PREFIX_ATTRIBUTE: &str = "store.prefix";
 const CLIENT_PORTS_ATTRIBUTE: &str = "store.client-ports";
 
 /// Whom a host's `--listen-client` addresses serve.
@@ -63,12 +62,6 @@ pub(crate) fn attributes(services: &str, ports: ClientPorts) -> [(String, String
     let prefix = if services.is_empty() { "/" } else { services };
     [(PREFIX_ATTRIBUTE, prefix), (CLIENT_PORTS_ATTRIBUTE, ports.as_str())]
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
-}
-
-/// A host's `--prefix`; `None` for an older version.
-#[must_use]
-pub fn host_prefix(host: &HostDocument) -> Option<&str> {
-    host.facts.get(PREFIX_ATTRIBUTE).map(String::as_str)
 }
 
 /// Like [`host_prefix`], but also for those older versions that report it in their status.

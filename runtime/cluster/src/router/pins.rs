@@ -6,7 +6,7 @@ use std::sync::Arc;
 use berth_discovery::announce::services_directory;
 use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
 use berth_sdk::GetOptions;
-use berth_wire::cluster::Inventory;
+use berth_wire::cluster::{Inventory, host_prefix};
 use berth_wire::docker::{CreateRequest, HostConfig, NetworkCreate, NetworkResource, VolumeKind};
 use berth_wire::forecast::PlainDeploy;
 use berth_wire::network::Mode;
@@ -24,7 +24,6 @@ use crate::agent::documents::{
     COMPOSE_PROJECT_LABEL, is_overlay, is_user_network, network_create_body, referenced_containers,
 };
 use crate::error::ClusterError;
-use crate::membership::store_flags::host_prefix;
 use crate::state::view::View;
 use crate::transport::http::url_encode;
 

@@ -4,7 +4,7 @@
 //! on every host and writes a guard key. From then on older versions cannot join, and every host raises the format of
 //! its `host.json`, so that they do not start there either.
 
-use berth_wire::cluster::{DIRECTORY, HostDocument, SECRETS_FACT};
+use berth_wire::cluster::{ACCESS_ATTRIBUTE, DIRECTORY, HostDocument, SECRETS_FACT};
 use berth_wire::network::NetworkRejection;
 use berth_wire::transaction::{Condition, Transaction};
 
@@ -74,7 +74,10 @@ impl Feature {
                 guard("service-guard-v2", 3, "run the cluster's services"),
             ),
             Self::SlotVolumes => ("slot-volumes", None),
-            Self::Access => ("access", guard("access-guard", 4, "enforce the cluster's access rules")),
+            Self::Access => (
+                ACCESS_ATTRIBUTE,
+                guard("access-guard", 4, "enforce the cluster's access rules"),
+            ),
             Self::SplitDocuments => ("split-documents", guard("split-guard", 5, "run the cluster's services")),
             Self::Projects => ("projects", guard("projects-guard", 6, "run the cluster's projects")),
             Self::Backups => ("backups", guard("backups-guard", 7, "back up the cluster's volumes")),

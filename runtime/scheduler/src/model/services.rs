@@ -13,7 +13,7 @@ pub use documents::{
     Change, Deployment, Desired, Phase, Revision, Secret, SecretKind, Service, ServiceStatus, Task, TaskReport,
     TaskState,
 };
-pub use releases::{History, Release, ReleaseOutcome, ReleasedService};
+pub use releases::{History, Release, ReleasedService};
 pub use spec::{
     Constraint, FailureAction, FileMount, Job, Port, RestartCondition, RestartPolicy, Settings, TaskSpec, UpdatePolicy,
 };

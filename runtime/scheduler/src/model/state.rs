@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, Strategy};
 use berth_wire::docker::ContainerSummary;
+use berth_wire::grants::Grant;
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::model::backups::BackupState;
-use crate::model::grants::Grant;
 use crate::model::network::NetworkState;
 use crate::model::parts::Layout;
 use crate::model::restores::Restores;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::labels::COMPOSE_HOSTS_LABEL;
-use serde::{Deserialize, Serialize};
+use berth_wire::leftovers::Leftovers;
 
 use crate::model::{Container, ReschedulePolicy, State};
 use crate::services::binds::data_on;
@@ -18,24 +18,6 @@ use crate::volumes::{is_anonymous_volume, original_name};
 
 /// A message names this many volumes or containers, and counts the rest.
 const MAX_NAMES: usize = 20;
-
-/// What `berth drain` and `berth rebalance` report about a host, besides the moves themselves.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Leftovers {
-    /// Why the host cannot take part in a move.
-    pub problem: Option<String>,
-    /// What each running slot, by name, loses if it leaves the host.
-    pub losses: BTreeMap<String, BTreeSet<String>>,
-    /// The longest monitor period of the host's replicas that might not be restarted after an exit.
-    pub monitor_ms: u64,
-    /// How each replica of the cluster that is not restarted has ended, by the ID of its placement row.
-    pub ended: BTreeMap<String, String>,
-    /// The volumes and stopped containers that the host has.
-    pub remaining: Vec<String>,
-    /// How many containers run, are paused or will restart there. `None` if the host's engine did not respond.
-    pub active: Option<usize>,
-}
 
 /// Describes `host`, whose engine lists `volumes` and `containers`. Its status may lack the newest.
 #[must_use]

@@ -5,6 +5,7 @@ mod rebuilds;
 mod revisions;
 
 use berth_wire::reasons::ApiError;
+use berth_wire::releases::ReleaseOutcome;
 use berth_wire::transaction::Transaction;
 
 pub(crate) use self::ports::service_on_port;
@@ -17,8 +18,7 @@ use super::names::alias_pattern;
 use super::parse::{ParsedSpec, mode_name, read};
 use super::writers::check_writers;
 use super::{
-    Change, Deployment, Phase, ReleaseOutcome, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error,
-    guard, keys,
+    Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
 use crate::model::{Image, State, TransactionBuilder, budget};
 

@@ -10,13 +10,12 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::clock;
-use serde::{Deserialize, Serialize};
+use berth_wire::releases::{ReleaseList, ReleaseRow};
 use serde_json::Value;
 
 pub use self::mounts::paths_to_survey;
-pub use self::record::{Beginning, Ending, Step, begin, delete_all, delete_unused, finish, has_unused};
-pub use self::rollback::{RollbackPlan, RollbackService, plan_rollback, restore_service, unreported_images};
-pub use super::ReleaseOutcome;
+pub use self::record::{Step, begin, delete_all, delete_unused, finish, has_unused};
+pub use self::rollback::{plan_rollback, restore_service, unreported_images};
 use super::constraints::restart::covers_exit;
 use super::parse::json::remove;
 use super::{
@@ -24,42 +23,6 @@ use super::{
     TaskState, error,
 };
 use crate::model::State;
-
-/// The response of `/berth/releases/STACK`. It has nothing of a spec but its image.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct ReleaseList {
-    /// Oldest first.
-    pub releases: Vec<ReleaseRow>,
-    /// The services that differ from the last release that has any, apart from replicas and one-time jobs.
-    pub changed: BTreeSet<String>,
-    /// Whether the last release is a good one, and nothing has changed since.
-    pub is_settled: bool,
-    /// Where a rollback without a number goes.
-    pub rollback_target: Option<u64>,
-    /// The services whose stored spec is that of a failed update, or of a job that a rollback has left behind.
-    pub rejected: BTreeSet<String>,
-}
-
-/// A release, as clients see it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ReleaseRow {
-    /// Counts from 1.
-    pub number: u64,
-    /// When it began, as in RFC 3339.
-    pub time: String,
-    /// Who made it; empty if that is unknown.
-    pub who: String,
-    /// How it has ended.
-    pub outcome: ReleaseOutcome,
-    /// The target of a rollback.
-    pub restores: Option<u64>,
-    /// Whether the services have its specs now.
-    pub is_current: bool,
-    /// The image's ID, by service.
-    pub images: BTreeMap<String, String>,
-    /// The services that differ from the last good release before it, or else from the one before it.
-    pub changes: BTreeSet<String>,
-}
 
 /// A stack's services and releases.
 struct Stack<'a> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::releases::ReleaseOutcome;
 use serde::{Deserialize, Serialize};
 
 use super::documents::{Deployment, Revision};
@@ -16,37 +17,6 @@ pub struct ReleasedService {
     /// Whether they had all exited with 0, like a script.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_finished: bool,
-}
-
-/// How a deploy has ended.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ReleaseOutcome {
-    /// Its client still runs, or was interrupted.
-    #[default]
-    Unfinished,
-    /// All of its services were well.
-    Succeeded,
-    /// One of them was not.
-    Failed,
-    /// It did not fail itself, but another deploy had failed or was under way.
-    Partial,
-    /// It is what a deploy found, after changes by hand or by an older version.
-    Found,
-}
-
-impl ReleaseOutcome {
-    /// Its name in JSON.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unfinished => "unfinished",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Partial => "partial",
-            Self::Found => "found",
-        }
-    }
 }
 
 /// One deploy or rollback of a stack.

@@ -8,7 +8,7 @@ use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use serde::Deserialize;
 
 use super::excluded::{UNNAMED, written_binds};
-use super::rows::{self};
+use super::rows;
 use crate::model::backups::{BackupMode, Exemption};
 use crate::model::{Request, State};
 use crate::report::forecast::DeployStep;

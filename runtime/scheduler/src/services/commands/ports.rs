@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
 use berth_wire::network::{Transport, parse_port_key, port_key};
 use berth_wire::reasons::ApiError;
 
-use crate::model::grants::{DOCKER_PORT, KEYS_PORT};
 use crate::model::{DEFAULT_PEER_PORT, State, peer_port};
 use crate::placement::reserved_resources;
 use crate::services::parse::{Options, ParsedSpec};

@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::service::is_service_name;
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
+use berth_wire::releases::{Beginning, Ending, ReleaseOutcome};
 use berth_wire::transaction::Transaction;
-use serde::{Deserialize, Serialize};
 
 use super::{Stack, has_finished, is_changing_tasks, is_settled};
 use crate::model::{State, TransactionBuilder, budget, to_json};
 use crate::services::commands::revision_of;
 use crate::services::ownership::{needed_versions, released_versions};
-use crate::services::{
-    History, Release, ReleaseOutcome, ReleasedService, Secret, Service, ServiceError, error, guard, keys,
-};
+use crate::services::{History, Release, ReleasedService, Secret, Service, ServiceError, error, guard, keys};
 
 /// The releases that a stack keeps, besides one that is under way. Older ones are dropped.
 const MAX_RELEASES: usize = 5;
@@ -25,28 +23,6 @@ const MAX_BATCH_BYTES: usize = 256 << 10;
 const MAX_RELEASED_DATA_BYTES: usize = 8 << 20;
 /// Enough for `user@machine`. A longer name is cut.
 const MAX_WHO_CHARS: usize = 128;
-
-/// The request that begins a release.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Beginning {
-    /// Who deploys.
-    pub who: String,
-    /// The target of a rollback.
-    pub restores: Option<u64>,
-}
-
-/// The request that ends a release.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Ending {
-    /// Whether the deployed services were well.
-    pub has_succeeded: bool,
-    /// Whether the deploy was of the whole project, so that other services of the stack do not count.
-    pub is_whole: bool,
-    /// The versions at which they were well, by name.
-    pub versions: BTreeMap<String, u64>,
-}
 
 /// A transaction, with the release's number if it is the last one. Otherwise, commit it and ask again.
 pub type Step = (Transaction, Option<u64>);

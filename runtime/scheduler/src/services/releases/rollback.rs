@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::binds::SurveyedHost;
 use berth_wire::cluster::Availability;
 use berth_wire::labels::DEPENDS_ON_LABEL;
+use berth_wire::releases::{RollbackPlan, RollbackService};
 use berth_wire::transaction::Transaction;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Stack, has_tasks_of, is_settled};
@@ -15,36 +15,6 @@ use crate::services::commands::{Deploy, create_service, remove_service, revision
 use crate::services::parse::{Options, ParsedSpec, mode_name, read};
 use crate::services::writers::written_sources;
 use crate::services::{Deployment, Release, ReleasedService, Service, ServiceError, TaskSpec, TaskState, error, keys};
-
-/// What a client does for a rollback, in the order of the fields. Services have their names in the cluster.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct RollbackPlan {
-    /// What to print.
-    pub warnings: Vec<String>,
-    /// The services to remove that are in the way.
-    pub remove_first: Vec<String>,
-    /// The services to create or update, dependencies first.
-    pub services: Vec<RollbackService>,
-    /// The services that cannot return until a host is back, each with the cause. With one, the rollback fails here.
-    pub postponed: BTreeMap<String, String>,
-    /// The services to remove that the outgoing tasks may still call.
-    pub remove_last: Vec<String>,
-    /// The ID that each image name had in the release.
-    pub images: BTreeMap<String, String>,
-}
-
-/// A service that a rollback creates or updates.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct RollbackService {
-    /// Its name.
-    pub name: String,
-    /// Its present version; `None` if it must be created.
-    pub version: Option<u64>,
-    /// The Compose services that come first, also through others.
-    pub depends_on: BTreeSet<String>,
-    /// Fewer replicas than the release had, since a host is missing.
-    pub replicas: Option<u64>,
-}
 
 /// Why a rehearsal has failed.
 struct Setback {

@@ -1,6 +1,7 @@
 //! Releases in a store without a scheduler, whose deploys end as each test says.
 
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, DEPENDS_ON_LABEL};
+use berth_wire::releases::{Beginning, Ending, RollbackPlan, RollbackService};
 use berth_wire::transaction::{Transaction, Write};
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! Tests of the schedule, the records and manual backups, on host `a`.
 
-use berth_wire::backups::PolicyChange;
+use berth_wire::backups::{PolicyChange, SaveState};
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 use serde_json::json;

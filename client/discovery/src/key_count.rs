@@ -1,12 +1,11 @@
 //! Counts the keys below a directory, in both keyspaces.
 
-use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_etcd3::kv::{RangeRequest, RangeResponse};
 use berth_sdk::{EtcdClient, GetOptions};
 use berth_wire::etcd::Node;
 use serde::{Deserialize, Serialize};
 
-use crate::error::ClusterError;
+use crate::error_codes::KEY_NOT_FOUND;
 
 /// The keys below a directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,9 +22,9 @@ impl KeyCount {
     /// Counts with quorum reads. `directory` has no final slash, so the root is empty.
     ///
     /// # Errors
-    /// If the store cannot be read.
-    pub async fn read(store: &EtcdClient, directory: &str) -> Result<Self, ClusterError> {
-        let failed = |cause| ClusterError::unavailable(format!("cannot count the keys under {directory}/: {cause}"));
+    /// Why the store cannot be read.
+    pub async fn read(store: &EtcdClient, directory: &str) -> Result<Self, String> {
+        let failed = |cause| format!("cannot count the keys under {directory}/: {cause}");
         let range = RangeRequest {
             key: format!("{directory}/").into(),
             // `0` is the byte after `/`.
