@@ -67,6 +67,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "berth-access",
             "berth-bolt",
+            "berth-dns",
             "berth-etcd3",
             "berth-grpc",
             "berth-hooks",

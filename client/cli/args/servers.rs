@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use berth_discovery::layout::RegistryLayout;
-use berth_engine::AddressPool;
-use berth_node::ClientLimits;
+use berth_wire::address_pool::AddressPool;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
@@ -142,7 +141,7 @@ pub(crate) struct StoreFlags {
         long,
         env,
         value_name = "N",
-        default_value_t = ClientLimits::default().connections,
+        default_value_t = 20_000,
         value_parser = parse_nonzero_limit,
         help_heading = "Store"
     )]
@@ -152,7 +151,7 @@ pub(crate) struct StoreFlags {
         long,
         env,
         value_name = "N",
-        default_value_t = ClientLimits::default().connections_per_address,
+        default_value_t = 16_000,
         value_parser = parse_nonzero_limit,
         help_heading = "Store"
     )]
@@ -162,7 +161,7 @@ pub(crate) struct StoreFlags {
         long,
         env,
         value_name = "N",
-        default_value_t = ClientLimits::default().watches,
+        default_value_t = 20_000,
         value_parser = parse_nonzero_limit,
         help_heading = "Store"
     )]

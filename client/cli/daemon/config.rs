@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_dns::write_dropped_query_metrics;
+use berth_dns::{SrvDiscovery, write_dropped_query_metrics};
 use berth_docker_api::{ApiConfig, FrontProcessUser, TcpConfig};
 use berth_engine::{EngineConfig, RegistryOptions};
-use berth_node::{ClientLimits, InitialCluster, NodeConfig, NodeTls, SrvDiscovery};
+use berth_node::{ClientLimits, InitialCluster, NodeConfig, NodeTls};
 use berth_sdk::EtcdClient;
 use nix::unistd::{Group, User};
 
@@ -390,6 +390,12 @@ pub(crate) fn current_executable_path() -> anyhow::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_limits_are_those_of_the_store() {
+        let flags: StoreFlags = crate::args::etcd::ParsedFlags::default().to_clap_flags().unwrap();
+        assert_eq!(client_limits(&flags), ClientLimits::default());
+    }
 
     #[test]
     fn parses_listen_addresses() {

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use berth_dns::SrvDiscovery;
 use berth_node::{
-    ClientTlsSettings, FileFlag, InitialCluster, InitialMember, NodeConfig, ProxyConfig, ProxyTls, SrvDiscovery,
-    TlsSettings,
+    ClientTlsSettings, FileFlag, InitialCluster, InitialMember, NodeConfig, ProxyConfig, ProxyTls, TlsSettings,
 };
 
 use crate::args::etcd::{FlagError, ParsedFlags, config_error};

@@ -1,5 +1,5 @@
-//! DNS code shared by the store and the engine: response truncation, TCP framing, upstream forwarding, and
-//! UDP sockets that reply from the queried address.
+//! DNS code shared by the store and the engine: response truncation, TCP framing, upstream forwarding, SRV
+//! discovery, and UDP sockets that reply from the queried address.
 #![forbid(unsafe_code)]
 
 mod dropped;
@@ -8,6 +8,7 @@ mod framing;
 mod host_servers;
 mod message;
 mod service_names;
+mod srv;
 mod truncate;
 mod udp;
 
@@ -20,6 +21,7 @@ pub use message::{
     truncate_forwarded,
 };
 pub use service_names::{AddressTranslator, OwnProject, QueryingContainer, ServiceAnswer, ServiceNameResolver};
+pub use srv::{SrvDiscovery, SrvError, SrvLookup, SrvTarget};
 pub use truncate::encode_within_limit;
 pub use udp::{
     DropCounter, PacketInfo, UdpPeer, UdpResponder, enlarge_recv_buffer, recv_cmsg_buffer, send_cmsg_buffer, send_from,

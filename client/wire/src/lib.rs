@@ -4,6 +4,8 @@
 #[doc(hidden)]
 pub mod access;
 #[doc(hidden)]
+pub mod address_pool;
+#[doc(hidden)]
 pub mod backups;
 #[doc(hidden)]
 pub mod binds;

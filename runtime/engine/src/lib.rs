@@ -36,7 +36,6 @@ pub use host::relays::register_proxy_socket;
 pub use host::stats::Sample;
 pub use host::transfers::{StallPolicy, TransferSlots};
 pub use host::volumes::{Lineage, MoveMark, Volume};
-pub use model::address_pool::AddressPool;
 pub use model::attachments::{Attachment, ContainerLink};
 pub use model::build::{BuildFailure, BuildRequest, BuildRequirements, FetchedImage, ImageSource};
 pub use model::clock;

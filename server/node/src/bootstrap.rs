@@ -9,6 +9,7 @@ mod tunnel;
 
 pub(crate) use discovery::discover_without_registering;
 pub(crate) use force::{Order, become_sole_member, force_new_cluster};
+pub(crate) use srv::gateway_urls;
 
 use crate::config::{InitialCluster, InitialMember, NodeConfig};
 use crate::disk::{Disk, Identity, MemberBootstrapInfo, NewMember};
@@ -66,9 +67,7 @@ pub(crate) async fn discover_initial_cluster(config: &mut NodeConfig) -> Result<
             return Err(BootstrapError::SrvConflict);
         }
         let own_urls = advertised_peer_urls(config)?;
-        let cluster = srv
-            .lookup_initial_cluster(&config.name, &own_urls, &token, existing)
-            .await?;
+        let cluster = srv::lookup_initial_cluster(&srv, &config.name, &own_urls, &token, existing).await?;
         let local_member = cluster.members.iter().find(|member| member.name == config.name);
         // Advertise the URLs from the SRV records, since the other members use those.
         config.advertise_peer_urls = local_member.map_or(own_urls, |member| member.peer_urls.clone());

@@ -3,6 +3,7 @@
 use crate::budget::MemoryShares;
 use crate::error::BootstrapError;
 use crate::tls::NodeTls;
+use berth_dns::SrvDiscovery;
 use berth_wire::prometheus::Page;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -218,17 +219,6 @@ pub enum AutoCompaction {
     Revisions(u64),
     /// Never compact automatically.
     Never,
-}
-
-/// DNS SRV discovery settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SrvDiscovery {
-    /// The domain to query.
-    pub domain: String,
-    /// Distinguishes clusters in the same domain: `_etcd-server-NAME._tcp` instead of `_etcd-server._tcp`.
-    pub service_name: Option<String>,
-    /// The DNS server to query; `None` uses `/etc/resolv.conf`.
-    pub dns_server: Option<SocketAddr>,
 }
 
 /// The initial cluster configuration.

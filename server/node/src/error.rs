@@ -234,13 +234,8 @@ pub enum BootstrapError {
     #[error("--discovery")]
     DiscoveryTls(#[source] TlsError),
     /// The SRV lookup failed.
-    #[error("--discovery-srv {domain}: {reason}")]
-    Srv {
-        /// The domain given in `--discovery-srv`.
-        domain: String,
-        /// Why the DNS SRV lookup failed: a missing record or a resolver error.
-        reason: String,
-    },
+    #[error(transparent)]
+    Srv(#[from] berth_dns::SrvError),
     /// No SRV record matches this member.
     #[error("--discovery-srv {domain}: no record names this member ({urls}, --initial-advertise-peer-urls)")]
     SrvSelfNotListed {

@@ -55,7 +55,7 @@ pub use backup::{
 };
 pub use config::{
     AcceptedHostKeys, AutoCompaction, ClientLimits, HostInfoFuture, HostInfoHandler, HostsSettings, InitialCluster,
-    InitialMember, LogLevel, LogLevelCallback, NodeConfig, SrvDiscovery, V3Limits,
+    InitialMember, LogLevel, LogLevelCallback, NodeConfig, V3Limits,
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};

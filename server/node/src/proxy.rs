@@ -8,10 +8,11 @@ mod tunnel;
 mod upstream;
 
 use crate::api::client_urls::FORWARDED_PROTO;
-use crate::config::{InitialMember, SrvDiscovery};
+use crate::config::InitialMember;
 use crate::error::NodeError;
 use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::{self, ClientTlsSettings, Port, Tls, TlsSettings};
+use berth_dns::SrvDiscovery;
 use forward::Gateway;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;

@@ -7,9 +7,9 @@ use berth_access::KeysSocketServer;
 use berth_dns::ServiceNameResolver;
 use berth_plan::IdMap;
 use berth_registry::RegistryOptions;
+use berth_wire::address_pool::AddressPool;
 use berth_wire::network::ClusterNetwork;
 
-use crate::model::address_pool::AddressPool;
 use crate::model::error::EngineError;
 use crate::model::services::RemoteServices;
 use crate::model::start_gate::ClusterStartControl;

@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use berth_plan::ipam::{Pool, overlap};
 use berth_plan::{Endpoint, Ipv6Endpoint};
+use berth_wire::address_pool::AddressPool;
 use berth_wire::network::{Cidr, HostNetwork, SharedMap};
 use serde::{Deserialize, Serialize};
 
-use crate::model::address_pool::{AddressPool, TakenSubnets};
+use crate::model::address_pool::TakenSubnets;
 use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, BRIDGE_NETWORK_NAME};
 use crate::model::container::Address;
 use crate::model::names::SHORT_ID_LEN;

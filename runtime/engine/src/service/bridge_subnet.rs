@@ -8,10 +8,10 @@ use std::net::Ipv4Addr;
 
 use berth_exec::netlink::{UsedSubnet, subnet_of_bridge, taken_subnets};
 use berth_plan::ipam::overlap;
+use berth_wire::address_pool::AddressPool;
 
 use crate::host::atomic_write::write_atomically;
 use crate::host::random::new_id;
-use crate::model::address_pool::AddressPool;
 use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
 use crate::model::subnet::Subnet;

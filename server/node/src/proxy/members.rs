@@ -298,7 +298,7 @@ async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>)
     };
     let mut peer_urls = peer_urls_of(&config.initial_cluster);
     if let Some(srv) = &config.discovery_srv {
-        match srv.gateway_urls().await {
+        match bootstrap::gateway_urls(srv).await {
             Ok((clients, members)) => {
                 endpoints.extend(clients);
                 peer_urls.extend(members);
