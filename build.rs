@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// `git archive` writes the commit into this file.
-const EXPORT_FILE: &str = "client/cli/version/commit.txt";
+const EXPORT_FILE: &str = "runtime/daemon/version/commit.txt";
 
 /// Fixed, because git's own abbreviation differs between clones.
 const COMMIT_DIGITS: usize = 12;

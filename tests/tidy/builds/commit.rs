@@ -69,8 +69,8 @@ fn a_build_names_its_own_commit_or_none() {
     stdout(&mut rustc("build.rs", &dir.path().join("script")));
     let setup = r#"git config --global user.name Test; git config --global user.email test@berth.invalid
         git init --template= main
-        (cd "$SOURCE"; cp --parents build.rs .gitattributes client/cli/version/commit.txt ~/main)
-        cd main; touch file; echo '$Format:%H$' > client/cli/version/commit.txt
+        (cd "$SOURCE"; cp --parents build.rs .gitattributes runtime/daemon/version/commit.txt ~/main)
+        cd main; touch file; echo '$Format:%H$' > runtime/daemon/version/commit.txt
         git add .; git commit -m first; git worktree add -b topic/one ../linked
         git archive --prefix=export/ HEAD | tar -x; git checkout-index -a --prefix=copy/"#;
     trees.shell("", setup);

@@ -1,0 +1,145 @@
+//! Adds troubleshooting hints to common errors of connections and logins.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use anyhow::Error;
+use berth_sdk::{Endpoint, SdkError};
+use berth_wire::failure::chain;
+use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
+use nix::unistd::{Gid, Group};
+
+/// Error message suffixes that mean nothing is listening on an endpoint.
+const NOT_LISTENING_SUFFIXES: [&str; 2] = ["connection refused", "no such file or directory"];
+
+const ACCESS_PORT_HINT: &str = "a host closes this port while it has no valid grant or reaches no majority of the store: \
+                                try another with BERTH_ACCESS_HOST, or run berth hosts on the host itself";
+
+const STORE_HINT: &str =
+    "is the store running? `systemctl start berth` or `berth serve` starts it with an engine, `berth store` alone";
+
+/// etcd's cause if a request has no user with the permission. Denials of grants and containers have their own.
+const INSUFFICIENT_CREDENTIALS: &str = "Insufficient credentials";
+
+const USER_HINT: &str = "name a user who may do this, as in berth --username root COMMAND";
+
+/// Appends the hint to an error of the store that consists only of its cause.
+pub fn with_user_hint(cause: &str) -> String {
+    if cause == INSUFFICIENT_CREDENTIALS {
+        format!("{cause}: {USER_HINT}")
+    } else {
+        cause.to_owned()
+    }
+}
+
+/// Formats an error, appending a hint if one is known.
+pub(crate) fn with_hint(error: &Error) -> String {
+    let Some(sdk_error) = error.chain().find_map(|cause| cause.downcast_ref::<SdkError>()) else {
+        return format!("{error:#}");
+    };
+    let text = chain(error.as_ref());
+    if matches!(sdk_error, SdkError::Store { cause, .. } if cause == INSUFFICIENT_CREDENTIALS) {
+        return format!("{text}: {USER_HINT}");
+    }
+    match connection_error_hint(sdk_error) {
+        Some(hint) => format!("{text}: {hint}"),
+        None => text,
+    }
+}
+
+fn connection_error_hint(error: &SdkError) -> Option<String> {
+    let is_closed = |port: &u16| error.chain().ends_with(&format!(":{port}: connection refused"));
+    if [KEYS_PORT, DOCKER_PORT].iter().any(is_closed) {
+        return Some(ACCESS_PORT_HINT.to_owned());
+    }
+    let is_lost = |port: &u16| {
+        ["no route to host", "timed out"]
+            .iter()
+            .any(|end| error.chain().ends_with(&format!(":{port}: {end}")))
+    };
+    if [KEYS_PORT, DOCKER_PORT].iter().any(is_lost) {
+        return Some("for another host, set BERTH_ACCESS_HOST and read the grant's env again".to_owned());
+    }
+    if let SdkError::NoEndpoint(texts) = error {
+        let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
+        return texts.iter().all(is_not_listening).then(|| STORE_HINT.to_owned());
+    }
+    let SdkError::Connect { endpoint, source } = error else {
+        return None;
+    };
+    if let (Endpoint::Unix(path), ErrorKind::PermissionDenied) = (endpoint, source.kind()) {
+        return Some(format!("{} may use it", allowed_users(path)));
+    }
+    matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused).then(|| {
+        if matches!(endpoint, Endpoint::Unix(path) if path.ends_with("cluster.sock")) {
+            return "is this host in a cluster, and is its daemon running? `berth cluster init` creates a cluster"
+                .to_owned();
+        }
+        if matches!(endpoint, Endpoint::Tcp { port: 2379 | 4001, .. }) {
+            return STORE_HINT.to_owned();
+        }
+        engine_hint(|name| std::env::var(name).is_ok_and(|value| !value.is_empty()))
+    })
+}
+
+fn engine_hint(is_set: impl Fn(&str) -> bool) -> String {
+    let hint = "is the engine running? As root, `systemctl start berth` or `berth serve` starts it";
+    match ["DOCKER_HOST", "DOCKER_CONTEXT"].into_iter().find(|name| is_set(name)) {
+        Some(name) if !is_set("BERTH_HOST") => format!("{hint}. Instead of {name}, use -H, BERTH_HOST or --context"),
+        _ => hint.to_owned(),
+    }
+}
+
+/// Describes which users may access a Unix socket, for an error hint. Assumes the `docker` group if `stat`
+/// fails, as in an inaccessible directory.
+fn allowed_users(socket: &Path) -> String {
+    let group = match std::fs::metadata(socket) {
+        Ok(metadata) if metadata.gid() == 0 => return "only root".to_owned(),
+        Ok(metadata) => Group::from_gid(Gid::from_raw(metadata.gid())).ok().flatten(),
+        Err(_) => None,
+    };
+    let name = group.map_or_else(|| "docker".to_owned(), |group| group.name);
+    format!("only root and members of the group {name}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    fn error_message(kind: ErrorKind, endpoint: &str) -> String {
+        let endpoint = Endpoint::parse(endpoint, None).expect("an endpoint");
+        let source = io::Error::from(kind);
+        with_hint(&Error::new(SdkError::Connect { endpoint, source }).context("looking"))
+    }
+
+    #[test]
+    fn dockers_variables_get_their_counterparts() {
+        assert!(engine_hint(|name| name == "DOCKER_CONTEXT").ends_with("--context"));
+        assert_eq!(engine_hint(|_| true), engine_hint(|_| false));
+    }
+
+    #[test]
+    fn common_connection_errors_get_a_hint() {
+        let missing = error_message(ErrorKind::NotFound, "unix:///nowhere/s");
+        assert!(
+            missing.contains("/nowhere/s") && missing.contains("is the engine running?"),
+            "{missing}"
+        );
+        let closed = error_message(ErrorKind::PermissionDenied, "unix:///nowhere/s");
+        assert!(
+            closed.ends_with("only root and members of the group docker may use it"),
+            "{closed}"
+        );
+        let roots = error_message(ErrorKind::PermissionDenied, "unix:///proc/version");
+        assert!(roots.ends_with("only root may use it"), "{roots}");
+        assert!(error_message(ErrorKind::ConnectionRefused, "http://127.0.0.1:2379").ends_with(STORE_HINT));
+        let late = error_message(ErrorKind::TimedOut, "tcp://127.0.0.1:1");
+        assert!(!late.contains("running"), "{late}");
+        let store = |text: &str| with_hint(&SdkError::NoEndpoint(vec![text.to_owned()]).into());
+        assert!(store("a: connection refused").contains("`berth store`"));
+        assert!(!store("a did not respond within 5 s").contains("`berth store`"));
+    }
+}

@@ -1,0 +1,37 @@
+//! The command line of `berth` and `etcdctl`. Its commands reach Berth only through the APIs.
+//!
+//! The binary calls [`run`]. The public modules hold what its own commands share with these: flags, output and
+//! exit codes.
+#![forbid(unsafe_code)]
+
+pub mod args;
+mod boot_time;
+mod cert;
+mod child;
+mod complete;
+mod compose;
+mod config_file;
+pub mod config_yaml;
+mod discover;
+mod dispatch;
+mod docker;
+pub mod exit;
+mod format;
+mod help;
+mod hosts;
+mod keys;
+mod lease;
+pub mod log;
+mod password;
+mod progress;
+mod remote;
+mod services;
+mod shell;
+pub mod terminal;
+pub mod version;
+
+pub use cert::ensure_self_signed;
+pub use complete::handle_request as handle_completion_request;
+pub use dispatch::{CommandFuture, DaemonCommand, DaemonRunner, run, run_hidden_mode};
+pub use docker::hints::with_user_hint;
+pub use keys::etcdctl::run as run_etcdctl;

@@ -1,0 +1,193 @@
+//! Standard output, standard error and signals of this process.
+
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write};
+
+use berth_wire::docker::{Frame, Stream};
+use berth_wire::failure::explained;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Maximum bytes read at a confirmation prompt. Longer input counts as no.
+const MAX_REPLY_BYTES: u64 = 1 << 10;
+
+/// Writes text to stdout and flushes.
+pub fn print(text: &str) -> io::Result<()> {
+    write_all(&mut io::stdout().lock(), text.as_bytes())
+}
+
+/// Writes a line to stdout and flushes.
+pub fn print_line(text: &str) -> io::Result<()> {
+    print(&format!("{text}\n"))
+}
+
+/// Prints a message to stderr with the `berth:` prefix. Write errors are ignored.
+pub fn print_diagnostic(text: &str) {
+    let text = explained(text.to_owned());
+    drop(writeln!(io::stderr().lock(), "berth: {text}"));
+}
+
+/// Prints a line to stderr without a prefix. Write errors are ignored.
+pub fn eprint_line(text: &str) {
+    drop(writeln!(io::stderr().lock(), "{text}"));
+}
+
+/// Writes text to stderr and flushes.
+pub(crate) fn write_stderr(text: &str) -> io::Result<()> {
+    write_all(&mut io::stderr().lock(), text.as_bytes())
+}
+
+/// Asks the user to confirm a removal. `warning` describes it and ends with a newline. Without a terminal, assumes yes.
+pub(crate) fn confirm_removal(warning: &str) -> io::Result<bool> {
+    confirm(warning, "nothing was removed")
+}
+
+/// Asks the user to confirm a change, and prints `otherwise` if they decline.
+pub(crate) fn confirm(warning: &str, otherwise: &str) -> io::Result<bool> {
+    if !can_ask() {
+        return Ok(true);
+    }
+    write_stderr(&format!("{warning}Are you sure you want to continue? [y/N] "))?;
+    let mut reply = String::new();
+    io::stdin().lock().take(MAX_REPLY_BYTES).read_line(&mut reply)?;
+    let confirmed = ["y", "yes"].contains(&reply.trim().to_ascii_lowercase().as_str());
+    if !confirmed {
+        eprint_line(otherwise);
+    }
+    Ok(confirmed)
+}
+
+/// Like [`confirm`], but fails without a terminal, where the command needs `--yes`.
+pub(crate) fn require_confirmation(otherwise: &str) -> io::Result<bool> {
+    if !can_ask() {
+        return Err(io::Error::other(format!(
+            "{otherwise}: without a terminal, confirm with --yes"
+        )));
+    }
+    confirm("", otherwise)
+}
+
+fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Writes a frame of container output to the corresponding local stream.
+pub(crate) fn write_frame(frame: &Frame) -> io::Result<()> {
+    match frame.stream {
+        Stream::Stdout => write_all(&mut io::stdout().lock(), &frame.payload),
+        Stream::Stderr => write_all(&mut io::stderr().lock(), &frame.payload),
+        Stream::System => Err(io::Error::other(String::from_utf8_lossy(&frame.payload).into_owned())),
+        Stream::Stdin => Ok(()),
+    }
+}
+
+fn write_all(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    out.write_all(bytes)?;
+    out.flush()
+}
+
+/// Signals that are forwarded to a foreground container.
+pub(crate) struct ForwardedSignals {
+    signals: Vec<(&'static str, Signal)>,
+}
+
+impl ForwardedSignals {
+    pub(crate) fn new() -> io::Result<Self> {
+        let named = [
+            ("INT", SignalKind::interrupt()),
+            ("TERM", SignalKind::terminate()),
+            ("HUP", SignalKind::hangup()),
+            ("QUIT", SignalKind::quit()),
+            ("USR1", SignalKind::user_defined1()),
+            ("USR2", SignalKind::user_defined2()),
+        ];
+        let signals: io::Result<Vec<_>> = named
+            .into_iter()
+            .map(|(name, kind)| Ok((name, signal(kind)?)))
+            .collect();
+        Ok(Self { signals: signals? })
+    }
+
+    /// Waits for the next signal and returns its name.
+    pub(crate) async fn next(&mut self) -> &'static str {
+        std::future::poll_fn(|context| {
+            for (name, signal) in &mut self.signals {
+                if signal.poll_recv(context).is_ready() {
+                    return std::task::Poll::Ready(*name);
+                }
+            }
+            std::task::Poll::Pending
+        })
+        .await
+    }
+}
+
+/// Listens for SIGINT and SIGTERM, which request shutdown.
+#[derive(Debug)]
+pub struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl StopSignals {
+    /// Starts listening, which needs a Tokio runtime.
+    pub fn new() -> io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Waits for either signal and returns its name.
+    pub async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.interrupt.recv() => "SIGINT",
+            _ = self.terminate.recv() => "SIGTERM",
+        }
+    }
+}
+
+/// Escapes control characters, so that user-supplied names and reasons cannot inject newlines or terminal escapes.
+pub(crate) fn escape_as_single_line(text: &str) -> String {
+    let shown = text.chars().flat_map(|letter| {
+        let escaped = letter.is_control().then(|| letter.escape_default());
+        let plain = escaped.is_none().then_some(letter);
+        escaped.into_iter().flatten().chain(plain)
+    });
+    shown.chain(['\n']).collect()
+}
+
+/// Joins arguments into a shell-quoted command line.
+pub fn shell_line(args: &[&str]) -> String {
+    let quoted: Vec<String> = args.iter().map(|arg| quote(arg)).collect();
+    quoted.join(" ")
+}
+
+/// Whether a shell takes this text as one literal word, both with and without quotes.
+pub(crate) fn is_plain_word(text: &str) -> bool {
+    let is_plain = |character: char| character.is_alphanumeric() || "-_./:=,@%+".contains(character);
+    !text.is_empty() && text.chars().all(is_plain)
+}
+
+fn quote(arg: &str) -> String {
+    if is_plain_word(arg) {
+        arg.to_owned()
+    } else {
+        format!("'{}'", arg.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_lines_are_shell_quoted() {
+        assert_eq!(
+            shell_line(&["curl", "-s", "http://h:1/k?a=b&c=d", "-d", "it's", ""]),
+            r"curl -s 'http://h:1/k?a=b&c=d' -d 'it'\''s' ''"
+        );
+        assert_eq!(
+            shell_line(&["curl", "http://127.0.0.1:1/v2/keys/x"]),
+            "curl http://127.0.0.1:1/v2/keys/x"
+        );
+    }
+}

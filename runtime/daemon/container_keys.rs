@@ -1,0 +1,94 @@
+//! Connects the containers' keys sockets to the engine, and turns container access on in a new store.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+
+use anyhow::Context;
+use berth_cluster::KeyCount;
+use berth_engine::ContainerAddresses;
+use berth_keys_socket::{ContainerRoutes, KeysServer};
+use berth_node::{Node, NodeConfig};
+use berth_sdk::{EtcdClient, SetOptions};
+use berth_wire::access::CONTAINER_ACCESS_KEY;
+
+use crate::hosts::HostStore;
+use crate::links::StoreLinkResolver;
+
+/// An empty file in the directory of a new store, until the store has the setting.
+const NEW_STORE_MARKER: &str = "is-new";
+
+/// The store that an engine uses.
+#[derive(Debug)]
+pub(super) struct EngineStore<'a> {
+    pub(super) client: EtcdClient,
+    /// `None` if the store is external.
+    pub(super) host: Option<&'a HostStore>,
+    /// Whether containers get a keys socket.
+    pub(super) has_keys_sockets: bool,
+}
+
+impl EngineStore<'_> {
+    /// The server for the containers' sockets, which shares the service cache of `links`.
+    pub(super) fn keys_server(&self, links: &StoreLinkResolver) -> Option<Arc<KeysServer>> {
+        self.has_keys_sockets.then(|| {
+            links.ensure_store_watcher();
+            Arc::new(KeysServer::new(
+                self.client.clone(),
+                self.host.map(HostStore::connector),
+                links.services().clone(),
+            ))
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct EngineRoutes(pub(super) ContainerAddresses);
+
+impl ContainerRoutes for EngineRoutes {
+    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
+        self.0.reachable_address(container, target)
+    }
+}
+
+/// Starts a member. If that creates a store, container access is on in it, even after a crash in between.
+pub(super) async fn start_node(config: NodeConfig) -> anyhow::Result<Node> {
+    let (directory, marker) = (config.data_dir.clone(), config.data_dir.join(NEW_STORE_MARKER));
+    let sync_directory = || File::open(&directory)?.sync_all();
+    // A store with other members may have keys already.
+    let is_alone = config.hosts.is_none()
+        && config.initial_cluster.is_none()
+        && config.discovery.is_none()
+        && config.discovery_srv.is_none();
+    let is_new = is_alone && !Node::exists(&directory);
+    if is_new {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        let created = created
+            .and_then(|()| File::create(&marker))
+            .and_then(|_| sync_directory());
+        created.with_context(|| format!("creating {}", marker.display()))?;
+    }
+    if config.force_new_cluster && config.hosts.is_some() {
+        tracing::warn!("--force-new-cluster undoes revocations that this member missed: check berth access ls");
+    }
+    let node = Node::start(config).await.inspect_err(|_| {
+        if !Node::exists(&directory) {
+            drop(fs::remove_file(&marker));
+        }
+    })?;
+    if marker.exists() {
+        if is_alone {
+            let address = node.client_addrs().first().context("the store has no address")?;
+            let store = berth_cluster::in_process_client(node.connector(), *address);
+            // An older version ignores the marker, and may have used the store since.
+            if is_new || KeyCount::read(&store, "").await == Ok(KeyCount::default()) {
+                let written = store.set(CONTAINER_ACCESS_KEY, "on", &SetOptions::default()).await;
+                written.context("turning container access on in the new store")?;
+            }
+        }
+        let removed = fs::remove_file(&marker).and_then(|()| sync_directory());
+        removed.with_context(|| format!("removing {}", marker.display()))?;
+    }
+    Ok(node)
+}

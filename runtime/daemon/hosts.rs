@@ -1,0 +1,343 @@
+//! The store of `berth serve` and its optional cluster membership.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use berth_access::StoreConnector;
+use berth_cluster::{Api, ClientPorts, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
+use berth_docker_api::{AccessPortWatch, ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
+use berth_engine::{
+    ClusterStartControl, Engine, FetchedImage, ImageSource, Owner, Owners, OwnersFuture, StartDecision,
+};
+use berth_node::{HostInfoFuture, HostInfoHandler, NodeConfig};
+use berth_sdk::EtcdClient;
+use berth_wire::network::ClusterNetwork;
+use berth_wire::task_commands::ContainerCommand;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::announcer_manager::AnnouncerManager;
+use crate::config;
+use crate::local_engine::InProcessEngine;
+use crate::process_store::InProcessStore;
+use crate::project_sockets::ProjectSockets;
+use crate::settings::{HostSettings, StoreSettings};
+use crate::version::{COMMIT, COMMIT_ATTRIBUTE, VERSION};
+use berth_discovery::announce::{hostname, services_directory};
+
+/// Names the store in errors if it has no address without TLS.
+const DEFAULT_CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
+
+/// A host's store, either standalone or part of a cluster.
+#[derive(Debug)]
+pub(crate) struct HostStore {
+    process_store: Arc<InProcessStore>,
+    cluster: Arc<Cluster>,
+    pub(crate) project_sockets: Arc<ProjectSockets>,
+    /// A client with unrestricted access, which bypasses the client port on members and gateways alike.
+    pub(crate) client: EtcdClient,
+}
+
+impl HostStore {
+    /// Starts the store in the role (standalone, cluster member or proxy) that this host had when it last ran.
+    pub(crate) async fn start(host: &HostSettings, store: StoreSettings, api: &ApiConfig) -> anyhow::Result<Self> {
+        reject_store_directory(&host.data_dir, &store.data_dir)?;
+        let metrics = bind_metrics(host.metrics_address).await?;
+        let own = berth_cluster::read_host_config(&host.data_dir)?;
+        let odd_voters = Arc::new(AtomicBool::new(true));
+        let (role, is_duplicate) = match &own {
+            None => (StoreRole::Standalone, false),
+            Some(own) if berth_cluster::is_cloned_host(&host.data_dir, own).await => (StoreRole::Stopped, true),
+            Some(own) => (
+                berth_cluster::startup_store_role(&host.data_dir, own, &odd_voters),
+                false,
+            ),
+        };
+        let socket = (
+            api.socket.with_file_name(berth_wire::cluster::SOCKET),
+            api.socket_group.clone(),
+        );
+        let pages = Arc::new(ClusterWebUiPages::default());
+        let host_pages = Arc::clone(&pages) as Arc<dyn HostInfoHandler>;
+        let process_store = Arc::new(InProcessStore::new(store, socket, host_pages));
+        process_store.start(role).await?;
+        let address = process_store
+            .addresses()
+            .first()
+            .copied()
+            .unwrap_or(DEFAULT_CLIENT_ADDRESS);
+        let client = berth_cluster::in_process_client(Arc::clone(&process_store) as _, address);
+        // Only a member of an older version reads the password.
+        let client = config::with_credentials(client, host.store_user.as_deref());
+        let settings = cluster_settings(host, &process_store.standalone_config()?, api, metrics.as_ref()).await?;
+        let store = Arc::clone(&process_store) as Arc<dyn StoreControl>;
+        let cluster = Cluster::new(settings, store, client.clone(), odd_voters);
+        drop(pages.0.set(Arc::downgrade(&cluster)));
+        if let Some(own) = own {
+            cluster.resume(own, is_duplicate).await?;
+        }
+        if let Some(listener) = metrics {
+            tokio::spawn(Arc::clone(&cluster).serve_metrics(listener));
+        }
+        Ok(Self {
+            process_store,
+            project_sockets: Arc::new(ProjectSockets::new(Arc::clone(&cluster), api)),
+            cluster,
+            client,
+        })
+    }
+
+    /// The path to the store for other callers.
+    pub(crate) fn connector(&self) -> Arc<dyn StoreConnector> {
+        Arc::clone(&self.process_store) as _
+    }
+
+    /// See [`Cluster::wait_for_routes`].
+    pub(crate) fn wait_for_routes(&self) -> impl Future<Output = ()> + use<> {
+        self.cluster.wait_for_routes()
+    }
+
+    /// The handler for Docker's cluster API endpoints.
+    pub(crate) fn cluster_api_backend(&self) -> Arc<dyn ClusterBackend> {
+        Arc::new(ClusterApi(
+            Arc::clone(&self.cluster),
+            Api::new(Arc::clone(&self.cluster)),
+        ))
+    }
+
+    /// Settings for registering this host's containers in the cluster's service discovery; `None` on a standalone host.
+    pub(crate) fn registration_settings(&self) -> Option<ClusterRegistration> {
+        self.cluster.registration_settings()
+    }
+
+    /// The engine hook that delays starting containers which may have been rescheduled to another host while
+    /// the engine was down.
+    pub(crate) fn container_start_gate(&self) -> Arc<dyn ClusterStartControl> {
+        Arc::new(ClusterStartGate(
+            Arc::clone(&self.cluster),
+            Arc::clone(&self.project_sockets),
+        ))
+    }
+
+    /// The engine's access to overlays and their addresses.
+    pub(crate) fn cluster_network(&self) -> Arc<dyn ClusterNetwork> {
+        Arc::clone(&self.cluster) as _
+    }
+
+    /// Lets the cluster configure the network of the started engine and move its volumes.
+    pub(crate) async fn connect_engine(&self, engine: &Engine) {
+        berth_discovery::network::set_default_subnet(engine.default_subnet());
+        self.cluster.set_engine_network(engine.cluster_network());
+        let local = InProcessEngine(engine.handle().clone());
+        self.cluster.set_local_engine(Arc::new(local)).await;
+    }
+
+    /// Notifies the cluster that the engine is about to shut down.
+    pub(crate) async fn on_engine_shutdown(&self, keeps_containers: bool) {
+        self.cluster.on_engine_shutdown(keeps_containers).await;
+    }
+
+    /// Sets the manager of the service registration task, which publishes containers in the store under this
+    /// host's address.
+    pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
+        self.process_store.set_announcer(announcer);
+    }
+
+    pub(crate) async fn stop(&self) {
+        self.project_sockets.close().await;
+        self.cluster.stop();
+        self.process_store.stop().await;
+    }
+}
+
+async fn cluster_settings(
+    host: &HostSettings,
+    store: &NodeConfig,
+    api: &ApiConfig,
+    metrics: Option<&TcpListener>,
+) -> anyhow::Result<ClusterSettings> {
+    let tls = &store.tls;
+    let mut facts = berth_docker_api::host_constraint_attributes().await;
+    facts.insert(COMMIT_ATTRIBUTE.to_owned(), COMMIT.to_owned());
+    Ok(ClusterSettings {
+        data_dir: host.data_dir.clone(),
+        run_dir: std::path::absolute(&host.run_dir).context("--run-dir")?,
+        engine: api.socket.clone(),
+        version: VERSION.to_owned(),
+        host_name: hostname(),
+        services: services_directory(&host.prefix),
+        client_ports: ClientPorts::new(&store.client_listen, &tls.client_listen, tls.client.require_client_cert),
+        peer_port: store
+            .peer_listen
+            .iter()
+            .map(std::net::SocketAddr::port)
+            .find(|port| *port != 0),
+        memory_budget: store.clients.memory,
+        labels: host.labels.clone(),
+        facts,
+        bridge: host.bridge.clone(),
+        replace_member_after: host.replace_member_after,
+        metrics_address: metrics.map(TcpListener::local_addr).transpose()?,
+    })
+}
+
+fn reject_store_directory(data_dir: &Path, store_dir: &Path) -> anyhow::Result<()> {
+    if data_dir.join("member").exists() && !store_dir.exists() {
+        let data_dir = data_dir.display();
+        bail!(
+            "{data_dir} is the data directory of a standalone store: start it with berth store --data-dir {data_dir}, or move \
+                 what is in it to {}",
+            store_dir.display()
+        );
+    }
+    Ok(())
+}
+
+async fn bind_metrics(address: Option<SocketAddr>) -> anyhow::Result<Option<TcpListener>> {
+    let Some(address) = address else {
+        return Ok(None);
+    };
+    let listener = TcpListener::bind(address).await;
+    listener.map(Some).with_context(|| format!("--metrics-addr {address}"))
+}
+
+/// Supplies information about the cluster's hosts to the store's web UI, once the cluster is initialized.
+#[derive(Debug, Default)]
+struct ClusterWebUiPages(OnceLock<Weak<Cluster>>);
+
+impl HostInfoHandler for ClusterWebUiPages {
+    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostInfoFuture<'a> {
+        let cluster = self.0.get().and_then(Weak::upgrade);
+        Box::pin(async move { cluster?.web_ui_data(path, may_see_secrets).await })
+    }
+}
+
+#[derive(Debug)]
+struct ClusterStartGate(Arc<Cluster>, Arc<ProjectSockets>);
+
+impl ClusterStartControl for ClusterStartGate {
+    fn defer_start(&self, id: &str) -> Option<StartDecision> {
+        self.0.delay_start(id).map(|verdict| Box::pin(verdict) as StartDecision)
+    }
+
+    fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
+        self.0.should_resume_container(id, was_interrupted, has_policy)
+    }
+
+    fn is_cluster_scheduled(&self, id: &str) -> bool {
+        self.0.is_cluster_managed(id)
+    }
+
+    fn is_protected_from_prune(&self, id: &str) -> bool {
+        self.0.is_protected_from_prune(id)
+    }
+
+    fn owners(&self, confirms: bool) -> Option<OwnersFuture> {
+        let cluster = Arc::clone(&self.0);
+        Some(Box::pin(async move {
+            let ownership = cluster.ownership(confirms).await;
+            Box::new(move |resource: &str| match ownership.owned.describe_owner(resource) {
+                Some(service) => Some(Owner::Service(service)),
+                None if ownership.is_incomplete => Some(Owner::Unknown),
+                None => ownership.is_retained(resource).then_some(Owner::FormerCluster),
+            }) as Owners
+        }))
+    }
+
+    fn on_volume_removed(&self, name: &str) {
+        self.0.on_volume_removed(name);
+    }
+
+    fn volume_veto(&self, name: &str, is_explicit: bool) -> Option<String> {
+        self.0.volume_veto(name, is_explicit)
+    }
+
+    fn project_socket(&self, id: &str, labels: &BTreeMap<String, String>, source: &Path) -> Option<PathBuf> {
+        tokio::runtime::Handle::current().block_on(self.1.open(id, labels, source))
+    }
+
+    fn is_task(&self, id: &str) -> bool {
+        self.0.is_task(id)
+    }
+
+    fn is_for_placed_container(&self, image: &str) -> bool {
+        self.0.is_for_placed_container(image)
+    }
+
+    fn is_kept_for_logs(&self, id: &str) -> bool {
+        self.0.is_kept_for_logs(id)
+    }
+
+    fn is_moving_away(&self, id: &str) -> bool {
+        self.0.is_stopping_for_move(id)
+    }
+
+    fn on_container_changed(&self, id: &str) {
+        self.0.on_container_changed(id);
+    }
+
+    fn on_start_decided(&self, id: &str) {
+        self.0.finish_delayed_start(id);
+    }
+
+    fn fencing_deadline(&self, id: &str) -> Option<Duration> {
+        self.0.fencing_deadline(id)
+    }
+
+    fn watch_fencing_deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
+        self.0.watch_fencing_deadlines()
+    }
+}
+
+#[derive(Debug)]
+struct ClusterApi(Arc<Cluster>, Api);
+
+impl ClusterBackend for ClusterApi {
+    fn handle(&self, path: &[&str], request: ClusterRequest) -> ClusterResponse {
+        let api = self.1.clone();
+        let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
+        // Run in a separate task so that a client disconnect cannot cancel a join or leave halfway.
+        let task = tokio::spawn(async move { api.handle(&path, request).await });
+        Box::pin(async move { task.await.ok()? })
+    }
+
+    fn note_exit_signal(&self, id: &str) {
+        self.0.note_exit_signal(id);
+    }
+
+    fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), String> {
+        self.0
+            .admit_command(id, command, is_running)
+            .map_err(|error| error.to_string())
+    }
+
+    fn swarm_info(&self) -> Option<serde_json::Value> {
+        self.0.swarm_info()
+    }
+
+    fn image_source(&self) -> Arc<dyn ImageSource> {
+        Arc::new(ClusterImageSource(Arc::clone(&self.0)))
+    }
+
+    fn host_id(&self) -> Option<String> {
+        self.0.host_id()
+    }
+
+    fn access_port(&self) -> AccessPortWatch {
+        self.0.docker_access_port()
+    }
+}
+
+#[derive(Debug)]
+struct ClusterImageSource(Arc<Cluster>);
+
+impl ImageSource for ClusterImageSource {
+    fn fetch<'a>(&'a self, name: &'a str) -> FetchedImage<'a> {
+        Box::pin(async move { self.0.fetch_image(name).await.map_err(|error| error.to_string()) })
+    }
+}

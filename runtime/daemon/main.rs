@@ -1,0 +1,52 @@
+//! The `berth` binary: the servers, the demo, and the command line of `berth_cli`. This is the only crate that wires
+//! the store and the engine together.
+#![forbid(unsafe_code)]
+
+mod ambassador;
+mod announcer_manager;
+mod applet;
+mod backup;
+mod cleanup;
+mod commands;
+mod config;
+mod container_keys;
+mod demo;
+mod discovery_adapters;
+mod dns;
+mod etcd;
+mod hello;
+mod hidden_modes;
+mod hosts;
+mod inodes;
+mod links;
+mod local_engine;
+mod mounted_sockets;
+mod process_store;
+mod project_sockets;
+mod self_signed;
+mod serve;
+mod settings;
+mod store_directories;
+mod store_route;
+mod systemd;
+mod version;
+
+use std::ffi::OsString;
+
+use crate::applet::{Applet, select_applet};
+
+fn main() {
+    berth_cli::version::set_commit(version::COMMIT);
+    hidden_modes::run_if_named();
+    berth_exec::unmap_large_buffers();
+    berth_wire::failure::explain_full_disks(inodes::exhaustion_hint);
+    berth_cli::handle_completion_request();
+    let argv: Vec<OsString> = std::env::args_os().collect();
+    let code = match select_applet(argv.first().map(OsString::as_os_str)) {
+        Applet::Etcd => etcd::run(&argv),
+        Applet::Etcdctl => berth_cli::run_etcdctl(&argv),
+        Applet::Berth => berth_cli::run(&argv, commands::run),
+    };
+    // Exit explicitly: a thread blocked on stdin would otherwise keep the process alive.
+    std::process::exit(i32::from(code));
+}

@@ -1,0 +1,400 @@
+//! Server entry points: start the store, engine and service registration, and shut them down in the right order.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use berth_cli::exit::INTERRUPTED;
+use berth_cli::terminal::StopSignals;
+use berth_discovery::dns::DnsListeners;
+use berth_docker_api::{ApiConfig, Daemon};
+use berth_engine::{ClusterStartControl, EngineConfig, RemoteServices, ShutdownMode};
+use berth_keys_socket::KeysServer;
+use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig};
+use berth_sdk::EtcdClient;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::io::AsyncReadExt;
+use tokio::task::JoinHandle;
+
+use crate::ambassador;
+use crate::announcer_manager::AnnouncerManager;
+use crate::container_keys::{EngineRoutes, EngineStore};
+use crate::discovery_adapters::local_containers;
+use crate::dns::{self, DnsServer};
+use crate::hosts::HostStore;
+use crate::inodes;
+use crate::links::StoreLinkResolver;
+use crate::self_signed::generate_self_signed;
+use crate::settings::{AmbassadorSettings, EngineSettings, HostSettings, StoreSettings};
+use crate::systemd;
+use crate::version::{COMMIT, VERSION};
+use berth_discovery::announce::KeysAtShutdown;
+
+/// Runs a store, and an engine that registers its containers in that store.
+pub(crate) async fn run_store_and_engine(
+    mut shutdown: ShutdownListener,
+    dns: DnsListeners,
+    api: ApiConfig,
+    host: HostSettings,
+    store: StoreSettings,
+    settings: EngineSettings,
+) -> anyhow::Result<()> {
+    let host = shutdown
+        .exit_on_signal_during(HostStore::start(&host, store, &api))
+        .await?;
+    let dns = dns.serve(Some(host.client.clone()), &settings.registration.prefix, true)?;
+    let api = ApiConfig {
+        hosts: Some(host.cluster_api_backend()),
+        ..api
+    };
+    let store = Some(EngineStore {
+        client: host.client.clone(),
+        host: Some(&host),
+        has_keys_sockets: true,
+    });
+    let engine = match start_engine(
+        &mut shutdown,
+        api,
+        &settings,
+        store,
+        &dns,
+        Some(host.container_start_gate()),
+    )
+    .await
+    {
+        Ok(engine) => engine,
+        Err(error) => {
+            shutdown.defer_shutdown_during(host.stop()).await;
+            return Err(error);
+        }
+    };
+    if let Some(announcer) = &engine.announcer {
+        host.set_announcer(announcer);
+    }
+    systemd::notify_ready();
+    let run_result = engine.wait_for_shutdown(&mut shutdown).await;
+    let stopping = async {
+        let stops = should_stop_containers(&settings).await?;
+        host.on_engine_shutdown(!stops).await;
+        engine.stop(stops).await
+    };
+    let stop_result = shutdown.defer_shutdown_during(stopping).await;
+    drop(dns);
+    shutdown.defer_shutdown_during(host.stop()).await;
+    stop_result.and(run_result)
+}
+
+/// Runs a store member, or `gateway` if the cluster of its discovery URL is full. DNS serves the keys below `prefix`.
+pub(crate) async fn run_store(
+    mut shutdown: ShutdownListener,
+    config: NodeConfig,
+    gateway: Option<ProxyConfig>,
+    dns: DnsListeners,
+    prefix: &str,
+) -> anyhow::Result<()> {
+    let node = match (start_node(&mut shutdown, config).await, gateway) {
+        (Err(error), Some(gateway)) if is_discovery_full(&error) => {
+            tracing::warn!("{error:#}: continuing as a gateway to it (--discovery-fallback proxy)");
+            return run_gateway(shutdown, gateway).await;
+        }
+        (started, _) => started?,
+    };
+    let dns = if dns.is_empty() {
+        None
+    } else {
+        let address = node.client_addrs().first().context("the store has no address")?;
+        let store = berth_cluster::in_process_client(node.connector(), *address);
+        Some(dns.serve(Some(store), prefix, false)?)
+    };
+    systemd::notify_ready();
+    shutdown.requested().await;
+    drop(dns);
+    shutdown.defer_shutdown_during(node.shutdown()).await;
+    Ok(())
+}
+
+/// Runs an engine whose store, if it has one, is another process.
+pub(crate) async fn run_engine(
+    mut shutdown: ShutdownListener,
+    api: ApiConfig,
+    settings: EngineSettings,
+    store: Option<EngineStore<'_>>,
+    dns: DnsServer,
+    gate: Option<Arc<dyn ClusterStartControl>>,
+) -> anyhow::Result<()> {
+    let engine = start_engine(&mut shutdown, api, &settings, store, &dns, gate).await?;
+    systemd::notify_ready();
+    let run_result = engine.wait_for_shutdown(&mut shutdown).await;
+    let stopping = async { engine.stop(should_stop_containers(&settings).await?).await };
+    shutdown.defer_shutdown_during(stopping).await.and(run_result)
+}
+
+/// Runs a store member until shutdown. Logging must already be initialized.
+pub(crate) fn run_member_blocking(config: NodeConfig) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut shutdown = ShutdownListener::new(false)?;
+        let node = start_node(&mut shutdown, config).await.map_err(with_etcd_flag_names)?;
+        systemd::notify_ready();
+        shutdown.requested().await;
+        shutdown.defer_shutdown_during(node.shutdown()).await;
+        Ok(())
+    })
+}
+
+/// Runs an ambassador until shutdown.
+pub(crate) async fn run_ambassador(
+    mut shutdown: ShutdownListener,
+    store: EtcdClient,
+    settings: AmbassadorSettings,
+) -> anyhow::Result<()> {
+    let ambassador = ambassador::start(store, &settings).await?;
+    systemd::notify_ready();
+    shutdown.requested().await;
+    shutdown.defer_shutdown_during(ambassador.shutdown()).await;
+    Ok(())
+}
+
+/// Runs a store proxy until shutdown. Logging must already be initialized.
+pub(crate) fn run_gateway_blocking(config: ProxyConfig) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    runtime.block_on(async {
+        run_gateway(ShutdownListener::new(false)?, config)
+            .await
+            .map_err(with_etcd_flag_names)
+    })
+}
+
+/// Rewrites a startup error to use etcd's flag names.
+fn with_etcd_flag_names(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<NodeError>() {
+        Ok(error) => error.with_etcd_flag_names().into(),
+        Err(error) => error,
+    }
+}
+
+/// Runs a gateway until shutdown.
+pub(crate) async fn run_gateway(mut shutdown: ShutdownListener, config: ProxyConfig) -> anyhow::Result<()> {
+    let gateway = shutdown.exit_on_signal_during(Proxy::start(config)).await?;
+    let addresses: Vec<String> = gateway.addrs().iter().map(ToString::to_string).collect();
+    tracing::info!(client = %addresses.join(","), version = %VERSION, commit = %COMMIT, "gateway ready");
+    systemd::notify_ready();
+    shutdown.requested().await;
+    shutdown.defer_shutdown_during(gateway.shutdown()).await;
+    Ok(())
+}
+
+/// Raises the open-file limit. Each watcher, client and container uses a descriptor, so the default of 1024 is too low.
+fn raise_file_limit() {
+    let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
+        if soft < hard {
+            setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
+        } else {
+            Ok(())
+        }
+    });
+    if let Err(error) = raised {
+        tracing::warn!(%error, "cannot raise the open-file limit");
+    }
+}
+
+/// Whether startup failed because the `--discovery` cluster is already full.
+pub(crate) fn is_discovery_full(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(NodeError::Bootstrap(BootstrapError::DiscoveryFull { .. }))
+    )
+}
+
+async fn start_node(shutdown: &mut ShutdownListener, config: NodeConfig) -> anyhow::Result<Node> {
+    inodes::register_written_dir(&config.data_dir);
+    generate_self_signed(&config)?;
+    let data_dir = config.data_dir.clone();
+    let node = shutdown.exit_on_signal_during(Node::start(config)).await?;
+    let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
+    tracing::info!(
+        client = %addresses.join(","), data = %data_dir.display(), version = %VERSION, commit = %COMMIT,
+        "store ready"
+    );
+    Ok(node)
+}
+
+/// A running engine and the task that registers its containers in the store.
+struct RunningEngine {
+    daemon: Daemon,
+    announcer: Option<Arc<AnnouncerManager>>,
+    keys: Option<Arc<KeysServer>>,
+}
+
+/// Starts an engine and registers its containers in a store, either in-process (possibly clustered) or external.
+async fn start_engine(
+    shutdown: &mut ShutdownListener,
+    api: ApiConfig,
+    settings: &EngineSettings,
+    store: Option<EngineStore<'_>>,
+    dns: &DnsServer,
+    gate: Option<Arc<dyn ClusterStartControl>>,
+) -> anyhow::Result<RunningEngine> {
+    inodes::register_written_dir(&settings.data_dir);
+    let registration = &settings.registration;
+    let links = store
+        .as_ref()
+        .map(|store| StoreLinkResolver::new(store.client.clone(), &registration.prefix, dns.services()));
+    let keys = store.as_ref().and_then(|store| store.keys_server(links.as_ref()?));
+    let service_cache = links.as_ref().map(|links| links.services().clone());
+    let services = links.map(|links| Arc::new(links) as Arc<dyn RemoteServices>);
+    let host = store.as_ref().and_then(|store| store.host);
+    let cluster = host.and_then(HostStore::registration_settings);
+    let config = EngineConfig {
+        gate,
+        keys: keys.clone().map(|keys| keys as _),
+        cluster_network: host.map(HostStore::cluster_network),
+        names: dns.name_resolver(),
+        services,
+        ..settings.config.build()?
+    };
+    let (socket, data_dir) = (api.socket.clone(), config.data_dir.clone());
+    let daemon = shutdown.defer_shutdown_during(Daemon::start(api, config)).await?;
+    if let Some(host) = host {
+        host.connect_engine(daemon.engine()).await;
+    }
+    dns::allow_containers(dns, daemon.engine().handle());
+    if let Some(service_cache) = service_cache {
+        service_cache.set_local_containers(local_containers(daemon.engine()));
+    }
+    let announcer = match store {
+        None => None,
+        Some(store) => {
+            match AnnouncerManager::start(&daemon, &data_dir, registration, store.client, cluster, keys.clone()).await {
+                Ok(announcer) => Some(announcer),
+                Err(error) => {
+                    shutdown
+                        .defer_shutdown_during(daemon.shutdown(ShutdownMode::KeepContainers))
+                        .await?;
+                    return Err(error);
+                }
+            }
+        }
+    };
+    if let Some(keys) = &keys {
+        let routes = EngineRoutes(daemon.engine().container_addresses());
+        keys.start(routes, host.map(HostStore::wait_for_routes));
+    }
+    if !daemon.tcp_addrs().is_empty() {
+        let addresses: Vec<String> = daemon.tcp_addrs().iter().map(ToString::to_string).collect();
+        tracing::info!(tcp = %addresses.join(","), "engine listens, for clients with certificates");
+    }
+    let projects = host.map(|host| Arc::clone(&host.project_sockets));
+    tokio::spawn(super::mounted_sockets::remount(socket.clone(), projects));
+    tracing::info!(
+        socket = %socket.display(), data = %data_dir.display(), version = %VERSION, commit = %COMMIT,
+        "engine ready"
+    );
+    Ok(RunningEngine {
+        daemon,
+        announcer,
+        keys,
+    })
+}
+
+/// Whether to stop the containers when the engine shuts down.
+async fn should_stop_containers(settings: &EngineSettings) -> anyhow::Result<bool> {
+    Ok(settings.stops_containers || tokio::task::spawn_blocking(systemd::is_host_shutting_down).await?)
+}
+
+impl RunningEngine {
+    /// Waits for a shutdown request, or fails if the API front-end process exits.
+    async fn wait_for_shutdown(&self, shutdown: &mut ShutdownListener) -> anyhow::Result<()> {
+        tokio::select! {
+            () = shutdown.requested() => Ok(()),
+            () = self.daemon.front_exited() => Err(anyhow::anyhow!("the API front-end process has exited")),
+        }
+    }
+
+    /// Shuts down the engine. If `stops` is set, containers are removed from service discovery, so that they
+    /// get no more traffic, and then stopped. Otherwise they keep running, and the next engine process renews
+    /// their registrations.
+    async fn stop(self, stops: bool) -> anyhow::Result<()> {
+        let (mode, keys_at_shutdown) = if stops {
+            (ShutdownMode::StopAndTeardown, KeysAtShutdown::Delete)
+        } else {
+            (ShutdownMode::KeepContainers, KeysAtShutdown::Keep)
+        };
+        if let Some(keys) = &self.keys {
+            keys.stop().await;
+        }
+        if let Some(announcer) = self.announcer {
+            announcer.stop(keys_at_shutdown).await;
+        }
+        self.daemon.shutdown(mode).await.context("stopping the engine")
+    }
+}
+
+/// Tracks shutdown requests, from a signal or EOF on standard input.
+pub(crate) struct ShutdownListener {
+    signals: StopSignals,
+    stdin: Option<JoinHandle<()>>,
+    requested: bool,
+}
+
+impl ShutdownListener {
+    pub(crate) fn new(until_stdin_ends: bool) -> anyhow::Result<Self> {
+        raise_file_limit();
+        Ok(Self {
+            signals: StopSignals::new()?,
+            stdin: until_stdin_ends.then(|| tokio::spawn(wait_for_stdin_eof())),
+            requested: false,
+        })
+    }
+
+    /// Runs `work` to completion. The first shutdown signal is deferred; a second exits the process immediately.
+    async fn defer_shutdown_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                done = &mut work => return done,
+                signal = self.signals.next() => {
+                    if std::mem::replace(&mut self.requested, true) {
+                        tracing::warn!(signal, "exiting immediately");
+                        std::process::exit(i32::from(INTERRUPTED));
+                    }
+                    tracing::info!(signal, "shutting down; signal again to exit immediately");
+                }
+            }
+        }
+    }
+
+    /// Awaits store or gateway startup, which may wait indefinitely for other members. Exits the process on a
+    /// shutdown signal, which is safe because startup tolerates a crash at any point.
+    async fn exit_on_signal_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            done = work => done,
+            signal = self.signals.next() => {
+                tracing::info!(signal, "exiting before startup completed");
+                std::process::exit(0)
+            }
+        }
+    }
+
+    /// Waits for a shutdown request.
+    async fn requested(&mut self) {
+        if self.requested {
+            return;
+        }
+        let reason = match &mut self.stdin {
+            None => self.signals.next().await,
+            Some(stdin) => tokio::select! {
+                signal = self.signals.next() => signal,
+                _ = stdin => "the end of standard input",
+            },
+        };
+        self.requested = true;
+        tracing::info!(reason, "shutting down");
+    }
+}
+
+/// Resolves on EOF on standard input.
+async fn wait_for_stdin_eof() {
+    let mut stdin = tokio::io::stdin();
+    let mut sink = [0; 256];
+    while let Ok(1..) = stdin.read(&mut sink).await {}
+}
