@@ -1,6 +1,7 @@
 //! Checks the dependencies between crates, read from `cargo metadata`, against an allowlist.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
@@ -141,27 +142,36 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "berth-cli",
+        &[
+            "berth-archive",
+            "berth-compose",
+            "berth-discovery",
+            "berth-dns",
+            "berth-etcd3",
+            "berth-registry",
+            "berth-sdk",
+            "berth-spawn",
+            "berth-tls",
+            "berth-wire",
+        ],
+    ),
+    (
         "berth",
         &[
             "berth-access",
-            "berth-archive",
+            "berth-cli",
             "berth-cluster",
-            "berth-compose",
             "berth-discovery",
             "berth-dns",
             "berth-docker-api",
             "berth-engine",
-            "berth-etcd3",
             "berth-exec",
             "berth-hooks",
             "berth-keys-socket",
             "berth-node",
-            "berth-plan",
-            "berth-registry",
             "berth-relay",
             "berth-sdk",
-            "berth-spawn",
-            "berth-tls",
             "berth-wire",
         ],
     ),
@@ -180,6 +190,17 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
+/// Further dependencies that only tests may have, as (crate, dependency).
+const TEST_DEPENDENCIES: &[(&str, &str)] = &[
+    ("berth", "berth-checker"),
+    ("berth", "berth-compose"),
+    ("berth", "berth-etcd3"),
+    ("berth", "berth-harness"),
+    ("berth-cli", "berth-harness"),
+    // Tests its private parts against a real store.
+    ("berth-discovery", "berth-node"),
+];
+
 /// Third-party crates that only the listed workspace crates may depend on.
 const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("raft", &["berth-replica"]),
@@ -193,6 +214,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-engine",
             "berth-docker-api",
             "berth",
+            "berth-cli",
             "berth-harness",
             "berth-bench",
             "berth-dns",
@@ -204,8 +226,11 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-volumes",
         ],
     ),
-    ("clap", &["berth"]),
-    ("anyhow", &["berth", "berth-discovery", "xtask", "berth-bench"]),
+    ("clap", &["berth-cli"]),
+    (
+        "anyhow",
+        &["berth", "berth-cli", "berth-discovery", "xtask", "berth-bench"],
+    ),
     ("axum", &["berth-node", "berth-docker-api", "berth-cluster"]),
 ];
 
@@ -221,8 +246,8 @@ const PURE_CRATES: &[&str] = &[
     "runtime/scheduler",
 ];
 
-/// Dependencies by package: (name, is a development dependency).
-fn dependencies_by_package() -> BTreeMap<String, Vec<(String, bool)>> {
+/// What `cargo metadata` reports about each workspace crate.
+fn packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
         .current_dir(repository_root())
@@ -230,8 +255,12 @@ fn dependencies_by_package() -> BTreeMap<String, Vec<(String, bool)>> {
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let packages = metadata["packages"].as_array().unwrap();
-    packages
+    metadata["packages"].as_array().unwrap().clone()
+}
+
+/// Dependencies by package: (name, is a development dependency).
+fn dependencies_by_package() -> BTreeMap<String, Vec<(String, bool)>> {
+    packages()
         .iter()
         .map(|package| {
             let name = package["name"].as_str().unwrap().to_owned();
@@ -261,20 +290,36 @@ fn workspace_dependencies_match_the_allowlist() {
             continue;
         };
         for (dep, is_dev) in deps {
-            // The black-box test suites use these crates as dev-dependencies of the `berth` package.
-            let is_test_dependency = package == "berth"
-                && *is_dev
-                && ["berth-checker", "berth-etcd3", "berth-harness"].contains(&dep.as_str());
-            // `berth-discovery` tests its service registration against a real store, so it has `berth-node`
-            // as a dev-dependency.
-            let is_test_dependency =
-                is_test_dependency || package == "berth-discovery" && *is_dev && dep == "berth-node";
+            let is_test_dependency = *is_dev && TEST_DEPENDENCIES.contains(&(package.as_str(), dep.as_str()));
             if workspace_crates.contains(dep.as_str()) && !allowed.contains(&dep.as_str()) && !is_test_dependency {
                 violations.push(format!("{package} must not depend on {dep}"));
             }
         }
     }
     assert_no_violations("forbidden crate dependencies", &violations);
+}
+
+#[test]
+fn client_crates_ship_nothing_of_server_or_runtime() {
+    let root = repository_root().canonicalize().unwrap();
+    let is_in = |path: &Value, dir: &str| {
+        path.as_str()
+            .is_some_and(|path| Path::new(path).canonicalize().unwrap().starts_with(root.join(dir)))
+    };
+    let mut clients = packages();
+    clients.retain(|package| is_in(&package["manifest_path"], "client"));
+    assert!(clients.len() > 10, "client/ has {} crates", clients.len());
+    let mut violations = Vec::new();
+    for package in &clients {
+        for dep in package["dependencies"].as_array().unwrap() {
+            // The root package is the daemon.
+            let is_above = is_in(&dep["path"], "server") || is_in(&dep["path"], "runtime") || dep["name"] == "berth";
+            if is_above && dep["kind"] != "dev" {
+                violations.push(format!("{} depends on {}", package["name"], dep["name"]));
+            }
+        }
+    }
+    assert_no_violations("crates in client/ that depend on server/ or runtime/", &violations);
 }
 
 #[test]
@@ -297,7 +342,7 @@ fn restricted_third_party_crates_are_used_only_where_allowed() {
 fn pure_crates_ban_impure_apis() {
     let mut violations = Vec::new();
     for dir in PURE_CRATES {
-        let rules = read_repository_file(&std::path::Path::new(dir).join("clippy.toml"));
+        let rules = read_repository_file(&Path::new(dir).join("clippy.toml"));
         for ban in [
             "std::time::Instant",
             "std::time::SystemTime",
@@ -311,7 +356,7 @@ fn pure_crates_ban_impure_apis() {
                 violations.push(format!("{dir}/clippy.toml does not ban {ban}"));
             }
         }
-        for root_setting in read_repository_file(std::path::Path::new("clippy.toml"))
+        for root_setting in read_repository_file(Path::new("clippy.toml"))
             .lines()
             .filter(|line| line.contains('='))
         {

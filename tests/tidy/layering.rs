@@ -22,7 +22,7 @@ const SCHEDULER_LAYERS: [&[&str]; 8] = [
 
 /// Crates whose module dependencies must be acyclic, each with the module depth to check (1 means top-level modules).
 const ACYCLIC_CRATES: [(&str, usize); 8] = [
-    ("client/cli", 1),
+    ("client/cli/src", 1),
     ("client/compose/src", 1),
     ("runtime/cluster/src", 1),
     ("runtime/engine/src", 2),
@@ -144,34 +144,27 @@ fn modules_have_no_dependency_cycles() {
     assert_no_violations("modules that are in a cycle or depend on one", &violations);
 }
 
-/// CLI source files outside the `daemon` module that may use the server crates, which they need for internal
-/// run modes and server settings.
-const FILES_ALLOWED_SERVER_CRATES: [&str; 4] = ["main.rs", "discover.rs", "args/servers.rs", "args/v3.rs"];
+/// The daemon's modules that may read flags: its commands, and the conversion of flags into configurations.
+const DAEMON_MODULES_WITH_FLAGS: [&str; 5] = ["backup", "commands", "config", "demo", "etcd"];
 
 #[test]
-fn only_daemons_start_servers() {
+fn servers_take_configurations_instead_of_flags() {
     let mut violations = Vec::new();
-    let mut daemons = 0;
+    let mut readers = 0;
     for path in repository_files() {
-        let Ok(relative) = path.strip_prefix("client/cli") else {
+        let Ok(module) = path.strip_prefix("runtime/daemon").map(|file| file.with_extension("")) else {
             continue;
         };
-        let text = read_repository_file(Path::new(&path));
-        if !["berth_node::", "berth_docker_api::"]
-            .iter()
-            .any(|name| text.contains(name))
-        {
+        let text = read_repository_file(&path);
+        let shipped = text.split("#[cfg(test)]").next().unwrap_or_default();
+        if !shipped.contains("args::") {
             continue;
         }
-        if relative.starts_with("daemon") {
-            daemons += 1;
-        } else if !FILES_ALLOWED_SERVER_CRATES
-            .iter()
-            .any(|allowed| relative == Path::new(allowed))
-        {
+        readers += 1;
+        if !DAEMON_MODULES_WITH_FLAGS.iter().any(|name| module.starts_with(name)) {
             violations.push(path.display().to_string());
         }
     }
-    assert!(daemons > 0, "client/cli/daemon uses no server crate");
-    assert_no_violations("server crates used outside of client/cli/daemon", &violations);
+    assert!(readers > 0, "runtime/daemon reads no flags");
+    assert_no_violations("flags used by a module that runs servers", &violations);
 }

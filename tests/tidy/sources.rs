@@ -85,7 +85,9 @@ fn unsafe_code_is_confined_to_one_module() {
 fn every_crate_forbids_unsafe_code() {
     let roots: Vec<PathBuf> = rust_files()
         .into_iter()
-        .filter(|path| path.ends_with("src/lib.rs") || path.ends_with("src/main.rs") || path.ends_with("cli/main.rs"))
+        .filter(|path| {
+            path.ends_with("src/lib.rs") || path.ends_with("src/main.rs") || path.ends_with("daemon/main.rs")
+        })
         .collect();
     let violations: Vec<String> = roots
         .iter()
@@ -194,7 +196,7 @@ fn no_debug_assertions_in_crates_that_disable_them() {
     let manifest = read_repository_file(Path::new("Cargo.toml"));
     let overrides = manifest.split("[profile.test.package.").skip(1);
     let unchecked = overrides.filter_map(|rest| Some(rest.split_once("]\ndebug-assertions = false")?.0));
-    let dir = |package: &str| package.strip_prefix("berth-").unwrap_or("cli").to_owned();
+    let dir = |package: &str| package.strip_prefix("berth-").unwrap_or("daemon").to_owned();
     let dirs: Vec<String> = unchecked.map(dir).collect();
     assert!(!dirs.is_empty());
     let mut violations = Vec::new();
