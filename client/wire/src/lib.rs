@@ -26,11 +26,15 @@ pub mod grants;
 #[doc(hidden)]
 pub mod host_paths;
 #[doc(hidden)]
+pub mod json;
+#[doc(hidden)]
 pub mod keys_labels;
 #[doc(hidden)]
 pub mod labels;
 #[doc(hidden)]
 pub mod leftovers;
+#[doc(hidden)]
+pub mod maps;
 pub mod network;
 pub mod oci;
 pub mod ports;

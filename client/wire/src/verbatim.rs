@@ -18,7 +18,7 @@ impl<T> Verbatim<T> {
     /// Parses the original, which is `null` by default.
     #[must_use]
     pub fn json(&self) -> Value {
-        let parsed = self.0.as_deref().and_then(|text| serde_json::from_str(text).ok());
+        let parsed = self.0.as_deref().and_then(|text| crate::json::from_str(text).ok());
         parsed.unwrap_or(Value::Null)
     }
 
