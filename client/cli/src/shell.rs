@@ -9,13 +9,13 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use berth_spawn::SignalsUnblockedCommand;
+use berth_tasks::spawn_blocking;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use rustix::io::Errno;
 use rustix::process::WaitOptions;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// Maximum output included in a failed command's error. The rest is discarded.

@@ -5,10 +5,11 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixStream as Pipe;
 use std::path::{Path, PathBuf};
 
+use berth_tasks::spawn_blocking;
 use tar::{Archive, Builder};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 use crate::streams::ArchiveStream;
 

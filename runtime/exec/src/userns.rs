@@ -146,11 +146,13 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn layer_is_idmapped_without_changing_it() {
         assert_layer_is_idmapped(|layers, users| RootfsMount::mount_idmapped(layers, users).unwrap());
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn layer_is_idmapped_with_legacy_mount_api() {
         assert_layer_is_idmapped(|layers, users| {
             chown_upper(layers, users).unwrap();
@@ -185,6 +187,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn creates_user_namespaces_concurrently() {
         std::thread::scope(|scope| {
             for _ in 0..8 {
@@ -210,6 +213,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn network_namespace_is_owned_by_user_namespace() {
         let created = create_with_network(test_id_map()).unwrap();
         let owner = rustix::fs::fstat(&created.users).unwrap();

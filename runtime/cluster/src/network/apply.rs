@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use berth_discovery::network::set_reach;
 use berth_scheduler::network::{AddressTables, keep_used_overlays};
+use berth_tasks::spawn_blocking;
 use berth_wire::network::{HostNetwork, Mode, Reach};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::peer_endpoints::Withdrawals;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use berth_scheduler::State;
 use berth_scheduler::network::{TunnelDocument, affects_claims, publish_tunnel, reconcile_claims, stale_overlays};
+use berth_tasks::spawn_blocking;
 use berth_wire::network::{EngineNetwork, Mode, changed_keys};
 use berth_wire::transaction::Transaction;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::report::require_unused;

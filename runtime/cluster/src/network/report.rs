@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 
 use berth_discovery::remote_machines::behind_default_route;
 use berth_scheduler::{Feature, State};
+use berth_tasks::spawn_blocking;
 use berth_wire::cluster::HostDocument;
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport, parse_port_key};
 use berth_wire::reasons::NetworkProblem;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use super::{APPLY_TIMEOUT, NetworkAgent, probes, tunnel_of};
 use crate::error::ClusterError;

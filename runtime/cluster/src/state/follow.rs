@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use berth_discovery::follow::{Batch, FeedEnd, FeedRequest, Position};
 use berth_sdk::{EtcdClient, Failures, SdkError};
+use berth_tasks::spawn_blocking;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::etcd::Node;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ClusterStore;

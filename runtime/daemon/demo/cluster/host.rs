@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use berth_sdk::{Endpoint, EngineClient};
+use berth_tasks::spawn_blocking;
 use nix::sched::{CloneFlags, unshare};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::demo::environment::{DemoEnvironment, isolate_env_and_process_group};

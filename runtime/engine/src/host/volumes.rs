@@ -529,6 +529,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn volumes_outlive_the_engine() {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let volumes = Volumes::open(temp_dir.path()).expect("opened");

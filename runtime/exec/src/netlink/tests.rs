@@ -145,6 +145,7 @@ fn interfaces() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn published_port_is_reachable_from_host_and_containers() {
     for bridged_packets_pass_netfilter in ["0", "1"] {
         in_host_netns(|| {
@@ -195,6 +196,7 @@ fn published_port_is_reachable_from_host_and_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn port_is_published_only_on_its_host_address() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -240,6 +242,7 @@ fn port_is_published_only_on_its_host_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn external_hosts_reach_only_published_ports() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -269,6 +272,7 @@ fn external_hosts_reach_only_published_ports() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn network_without_masquerade_keeps_source_address() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -306,6 +310,7 @@ fn network_without_masquerade_keeps_source_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_cannot_reach_host_loopback() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -333,6 +338,7 @@ fn containers_cannot_reach_host_loopback() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn udp_port_moves_to_new_container_after_conntrack_flush() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -367,6 +373,7 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn publishing_udp_port_redirects_existing_flow() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -396,6 +403,7 @@ fn publishing_udp_port_redirects_existing_flow() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn default_gateway_is_reachable_except_from_internal_networks() {
     in_host_netns(|| {
         let own = test_bridge_config();
@@ -436,6 +444,7 @@ fn default_gateway_is_reachable_except_from_internal_networks() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_first_packet_of_a_container_arrives() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -470,6 +479,7 @@ fn container_and_bridge_mtus(bridge: &BridgeConfig) -> (u32, u32) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn mtu_follows_default_route() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -504,6 +514,7 @@ fn mtu_follows_default_route() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn teardown_removes_interfaces_and_table() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -535,6 +546,7 @@ fn teardown_removes_interfaces_and_table() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn engines_share_a_host() {
     in_host_netns(|| {
         let one = test_bridge_config();
@@ -578,6 +590,7 @@ fn engines_share_a_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn external_bridge_is_not_removed() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -606,6 +619,7 @@ fn external_bridge_is_not_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn new_bridge_is_removed_when_setup_fails() {
     in_host_netns(|| {
         // Make bridge setup fail by hiding the per-interface sysctls from this thread.
@@ -626,6 +640,7 @@ fn new_bridge_is_removed_when_setup_fails() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn restart_replaces_stale_veth() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -641,6 +656,7 @@ fn restart_replaces_stale_veth() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn conflicting_bridges_and_tables_are_rejected() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -695,6 +711,7 @@ fn conflicting_bridges_and_tables_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn container_without_network_has_only_loopback() {
     in_host_netns(|| {
         let namespace = loopback_only_namespace().unwrap();

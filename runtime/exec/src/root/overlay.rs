@@ -98,6 +98,7 @@ mod tests {
     const MAX_IMAGE_LAYERS: usize = 127;
 
     #[test]
+    #[ignore = "needs root"]
     fn many_layers_with_long_and_odd_names() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);

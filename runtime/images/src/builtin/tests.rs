@@ -86,6 +86,7 @@ fn invalid_executable_fails_resolve_but_not_list() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_program_runs_with_nothing_but_the_image() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store_with_builtin(dir.path(), &std::env::current_exe().unwrap());

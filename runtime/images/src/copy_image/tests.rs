@@ -61,6 +61,7 @@ fn in_layer(image: &CopyImage, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn id_depends_only_on_names_modes_and_contents() {
     let original = id_after("");
     assert_eq!(
@@ -92,6 +93,7 @@ fn id_depends_only_on_names_modes_and_contents() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn modes_links_and_names_arrive_with_a_current_time() {
     let project = project(
         r"chmod 600 a; chmod 6775 b; mkdir -m 1777 empty; mkfifo pipe; ln -s /etc out; ln -s ../x up
@@ -117,6 +119,7 @@ fn modes_links_and_names_arrive_with_a_current_time() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nested_mounts_get_empty_mount_points() {
     let directories = ["modules", "current/cache", "out/x", "loop/x"].map(|path| (path.into(), MountPoint::Directory));
     let mut points: BTreeMap<PathBuf, MountPoint> = directories.into();

@@ -60,6 +60,7 @@ fn docker_save_archive(layers: &[Vec<u8>], name: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn save_and_load_round_trip() {
     let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = ImageStore::open(source_dir.path()).unwrap();
@@ -129,6 +130,7 @@ fn save_and_load_round_trip() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn local_layers_are_compressed_only_for_push() {
     let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = ImageStore::open(source_dir.path()).unwrap();
@@ -155,6 +157,7 @@ fn local_layers_are_compressed_only_for_push() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn implicit_directories_keep_lower_layer_metadata() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -192,6 +195,7 @@ fn implicit_directories_keep_lower_layer_metadata() {
 /// BuildKit repeats a layer when two instructions give identical output, but overlayfs rejects duplicate
 /// lower directories.
 #[test]
+#[ignore = "needs root"]
 fn duplicate_layer_is_mounted_at_its_topmost_position() {
     let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = ImageStore::open(source_dir.path()).unwrap();
@@ -225,6 +229,7 @@ fn duplicate_layer_is_mounted_at_its_topmost_position() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn invalid_archive_leaves_no_files_behind() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -265,6 +270,7 @@ fn invalid_archive_leaves_no_files_behind() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn aborted_pull_keeps_downloads_for_reuse() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -297,6 +303,7 @@ fn aborted_pull_keeps_downloads_for_reuse() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn last_duplicate_entry_wins() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -347,6 +354,7 @@ fn legacy_archive(layers: &[(&str, &str, Vec<u8>)], names: Option<&Value>) -> Ve
 }
 
 #[test]
+#[ignore = "needs root"]
 fn loads_legacy_docker_archives() {
     let layer = |name: &str| RawTarBuilder::default().file(name, "x").finish();
     let layers = [

@@ -45,6 +45,7 @@ fn entry_counts(root: &Path) -> (usize, usize, usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn imported_image_survives_restart() {
     let temp_dir = tempfile::tempdir().unwrap();
     let root = temp_dir.path().join("images");
@@ -81,6 +82,7 @@ fn imported_image_survives_restart() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn not_found_error_names_the_reference() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -101,6 +103,7 @@ fn not_found_error_names_the_reference() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn failed_import_leaves_no_files_behind() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -117,6 +120,7 @@ fn failed_import_leaves_no_files_behind() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tags_can_be_moved_and_removed() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -166,6 +170,7 @@ fn tags_can_be_moved_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn image_in_use_is_not_deleted() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -212,6 +217,7 @@ fn image_in_use_is_not_deleted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn images_share_layers() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -233,6 +239,7 @@ fn images_share_layers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn container_gets_its_own_upper_and_work_dirs() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&temp_dir.path().join("images")).unwrap();
@@ -255,6 +262,7 @@ fn container_gets_its_own_upper_and_work_dirs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn open_removes_leftovers_of_interrupted_operations() {
     let temp_dir = tempfile::tempdir().unwrap();
     let image = import(&ImageStore::open(temp_dir.path()).unwrap(), "a", Some("app"));
@@ -272,6 +280,7 @@ fn open_removes_leftovers_of_interrupted_operations() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn missing_layer_is_reported_and_can_be_restored() {
     let temp_dir = tempfile::tempdir().unwrap();
     let root = temp_dir.path().join("images");
@@ -331,6 +340,7 @@ fn missing_layer_is_reported_and_can_be_restored() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn corrupt_config_affects_only_its_image() {
     let temp_dir = tempfile::tempdir().unwrap();
     let root = temp_dir.path();
@@ -353,6 +363,7 @@ fn corrupt_config_affects_only_its_image() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn deleting_corrupt_names_file_loses_only_tags() {
     let temp_dir = tempfile::tempdir().unwrap();
     let root = temp_dir.path();
@@ -370,6 +381,7 @@ fn deleting_corrupt_names_file_loses_only_tags() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unsupported_format_versions_are_reported() {
     let temp_dir = tempfile::tempdir().unwrap();
     let root = temp_dir.path();
@@ -390,6 +402,7 @@ fn unsupported_format_versions_are_reported() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn removal_prunes_untagged_parents() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -452,6 +465,7 @@ fn removal_prunes_untagged_parents() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn concurrent_imports_do_not_conflict() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -473,6 +487,7 @@ fn concurrent_imports_do_not_conflict() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn import_rejects_docker_save_archive() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -554,6 +569,7 @@ impl UnpackThrottle for CountingThrottle {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unpacking_may_pause_before_every_file() {
     const FILE_COUNT: usize = 100;
     let temp_dir = tempfile::tempdir().unwrap();
@@ -570,6 +586,7 @@ fn unpacking_may_pause_before_every_file() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tag_time_is_recorded() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
@@ -587,6 +604,7 @@ fn tag_time_is_recorded() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn import_does_not_follow_a_symlink_named_manifest() {
     let temp_dir = tempfile::tempdir().unwrap();
     let host_file = temp_dir.path().join("host-file");

@@ -150,6 +150,7 @@ fn read_xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unpacks_valid_archive() {
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -243,6 +244,7 @@ fn unpacks_all_system_tar_formats() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn creates_links_devices_and_fifos() {
     let sandbox = assert_unpack_result(
         RawTarBuilder::default()
@@ -276,6 +278,7 @@ fn creates_links_devices_and_fifos() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn paths_cannot_escape_the_layer() {
     for path in ["../outside/new", "a/../../outside/new", "..", "a/.."] {
         let message = format!("entry {path:?} escapes the layer");
@@ -317,6 +320,7 @@ fn paths_cannot_escape_the_layer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn symlinks_are_not_followed() {
     for target in ["/etc", "../outside", "/proc/self/root/etc", "."] {
         assert_unpack_result(
@@ -356,6 +360,7 @@ fn symlinks_are_not_followed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hard_links_cannot_escape_the_layer() {
     let escapes = Err("entry \"hard\" escapes the layer");
     let invalid_target = Err("entry \"hard\" links to a target that is not a file in the layer");
@@ -389,6 +394,7 @@ fn hard_links_cannot_escape_the_layer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn whiteouts_are_converted_to_overlayfs_format() {
     let sandbox = assert_unpack_result(
         RawTarBuilder::default()
@@ -432,6 +438,7 @@ fn whiteouts_are_converted_to_overlayfs_format() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_allowed_xattrs_are_applied() {
     let capability = b"\x01\x00\x00\x02\x00\x04\x00\x00\x0a\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00";
     let sandbox = assert_unpack_result(
@@ -464,6 +471,7 @@ fn only_allowed_xattrs_are_applied() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn invalid_entry_sizes_are_rejected() {
     let header = |size: &str| RawTarBuilder::default().header(Header::new(b'0', "f", size));
     let truncated = Err("cannot be read: truncated entry");
@@ -506,6 +514,7 @@ fn invalid_entry_sizes_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ambiguous_headers_are_rejected() {
     let disagree = Err("conflicting extension records");
     assert_unpack_result(
@@ -588,6 +597,7 @@ fn damaged_archives_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn entry_and_byte_limits_are_enforced() {
     let many = (0..100)
         .fold(RawTarBuilder::default(), |tar, number| {
@@ -620,6 +630,7 @@ fn entry_and_byte_limits_are_enforced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn compression_does_not_change_the_layer() {
     let plain = RawTarBuilder::default().file("f", "text").finish();
     let expected = LayerSandbox::new().unpack(&plain).unwrap();
@@ -640,6 +651,7 @@ fn compression_does_not_change_the_layer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sparse_files_stay_sparse() {
     let temp_dir = tempfile::tempdir().unwrap();
     let file = File::create(temp_dir.path().join("holes")).unwrap();

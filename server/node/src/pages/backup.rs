@@ -12,6 +12,7 @@ use axum::body::Body;
 use axum::extract::{Extension, RawQuery, State};
 use axum::response::{IntoResponse as _, Response};
 use berth_store::Store;
+use berth_tasks::spawn_blocking;
 use bytes::Bytes;
 use http::{HeaderValue, Method, header};
 use http_body::Frame;
@@ -19,7 +20,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::{JoinError, JoinHandle, spawn_blocking};
+use tokio::task::{JoinError, JoinHandle};
 
 /// A backup response body that holds a concurrency permit. Chunks are encoded on the blocking pool, one ahead
 /// of the reader; otherwise a fast reader would monopolize the thread that serves all clients.

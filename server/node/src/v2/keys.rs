@@ -17,6 +17,7 @@ use crate::v2::keys_parse::{self, KeysRequest};
 use crate::v2::watch;
 use berth_replica::{Reply, ReplyError};
 use berth_store::{Key, Kind, NodeView, StoreError, code};
+use berth_tasks::spawn_blocking;
 use berth_wire::access::{Identity, KEYS_HOST};
 use bytes::Bytes;
 use http::request::Parts;
@@ -24,7 +25,6 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
 const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");

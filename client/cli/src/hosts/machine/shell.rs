@@ -309,6 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn login_banner_is_stripped_from_script_output() -> anyhow::Result<()> {
         let line = format!(
             "echo Welcome; {}",

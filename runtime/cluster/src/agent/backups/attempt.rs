@@ -6,11 +6,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use berth_scheduler::volumes::backups::saver::SaveJob;
 use berth_scheduler::volumes::backups::{BackupFailure, BackupSuccess, CLUSTER, Contents, SavedVolume, Snapshot};
+use berth_tasks::spawn_blocking;
 use berth_volumes::restic::{Progress, Source};
 use berth_volumes::{Control, MirrorError, Mirrors, VolumeSettings, is_short_of_space, pause};
 use berth_wire::backups::SaveState;
 use serde_json::json;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::agent::AgentState;

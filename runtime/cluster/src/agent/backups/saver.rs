@@ -7,11 +7,12 @@ use std::time::Duration;
 use berth_scheduler::volumes::backups::SavedVolume;
 use berth_scheduler::volumes::backups::saver::{LocalCopy, Saver};
 use berth_scheduler::volumes::is_anonymous_volume;
+use berth_tasks::spawn_blocking;
 use berth_volumes::is_short_of_space;
 use berth_wire::backups::{SaveState, SaveStatus};
 use berth_wire::docker::VolumeKind;
 use tokio::sync::{Mutex, Notify};
-use tokio::task::{self, JoinSet, spawn_blocking};
+use tokio::task::{self, JoinSet};
 use tokio::time::sleep;
 
 use super::attempt::Attempt;

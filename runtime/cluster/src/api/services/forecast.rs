@@ -10,11 +10,12 @@ use berth_scheduler::report::forecast::plain::forecast_containers;
 use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_before_deploy};
 use berth_scheduler::services::commands::MAX_SERVICES;
 use berth_scheduler::{RunState, State, StoredStatus};
+use berth_tasks::spawn_blocking;
 use berth_wire::forecast::{ForecastRequest, PlainDeploy, PlannedService, ProjectForecast};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinError, JoinSet, spawn_blocking};
+use tokio::task::{JoinError, JoinSet};
 
 use super::image::{Images, Pull};
 use super::{DeployRequest, builtin_networks, docker_data, new_id};

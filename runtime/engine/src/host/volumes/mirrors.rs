@@ -45,6 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn mirror_outlives_the_engine_and_goes_with_its_volume_unless_it_is_locked() {
         let (root, none) = (tempfile::tempdir().unwrap(), BTreeMap::new());
         let volumes = Volumes::open(root.path()).unwrap();

@@ -187,6 +187,7 @@ fn next_sender(socket: &UdpSocket) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_reach_only_their_own_networks() {
     for bridged_packets_pass_netfilter in ["0", "1"] {
         in_host_netns(|| {
@@ -214,6 +215,7 @@ fn containers_reach_only_their_own_networks() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tunnel_admits_only_members_hosts_and_mesh_clients() {
     in_host_netns(|| {
         let world = World::new();
@@ -234,6 +236,7 @@ fn tunnel_admits_only_members_hosts_and_mesh_clients() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn forged_sources_and_vxlan_from_strangers_are_dropped() {
     in_host_netns(|| {
         let world = World::new();
@@ -256,6 +259,7 @@ fn forged_sources_and_vxlan_from_strangers_are_dropped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn forged_source_enters_neither_an_established_flow_nor_the_mesh_at_a_gateway() {
     in_host_netns(|| {
         let world = World::new();
@@ -287,6 +291,7 @@ fn connect_through_tunnel(world: &World) -> [TcpStream; 2] {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn both_ends_of_a_connection_get_the_mss_of_the_tunnel() {
     in_host_netns(|| {
         let world = World::new();
@@ -301,6 +306,7 @@ fn both_ends_of_a_connection_get_the_mss_of_the_tunnel() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn open_connection_survives_a_rewrite_and_passes_only_two_forward_rules() {
     in_host_netns(|| {
         let world = World::new();
@@ -317,6 +323,7 @@ fn open_connection_survives_a_rewrite_and_passes_only_two_forward_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn services_without_endpoints_refuse() {
     in_host_netns(|| {
         let (world, _reservation) = (World::new(), udp_socket("0.0.0.0:8081"));
@@ -339,6 +346,7 @@ fn services_without_endpoints_refuse() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn udp_flows_leave_a_removed_endpoint() {
     in_host_netns(|| {
         let world = World::new();
@@ -368,6 +376,7 @@ fn udp_flows_leave_a_removed_endpoint() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_are_scanned_only_for_an_endpoint_that_may_have_udp_flows() {
     in_host_netns(|| {
         let world = World::new();
@@ -441,6 +450,7 @@ fn change_randomly(network: &mut HostNetwork, taken: &mut BTreeSet<IngressPort>,
 }
 
 #[test]
+#[ignore = "needs root"]
 fn random_updates_give_the_table_of_the_full_computation() {
     in_host_netns(|| {
         let (networks, mut before, mut seed) = (networks(), state(|_| ()), 1_u32);
@@ -469,6 +479,7 @@ fn random_updates_give_the_table_of_the_full_computation() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn updates_give_the_same_table_as_a_fresh_start() {
     in_host_netns(|| {
         let (networks, mut before, mut left) = (networks(), ClusterState::default(), state(|_| ()).rules);
@@ -499,6 +510,7 @@ fn updates_give_the_same_table_as_a_fresh_start() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ten_thousand_endpoints_change_without_new_rules() {
     in_host_netns(|| {
         let [before, after] = [0, 1].map(|first| {
@@ -523,6 +535,7 @@ fn ten_thousand_endpoints_change_without_new_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_survive_nft_save_and_load() {
     in_host_netns(|| {
         let networks = networks();
@@ -545,6 +558,7 @@ fn rules_survive_nft_save_and_load() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn iptables_admits_the_tunnel_while_it_exists() {
     in_host_netns(|| {
         let tunnel_rules = || run_command("iptables", "-S").matches(" bx ").count();

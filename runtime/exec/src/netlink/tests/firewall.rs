@@ -28,6 +28,7 @@ pub(super) fn run_command(program: &str, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn container_traffic_is_allowed_after_docker_user_rules() {
     in_host_netns(|| {
         let own = test_bridge_config();
@@ -86,6 +87,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
 
 /// Simulates `systemctl restart nftables`, which runs `flush ruleset` and so deletes Berth's rules.
 #[test]
+#[ignore = "needs root"]
 fn rules_are_restored_after_flush_ruleset() {
     in_host_netns(|| {
         let networks = [NetworkConfig::new(test_bridge_config())];
@@ -124,6 +126,7 @@ fn rules_are_restored_after_flush_ruleset() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv6_traffic_is_allowed() {
     in_host_netns(|| {
         let (own, plain) = (test_bridge_config(), NetworkConfig::new(test_bridge_config()));
@@ -149,6 +152,7 @@ fn ipv6_traffic_is_allowed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn detects_interfaces_named_in_foreign_rules() {
     in_host_netns(|| {
         let named = |name| {
@@ -166,6 +170,7 @@ fn detects_interfaces_named_in_foreign_rules() {
 
 /// A port that stayed would lead to the next container with that address.
 #[test]
+#[ignore = "needs root"]
 fn concurrent_removals_leave_no_port_published() {
     in_host_netns(|| {
         nft::ensure_table(TABLE, &test_bridge_config()).unwrap();

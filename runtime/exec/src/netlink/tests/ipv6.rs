@@ -66,6 +66,7 @@ fn create_ipv6_network(bridge: &BridgeConfig, subnet: Ipv6Addr) -> NetworkConfig
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv6_port_is_reachable_except_via_loopback() {
     for bridged_packets_pass_netfilter in ["0", "1"] {
         in_host_netns(|| {
@@ -118,6 +119,7 @@ fn ipv6_port_is_reachable_except_via_loopback() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn external_host_reaches_only_published_address_and_port() {
     in_host_netns(|| {
         sysctl::set("net/ipv6/conf/all/forwarding", "0").unwrap();
@@ -160,6 +162,7 @@ fn external_host_reaches_only_published_address_and_port() {
 /// Without a link-local address the kernel does no neighbour discovery for forwarded packets, so the first
 /// ones are lost.
 #[test]
+#[ignore = "needs root"]
 fn a_bridge_has_a_link_local_address_before_its_first_container() {
     const IFA_F_TENTATIVE: u8 = 0x40;
     in_host_netns(|| {
@@ -179,6 +182,7 @@ fn a_bridge_has_a_link_local_address_before_its_first_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv6_udp_port_moves_after_conntrack_flush() {
     in_host_netns(|| {
         let bridge = test_bridge_config();

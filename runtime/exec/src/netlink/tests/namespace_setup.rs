@@ -46,6 +46,7 @@ fn list_ipv4_addresses(namespace: &OwnedFd) -> Vec<Ipv4Addr> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv6_is_enabled_only_where_requested() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -89,6 +90,7 @@ fn ipv6_is_enabled_only_where_requested() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kernel_echoes_veth_indices() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -108,6 +110,7 @@ fn kernel_echoes_veth_indices() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn batch_reports_index_of_first_failure() {
     in_host_netns(|| {
         let mut socket = Socket::open(Family::Route).unwrap();
@@ -132,6 +135,7 @@ fn batch_reports_index_of_first_failure() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn failed_setup_leaves_no_interfaces() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -168,6 +172,7 @@ fn failed_setup_leaves_no_interfaces() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unused_pending_network_is_torn_down() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -187,6 +192,7 @@ fn unused_pending_network_is_torn_down() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn creates_namespaces_concurrently() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -211,6 +217,7 @@ fn creates_namespaces_concurrently() {
 /// Packets must reach the new container that reuses an address, even if the previous container's bridge port
 /// still exists and the new one has sent nothing yet.
 #[test]
+#[ignore = "needs root"]
 fn reused_address_reaches_new_container() {
     in_host_netns(|| {
         let bridge = test_bridge_config();
@@ -229,6 +236,7 @@ fn reused_address_reaches_new_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cluster_routes_pass_the_gateway_with_the_smaller_mtu() {
     in_host_netns(|| {
         let mut bridge = test_bridge_config();

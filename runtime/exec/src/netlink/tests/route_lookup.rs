@@ -8,6 +8,7 @@ use super::{Family, Message, Socket, ensure_bridge, in_host_netns, route, test_b
 const RTA_GATEWAY: u16 = 5;
 
 #[test]
+#[ignore = "needs root"]
 fn default_route_does_not_count_as_specific_route() {
     in_host_netns(|| {
         let bridge = test_bridge_config();

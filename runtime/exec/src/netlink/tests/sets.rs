@@ -36,6 +36,7 @@ pub(super) fn sorted_table_tokens() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_thousand_networks_need_no_more_rules_than_ten() {
     in_host_netns(|| {
         let networks: Vec<_> = (0..1000).map(nth_test_network).collect();
@@ -62,6 +63,7 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn table_survives_nft_save_and_load() {
     in_host_netns(|| {
         let networks: Vec<_> = (0..10).map(nth_test_network).collect();
@@ -80,6 +82,7 @@ fn table_survives_nft_save_and_load() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn subnet_cache_tracks_every_change() {
     in_host_netns(|| {
         let sorted = |taken: Vec<super::super::UsedSubnet>| {

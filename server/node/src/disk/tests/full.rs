@@ -44,6 +44,7 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_stops_proposals_and_loses_nothing() {
     let small = SmallDisk::new(256);
     let scratch = &small.scratch;
@@ -90,6 +91,7 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn write_waits_for_space_and_resumes() {
     let small = SmallDisk::new(256);
     let mut disk = small.scratch.open().disk;
@@ -110,6 +112,7 @@ fn write_waits_for_space_and_resumes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn write_times_out_on_full_disk_without_corruption() {
     let small = SmallDisk::new(256);
     let options = Options {
@@ -136,6 +139,7 @@ fn write_times_out_on_full_disk_without_corruption() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_reserve_is_left_free() {
     let small = SmallDisk::new(1024);
     let options = Options {
@@ -153,6 +157,7 @@ fn the_reserve_is_left_free() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_snapshot_that_does_not_fit_leaves_nothing_behind() {
     let small = SmallDisk::new(1024);
     let mut disk = small.scratch.open().disk;
