@@ -5,6 +5,7 @@ pub(crate) mod blocks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use berth_wire::maps::CollectMap as _;
 use gotmpl::{MissingKey, Template, Value};
 use serde::Serialize;
 
@@ -102,7 +103,7 @@ fn row_to_value(row: Row) -> Value {
     let mut fields: BTreeMap<Arc<str>, Value> = row
         .into_iter()
         .map(|(field, text)| (field.into(), text_value(text)))
-        .collect();
+        .collect_map();
     let labels = labels.unwrap_or_default();
     let label = move |values: &[Value]| {
         let wanted = value_to_string(values.first());

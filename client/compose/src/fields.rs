@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::{duration, size};
 
 use crate::error::{ComposeError, Result, SourceLocation};
@@ -244,7 +245,7 @@ impl<'a> Fields<'a> {
         Ok(pairs
             .into_iter()
             .map(|(name, text)| (name, text.unwrap_or_default()))
-            .collect())
+            .collect_map())
     }
 
     /// Rejects unsupported keys that would be unsafe to ignore.

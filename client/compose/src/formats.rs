@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::maps::CollectMap as _;
+
 use crate::error::Result;
 use crate::tree::{Map, Node, Value};
 
@@ -73,7 +75,7 @@ pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
             .cloned()
             .collect();
         let services = names.into_iter().filter_map(|name| top.remove_entry(&name));
-        Node::map(&location, services.collect())
+        Node::map(&location, services.collect_map())
     } else if let Some((name, node)) = top.iter().find(|(name, node)| holds_services(name, node)) {
         return Err(node.error(format!("{name}: it holds services, and must be called services")));
     } else {

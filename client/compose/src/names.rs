@@ -8,6 +8,7 @@ pub use berth_wire::labels::{
     ALIAS_LABEL, COMPOSE_HOSTS_LABEL as BIND_HOSTS_LABEL, COMPOSE_PROJECT_LABEL as PROJECT_LABEL,
     COMPOSE_SERVICE_LABEL as SERVICE_LABEL, DEPENDS_ON_LABEL, ONE_OFF_LABEL,
 };
+use berth_wire::maps::CollectMap as _;
 
 /// Label: a container's replica number, starting at 1.
 pub const CONTAINER_NUMBER_LABEL: &str = "com.docker.compose.container-number";
@@ -39,7 +40,8 @@ const COMPOSE_VERSION: &str = "2.0.0";
 
 fn labels_with_version<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     let all = pairs.into_iter().chain([(VERSION_LABEL, COMPOSE_VERSION)]);
-    all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    all.map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect_map()
 }
 
 pub(crate) fn network_labels(project: &str, key: &str) -> BTreeMap<String, String> {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use berth_relay::Port;
 use berth_sdk::EtcdClient;
+use berth_tasks::boxed;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -55,19 +56,19 @@ impl Ambassador {
         let routes: Vec<Arc<Route>> = ports.iter().map(|(_, route)| Arc::clone(route)).collect();
         let mut background = JoinSet::new();
         for listener in metrics {
-            background.spawn(metrics::serve(listener, routes.clone()));
+            background.spawn(boxed(metrics::serve(listener, routes.clone())));
         }
-        background.spawn(log_stats_on_signal(
+        background.spawn(boxed(log_stats_on_signal(
             signal(SignalKind::user_defined1())?,
             routes.clone(),
-        ));
-        background.spawn(sync_service_cache(store, services));
+        )));
+        background.spawn(boxed(sync_service_cache(store, services)));
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         for (port, route) in ports {
             let drained_route = Arc::clone(&route);
-            background.spawn(async move { drained_route.run_drain_loop().await });
-            clients.spawn(proxy_port(port, route, stopped.clone()));
+            background.spawn(boxed(async move { drained_route.run_drain_loop().await }));
+            clients.spawn(boxed(proxy_port(port, route, stopped.clone())));
         }
         Ok(Self {
             routes,

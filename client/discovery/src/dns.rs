@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::Context;
 use berth_dns::{AddressTranslator, OwnProject, QueryingContainer, ServiceAnswer, ServiceNameResolver};
 use berth_sdk::EtcdClient;
+use berth_tasks::boxed;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -130,7 +131,7 @@ impl DnsListeners {
         let following = match (store, for_containers) {
             (Some(store), false) => LazyCacheSync::on_first_query(store),
             (Some(store), true) => {
-                server.tasks.spawn(sync_service_cache(store, services.clone()));
+                server.tasks.spawn(boxed(sync_service_cache(store, services.clone())));
                 LazyCacheSync::synced_externally()
             }
             (None, _) => {
@@ -154,7 +155,9 @@ impl DnsListeners {
             }
             let datagrams = UdpServer::serve(datagrams, Arc::clone(&shared_server));
             server.datagrams.push(datagrams.context("--listen-dns")?);
-            server.tasks.spawn(tcp::serve(connections, Arc::clone(&shared_server)));
+            server
+                .tasks
+                .spawn(boxed(tcp::serve(connections, Arc::clone(&shared_server))));
         }
         server.server = Some(shared_server);
         server.names = Some(ContainerResolver { zone, services, hosts });

@@ -193,7 +193,7 @@ impl<'a> EndpointOwners<'a> {
 impl Instance {
     /// Parses a service instance's JSON metadata. Invalid JSON yields default values.
     pub fn new(document: &str) -> Self {
-        let mut instance: Self = serde_json::from_str(document).unwrap_or_default();
+        let mut instance: Self = berth_wire::json::from_str(document).unwrap_or_default();
         let texts = [
             &mut instance.name,
             &mut instance.id,

@@ -6,6 +6,7 @@ use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use berth_netlink::route_lookup::{RouteKind, routes_to};
+use berth_wire::maps::CollectMap as _;
 
 /// The state's code in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
@@ -34,7 +35,7 @@ pub fn behind_default_route() -> BTreeSet<Ipv4Addr> {
     let by_subnet: BTreeMap<u32, Ipv4Addr> = private
         .into_iter()
         .map(|address| (address.to_bits() >> host_bits, address))
-        .collect();
+        .collect_map();
     by_subnet
         .into_values()
         .take(MAX_ADDRESSES)

@@ -31,6 +31,7 @@ use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations, StoreC
 use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
 use berth_discovery::services::SharedServiceCache;
 use berth_sdk::EtcdClient;
+use berth_tasks::boxed;
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -75,12 +76,12 @@ impl KeysServer {
     ) {
         self.host.routes.get_or_init(|| Box::new(routes));
         let host = Arc::clone(&self.host);
-        lock(&self.tasks).spawn(async move {
+        lock(&self.tasks).spawn(boxed(async move {
             if let Some(ready) = ready {
                 ready.await;
             }
             host.setting.follow(&host.store, host.connector.is_none()).await;
-        });
+        }));
     }
 
     /// Call it whenever the announcer has written these containers' keys. Self-registrations wait for that.

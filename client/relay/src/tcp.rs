@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -52,10 +53,10 @@ pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
             Ok((client, _)) => {
                 last_accept_ok = true;
                 let handler = handle(client);
-                connections.spawn(async move {
+                connections.spawn(boxed(async move {
                     handler.await;
                     drop(slot);
-                });
+                }));
             }
             Err(error) => {
                 if std::mem::take(&mut last_accept_ok) {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -133,7 +134,7 @@ impl<T: Send + 'static> LogMerge<T> {
         }
         let mut rest = JoinSet::new();
         for source in self.sources {
-            rest.spawn(source.forward(self.output.clone()));
+            rest.spawn(boxed(source.forward(self.output.clone())));
         }
         rest.join_all().await;
     }

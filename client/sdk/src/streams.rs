@@ -188,7 +188,7 @@ impl LineStream {
     pub async fn next<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         match self.next_line().await? {
             None => Ok(None),
-            Some(line) => serde_json::from_str(&line).map(Some).map_err(io::Error::other),
+            Some(line) => berth_wire::json::from_str(&line).map(Some).map_err(io::Error::other),
         }
     }
 }

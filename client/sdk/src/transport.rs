@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -220,24 +221,30 @@ impl Transport {
     /// [`SdkError::Connect`] and [`SdkError::Tls`] mean that the request was not processed; after any other
     /// error the outcome is unknown.
     pub async fn send(&self, call: Call) -> Result<Answer, SdkError> {
-        let Some(pool) = &self.pool else {
-            let response = self.open(call).await?;
-            return self.collect(response).await;
-        };
-        let (response, connection) = self.send_pooled(pool, call).await.inspect_err(|_| pool.clear())?;
-        let reply = self.collect(response).await?;
-        pool.put(connection);
-        Ok(reply)
+        boxed(async move {
+            let Some(pool) = &self.pool else {
+                let response = self.open(call).await?;
+                return self.collect(response).await;
+            };
+            let (response, connection) = self.send_pooled(pool, call).await.inspect_err(|_| pool.clear())?;
+            let reply = self.collect(response).await?;
+            pool.put(connection);
+            Ok(reply)
+        })
+        .await
     }
 
     /// Sends a request and returns once the response headers arrive.
     pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
-        let limit = call.limit;
-        let mut connection = self.open_connection(limit).await?;
-        let response = connection.send_request(self.build_request(call)?);
-        self.with_timeout(limit, response)
-            .await?
-            .map_err(|error| self.broken_connection_error(error))
+        boxed(async move {
+            let limit = call.limit;
+            let mut connection = self.open_connection(limit).await?;
+            let response = connection.send_request(self.build_request(call)?);
+            self.with_timeout(limit, response)
+                .await?
+                .map_err(|error| self.broken_connection_error(error))
+        })
+        .await
     }
 
     /// Sends a request on a pooled connection, or on a new one if none is usable.
@@ -323,7 +330,7 @@ impl Transport {
         let (sender, connection) = result.map_err(|error| self.broken_connection_error(error))?;
         // Drive the HTTP connection in a background task, which exits once the request sender is dropped and
         // the last response is read or dropped.
-        tokio::spawn(connection.with_upgrades());
+        berth_tasks::spawn(connection.with_upgrades());
         Ok(sender)
     }
 

@@ -11,6 +11,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use berth_wire::maps::CollectMap as _;
 use rustix::fs::{AtFlags, Dir, FileType, OFlags, Stat, fstat, readlinkat, statat};
 use rustix::io::Errno;
 
@@ -172,7 +173,7 @@ impl PortableTree {
         let mount_points: BTreeMap<PathBuf, MountPoint> = mount_points
             .iter()
             .filter_map(|(point, kind)| Some((follow_links(&source, point)?, *kind)))
-            .collect();
+            .collect_map();
         let mut lister = Lister {
             hidden: mount_points.keys().map(|point| path.join(point)).collect(),
             ..Lister::default()

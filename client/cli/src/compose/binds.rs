@@ -13,6 +13,7 @@ use berth_compose::{
 use berth_sdk::{Endpoint, EngineClient, SdkError};
 use berth_wire::binds::{BindRecord, PathState, SurveyRequest, SurveyedHost};
 use berth_wire::docker::{ContainerSummary, Mount};
+use berth_wire::maps::CollectMap as _;
 use serde_json::json;
 
 use super::pack::{self, CopySource, MountPoint, PackedCopy};
@@ -99,7 +100,7 @@ impl Checkout for LocalCheckout {
         let source = CopySource {
             project_dir: request.root,
             path: request.source,
-            mount_points: points.map(|(path, is_file)| (path, kind(is_file))).collect(),
+            mount_points: points.map(|(path, is_file)| (path, kind(is_file))).collect_map(),
             user: request.user,
             is_single_use: request.is_single_use,
         };

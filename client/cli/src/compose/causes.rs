@@ -8,6 +8,7 @@ use berth_compose::{has_unknown_state, service_name_of};
 use berth_sdk::EngineClient;
 use berth_wire::causes::{describe, exit_suffix};
 use berth_wire::docker::{ContainerState, ContainerSummary};
+use berth_wire::maps::CollectMap as _;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -56,7 +57,7 @@ pub(super) async fn find(
     let escaped = causes
         .into_iter()
         .map(|(id, cause)| (id, escape_as_single_line(&cause).trim_end().to_owned()));
-    escaped.collect()
+    escaped.collect_map()
 }
 
 /// The cause without the exit code, which a status has already.
@@ -94,7 +95,7 @@ pub(super) async fn report_open_checks(client: &EngineClient, project: &str) {
     let by_service = rows
         .iter()
         .filter_map(|row| Some((service_name_of(row), causes.get(&row.id)?)));
-    for (service, cause) in by_service.collect::<BTreeMap<_, _>>() {
+    for (service, cause) in by_service.collect_map() {
         print_diagnostic(&format!("service {service}: {cause}"));
     }
 }

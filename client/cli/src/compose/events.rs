@@ -16,7 +16,7 @@ pub(super) async fn events(global: &GlobalFlags, context: &ProjectContext, args:
     ];
     let mut events = context.client.events(&filters).await?;
     while let Some(line) = events.next_line().await? {
-        let mut message: EventMessage = serde_json::from_str(&line)?;
+        let mut message: EventMessage = berth_wire::json::from_str(&line)?;
         let service = message.actor.attributes.get(names::SERVICE_LABEL);
         if !args.services.is_empty() && !service.is_some_and(|name| args.services.contains(name)) {
             continue;

@@ -7,7 +7,9 @@ use berth_compose::{
     BuildConfig, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service, names,
 };
 use berth_sdk::{EngineClient, PullOptions};
+use berth_tasks::boxed;
 use berth_wire::docker::{ImageInspect, ProgressMessage};
+use berth_wire::maps::CollectMap as _;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
@@ -151,7 +153,7 @@ async fn build_one(
     args.build_arg.extend(overrides.build_arg.iter().cloned());
     let given = InlineInputs {
         dockerfile: build.inline.clone(),
-        secrets: build.secrets.iter().filter_map(inline_secret).collect(),
+        secrets: build.secrets.iter().filter_map(inline_secret).collect_map(),
     };
     let built = build_image(client, &args, given).await;
     built.map(drop).map_err(|failure| Failure {
@@ -418,7 +420,7 @@ async fn pull_all(client: &EngineClient, services: Vec<&Service>, quiet: bool) -
             let Some((image, platform)) = remaining.next() else {
                 break;
             };
-            pulling.spawn(pull_one(client.clone(), image, platform, sender.clone()));
+            pulling.spawn(boxed(pull_one(client.clone(), image, platform, sender.clone())));
         }
         tokio::select! {
             biased;

@@ -6,6 +6,7 @@ use berth_compose::stack::{PENDING_STATE, StackStatus, is_task};
 use berth_compose::{Project, has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
+use berth_wire::maps::CollectMap as _;
 
 use super::ProjectContext;
 use super::causes::{self, parse_health_and_exit_code};
@@ -149,7 +150,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
 
 /// The cells of the default table. Only that has the cause of a failure, since scripts parse the status.
 fn ps_line(columns: Row, cause: Option<&String>) -> Vec<String> {
-    let mut columns: BTreeMap<&str, String> = columns.into_iter().collect();
+    let mut columns: BTreeMap<&str, String> = columns.into_iter().collect_map();
     if let Some((status, cause)) = columns.get_mut("Status").zip(cause) {
         *status = format!("{status}: {cause}");
     }

@@ -10,6 +10,7 @@ use berth_compose::stack::is_task;
 use berth_compose::{ExistingResources, has_unknown_state, replica_number, service_name_of};
 use berth_sdk::log_merge::{LogMerge, LogSink};
 use berth_sdk::{EngineClient, LogsOptions};
+use berth_tasks::boxed;
 use berth_wire::clock;
 use berth_wire::docker::ContainerSummary;
 use tokio::sync::mpsc;
@@ -125,9 +126,11 @@ fn read_merged(
             options.clone(),
         );
         // The loss of a task's container or host is part of a stack's normal life.
-        readers.spawn(async move { source.read_or_report(&options, &sink).await || source.is_task });
+        readers.spawn(boxed(async move {
+            source.read_or_report(&options, &sink).await || source.is_task
+        }));
     }
-    tokio::spawn(merge.run());
+    berth_tasks::spawn(merge.run());
 }
 
 /// Follows the logs of a stack, including those of tasks that start later, until the stack is removed.
@@ -321,13 +324,13 @@ impl LogFollower {
         if !services.is_empty() {
             for source in log_sources(client, &resources.containers, services, style.prefix) {
                 let sink = merge.add(Some(now_unix_nanos()));
-                readers.spawn(source.follow(style.timestamps, since, sink));
+                readers.spawn(boxed(source.follow(style.timestamps, since, sink)));
             }
         }
-        readers.spawn(async move {
+        readers.spawn(boxed(async move {
             merge.run().await;
             Ok(())
-        });
+        }));
         Self { events, readers }
     }
 

@@ -6,6 +6,7 @@ use berth_compose::stack::{StackService, StackStatus, is_task};
 use berth_compose::{has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::WaitCondition;
 use berth_wire::docker::ContainerSummary;
+use berth_wire::maps::CollectMap as _;
 use tokio::task::JoinSet;
 
 use super::ProjectContext;
@@ -176,7 +177,7 @@ pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: 
     let tasks = containers.iter().filter(|container| is_task(container));
     let aliases = tasks
         .map(|task| (task.id.as_str(), container_display_name(task)))
-        .collect();
+        .collect_map();
     let running = service_containers(&containers, &args.services).into_iter();
     let running = running.filter(|container| container.state == "running");
     let containers: Vec<String> = running.map(|container| container.id.clone()).collect();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 pub(super) use berth_archive::{COPY_SUBPATH as SUBPATH, CopyError, MountPoint};
 use berth_archive::{CopyImage, EntryCount};
 use berth_sdk::EngineClient;
+use berth_wire::maps::CollectMap as _;
 use tokio::net::unix::pipe::Receiver;
 
 use super::state::inspect_all;
@@ -92,7 +93,7 @@ fn describe(entries: &EntryCount) -> Option<String> {
 
 /// Loads the copies that the engine or cluster lacks. It takes one round trip if there are none.
 pub(super) async fn upload(client: &EngineClient, copies: &[&PackedCopy]) -> Result<(), Failure> {
-    let mut images: BTreeMap<_, _> = copies.iter().map(|copy| (copy.id.clone(), *copy)).collect();
+    let mut images: BTreeMap<_, _> = copies.iter().map(|copy| (copy.id.clone(), *copy)).collect_map();
     let present = inspect_all(client, images.keys().cloned().collect()).await?;
     images.retain(|id, _| !present.contains_key(id));
     let mut progress = Progress::new(false);

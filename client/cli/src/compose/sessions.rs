@@ -1,12 +1,13 @@
 //! `berth compose exec` and `run`: interactive sessions in a service's container.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
 use berth_compose::stack::ProjectKind;
 use berth_compose::{OneOffOptions, Project, Service, UpOptions, has_unknown_state, replica_number, service_name_of};
 use berth_sdk::{EngineClient, Size};
 use berth_wire::docker::{ContainerSummary, DetachKeys};
+use berth_wire::maps::CollectMap as _;
 
 use super::executor::PlanExecutor;
 use super::images::ImageWork;
@@ -194,7 +195,7 @@ fn one_off_container_options(args: &ComposeRunArgs) -> Result<OneOffOptions, Fai
         command: args.command().to_vec(),
         entrypoint: entrypoint.transpose()?,
         env: args.env.iter().filter_map(line).collect(),
-        labels: args.label.iter().map(label).collect::<BTreeMap<_, _>>(),
+        labels: args.label.iter().map(label).collect_map(),
         volumes: args.volume.iter().map(volume).collect::<std::io::Result<_>>()?,
         publish: args.publish.clone(),
         service_ports: args.service_ports,

@@ -6,6 +6,7 @@ use berth_compose::stack::{StackStatus, is_task};
 use berth_compose::{ExistingResources, Project, names};
 use berth_sdk::{EngineClient, ListOptions, SdkError};
 use berth_wire::docker::{ContainerSummary, ImageInspect};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::reasons::ApiError;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -170,5 +171,5 @@ fn image_ids(images: &Images) -> BTreeMap<String, String> {
     images
         .iter()
         .map(|(name, image)| (name.clone(), image.id.clone()))
-        .collect()
+        .collect_map()
 }

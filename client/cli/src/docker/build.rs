@@ -15,6 +15,7 @@ use berth_registry::{Registries, RegistryOptions, encode_map_header};
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::build_context::MAX_DOCKERFILE_BYTES;
 use berth_wire::docker::ProgressMessage;
+use berth_wire::maps::CollectMap as _;
 use serde_json::json;
 use tokio::net::unix::pipe::Receiver;
 
@@ -240,7 +241,7 @@ async fn download_build_context(url: &str, args: &BuildArgs) -> anyhow::Result<(
     let file = registries.download(url, MAX_REMOTE_CONTEXT_BYTES).await?;
     let (reader, args) = (Box::new(file.into_reader()), args.clone());
     // Use a blocking thread, because reading the download waits on the network.
-    tokio::task::spawn_blocking(move || read_build_context(reader, &args)).await?
+    berth_tasks::spawn_blocking(move || read_build_context(reader, &args)).await?
 }
 
 /// Reads a build context that is either an archive or a bare Dockerfile.
@@ -331,8 +332,8 @@ fn build_options(
     Ok(BuildOptions {
         dockerfile,
         names: args.tag.clone(),
-        arguments: args.build_arg.iter().map(pair).collect(),
-        labels: labels.collect(),
+        arguments: args.build_arg.iter().map(pair).collect_map(),
+        labels: labels.collect_map(),
         target: args.target.clone(),
         network: args.network.clone(),
         hosts: args.add_host.clone(),
@@ -350,7 +351,7 @@ fn collect_secrets(
     mut secrets: BTreeMap<String, String>,
 ) -> anyhow::Result<BTreeMap<String, String>> {
     for flag in flags {
-        let parts: BTreeMap<&str, &str> = flag.split(',').filter_map(|part| part.split_once('=')).collect();
+        let parts: BTreeMap<&str, &str> = flag.split(',').filter_map(|part| part.split_once('=')).collect_map();
         let part = |names: [&str; 2]| names.iter().find_map(|name| parts.get(name)).copied();
         let id = part(["id", "id"]).with_context(|| format!("--secret {flag}: id=ID is missing"))?;
         let text = match (part(["src", "source"]), part(["env", "env"])) {

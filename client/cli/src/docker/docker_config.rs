@@ -8,6 +8,7 @@ use std::sync::Once;
 
 use anyhow::{Context as _, bail};
 use berth_registry::{Credentials, login_key};
+use berth_wire::maps::CollectMap as _;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -53,7 +54,7 @@ impl DockerConfig {
         let document = if text.trim().is_empty() {
             Map::new()
         } else {
-            serde_json::from_str(&text).with_context(|| format!("{} cannot be read", path.display()))?
+            berth_wire::json::from_str(&text).with_context(|| format!("{} cannot be read", path.display()))?
         };
         Ok(Self { path, document })
     }
@@ -91,7 +92,7 @@ impl DockerConfig {
             let credentials = ok_or_warn(self.credentials(&name))??;
             Some((name, credentials))
         });
-        found.collect()
+        found.collect_map()
     }
 
     /// The credential helper for a registry.
@@ -220,7 +221,7 @@ fn helper_program(name: &str) -> Option<String> {
 /// The registries that a credential helper has credentials for.
 fn helper_registries(program: &str) -> anyhow::Result<BTreeSet<String>> {
     let text = run_helper(program, "list", "")?.unwrap_or_default();
-    let users: BTreeMap<String, Value> = serde_json::from_str(&text).unwrap_or_default();
+    let users: BTreeMap<String, Value> = berth_wire::json::from_str(&text).unwrap_or_default();
     Ok(users.into_keys().collect())
 }
 
@@ -240,7 +241,7 @@ fn convert_helper_credentials(stored: StoredCredentials, key: &str) -> Credentia
 /// Queries a credential helper; returns `None` if it has no entry.
 fn query_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option<StoredCredentials>> {
     let response = run_helper(program, action, input)?;
-    Ok(response.and_then(|text| serde_json::from_str(&text).ok()))
+    Ok(response.and_then(|text| berth_wire::json::from_str(&text).ok()))
 }
 
 fn run_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option<String>> {

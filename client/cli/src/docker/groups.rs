@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_sdk::{ConnectOptions, NetworkOptions, SdkError};
 use berth_wire::docker::VolumeCreate;
+use berth_wire::maps::CollectMap as _;
 use serde_json::{Value, json};
 
 use crate::args::{
@@ -216,7 +217,7 @@ fn parse_key_values(args: &[String]) -> BTreeMap<String, String> {
         let (key, value) = arg.split_once('=').unwrap_or((arg, ""));
         (key.to_owned(), value.to_owned())
     };
-    args.iter().map(pair).collect()
+    args.iter().map(pair).collect_map()
 }
 
 async fn create_volume(global: &GlobalFlags, args: VolumeCreateArgs) -> Outcome {

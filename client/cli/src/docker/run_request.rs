@@ -18,6 +18,7 @@ use berth_wire::docker::{
     ContainerConfig, CreateRequest, DeviceMapping, Empty, EndpointIpam, EndpointSettings, HostConfig, NetworkingConfig,
     PathSet, RestartPolicy, Ulimit, Words,
 };
+use berth_wire::maps::CollectMap as _;
 use berth_wire::size;
 
 use crate::args::RunArgs;
@@ -263,7 +264,7 @@ fn parse_tmpfs(texts: &[String]) -> BTreeMap<String, String> {
         Some((path, options)) => (path.to_owned(), options.to_owned()),
         None => (text.clone(), String::new()),
     };
-    texts.iter().map(pair).collect()
+    texts.iter().map(pair).collect_map()
 }
 
 fn parse_ulimits(texts: &[String]) -> Result<Vec<Ulimit>, FlagError> {
@@ -308,7 +309,7 @@ fn resolve_security_options(args: &RunArgs, local_env: &ClientEnvironment<'_>) -
             let profile =
                 (local_env.file)(Path::new(name)).map_err(|error| flag_error("--security-opt", text, error))?;
             let profile: serde_json::Value =
-                serde_json::from_str(&profile).map_err(|error| flag_error("--security-opt", text, error))?;
+                berth_wire::json::from_str(&profile).map_err(|error| flag_error("--security-opt", text, error))?;
             Ok(format!("seccomp={profile}"))
         }
         _ => Ok(text.clone()),

@@ -67,7 +67,7 @@ pub(crate) async fn remove(session: &StoreSession, mut args: RmArgs) -> Outcome 
 pub(crate) async fn watch(session: &StoreSession, args: WatchArgs) -> Outcome {
     let other = OtherKeyspace::new(session, args.keyspace, &args.key, args.recursive);
     // The hint must not delay the watch, which would miss changes.
-    tokio::spawn(async move { other.hint().await });
+    berth_tasks::spawn(async move { other.hint().await });
     if args.keyspace.v3 {
         v3::watch::watch(session, args).await
     } else {

@@ -138,7 +138,7 @@ fn parse_reply(response: &Answer) -> LockApiReply {
 
 /// Formats an error body for display. Authentication and parameter errors arrive as JSON.
 fn format_error_body(text: String) -> String {
-    let Ok(document) = serde_json::from_str::<ErrorBody>(&text) else {
+    let Ok(document) = berth_wire::json::from_str::<ErrorBody>(&text) else {
         return text;
     };
     let store_error = SdkError::Store {

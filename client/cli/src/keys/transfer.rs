@@ -84,7 +84,7 @@ impl ExportLine {
 
     /// Parses one JSON line of an export file and prepends `prefix` to its key.
     fn parse(text: &str, prefix: &str) -> Result<Self, String> {
-        let line: Self = serde_json::from_str(text).map_err(|error| describe_json_error(&error))?;
+        let line: Self = berth_wire::json::from_str(text).map_err(|error| describe_json_error(&error))?;
         line.validate_with_prefix(prefix)
     }
 

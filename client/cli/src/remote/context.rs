@@ -62,5 +62,5 @@ pub(super) fn read(name: &str) -> anyhow::Result<Context> {
 }
 
 fn read_metadata(path: &Path) -> anyhow::Result<Metadata> {
-    Ok(serde_json::from_str(&read_text_file(path)?)?)
+    Ok(berth_wire::json::from_str(&read_text_file(path)?)?)
 }

@@ -100,7 +100,7 @@ pub(crate) async fn run(global: &GlobalFlags, session: &StoreSession, args: Noti
     let mut follower = DirectoryWatcher::new(session.client(), directories, DEBOUNCE).with_logger(print_diagnostic);
     let mut tracker = LostInstanceTracker::new(&directory, args.service.clone());
     let (sender, waiting) = mpsc::channel(MAX_QUEUED_BATCHES);
-    let mut receiver = tokio::spawn(receiver::deliver(args, waiting));
+    let mut receiver = berth_tasks::spawn(receiver::deliver(args, waiting));
     let mut quorum = QuorumMonitor::new(session.client(), below("_majority"));
     let first = tokio::select! {
         change = follower.next() => change.map_err(|failures| session.request_failure(failures, false))?,
@@ -109,7 +109,7 @@ pub(crate) async fn run(global: &GlobalFlags, session: &StoreSession, args: Noti
     tracker.update(first);
     print_diagnostic(&format!("{} services are followed", tracker.service_count()));
     let (backup_sender, mut backup_problems) = mpsc::channel(1);
-    tokio::spawn(backups::watch(session.client().clone(), backup_sender));
+    berth_tasks::spawn(backups::watch(session.client().clone(), backup_sender));
     let mut batch = NotificationBatch::default();
     loop {
         tokio::select! {

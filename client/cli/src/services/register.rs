@@ -155,7 +155,7 @@ impl AnnouncerHandle {
         let store = session.client().clone();
         let (stop, stopped) = oneshot::channel();
         let announcer = if is_in_container {
-            tokio::spawn(in_container::run(
+            berth_tasks::spawn(in_container::run(
                 store,
                 args.prefix.clone(),
                 args.ttl,
@@ -165,7 +165,7 @@ impl AnnouncerHandle {
         } else {
             // Track the registered keys only in memory: if this process is killed, they expire by TTL.
             let announcer = Announcer::new(store, &args.prefix, args.ttl, None, RegisteredKeys::in_memory());
-            tokio::spawn(
+            berth_tasks::spawn(
                 announcer
                     .with_layouts(args.registry_layout.clone())
                     .run(registrations, stopped),

@@ -189,7 +189,7 @@ impl TemplateRunner {
     async fn render(&self, job: &RenderJob) -> (Result<String, RenderError>, BTreeMap<String, u64>) {
         let reader = self.reader();
         let (job, directory, keys) = (job.clone(), self.directory.clone(), Arc::clone(&reader));
-        let rendered = tokio::task::spawn_blocking(move || load_template(&job, &keys, &directory)?.render()).await;
+        let rendered = berth_tasks::spawn_blocking(move || load_template(&job, &keys, &directory)?.render()).await;
         let mut read_state = reader.cache();
         let text = match (read_state.failure.take(), rendered) {
             (Some(error), _) => Err(RenderError::StoreUnavailable(error)),

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::etcd::Node;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::Mode;
 
 use crate::args::{GlobalFlags, WhyArgs};
@@ -174,7 +175,7 @@ async fn collect_evidence(
         keys: keys
             .into_iter()
             .filter_map(|node| Some((node.key, node.value?)))
-            .collect(),
+            .collect_map(),
         changes,
         registered_names,
         ..DiscoveryEvidence::default()
@@ -198,12 +199,12 @@ fn check_instance_reachability(instances: &[InstanceDocument]) -> BTreeMap<(Stri
         let endpoints = endpoints.into_iter().zip(bridge_reachability(network, &addresses));
         endpoints.map(|((id, address, _), leads)| ((id.to_owned(), address.to_owned()), leads))
     });
-    leads.collect()
+    leads.collect_map()
 }
 
 /// Parses a node's value as JSON; `None` if it is invalid.
 fn parse_json_value<T: serde::de::DeserializeOwned>(node: &Node) -> Option<T> {
-    serde_json::from_str(node.value.as_deref()?).ok()
+    berth_wire::json::from_str(node.value.as_deref()?).ok()
 }
 
 /// All leaf keys at and below a key; empty if it does not exist.

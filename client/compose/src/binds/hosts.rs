@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyedHost};
 use berth_wire::host_paths::holds_files;
 use berth_wire::labels::SWARM_EXPRESSION_KINDS;
+use berth_wire::maps::CollectMap as _;
 
 use super::declared::{Bind, Origin};
 use super::{Decided, Decider};
@@ -58,7 +59,7 @@ pub(super) fn plain_requirements(project: &Project) -> BTreeMap<String, HostRequ
             .config
             .labels
             .get(label)
-            .and_then(|text| serde_json::from_str::<Vec<String>>(text).ok());
+            .and_then(|text| berth_wire::json::from_str::<Vec<String>>(text).ok());
         let listed = listed.into_iter().flatten().map(|rule| format!("{prefix}{rule}"));
         let rules = service.config.env.iter().cloned().chain(listed);
         let constraints = Vec::from_iter(rules.filter(|rule| rule.starts_with(prefix) && !rule.contains("=~")));
@@ -72,7 +73,7 @@ pub(super) fn plain_requirements(project: &Project) -> BTreeMap<String, HostRequ
         .services
         .iter()
         .map(|(name, service)| (name.clone(), of(service)))
-        .collect()
+        .collect_map()
 }
 
 impl<'a> Decider<'a> {

@@ -6,6 +6,7 @@ use std::path::Path;
 use berth_wire::binds::{BindRecord, BindUse, PathKind, RecordedBind};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::host_paths::holds_files;
+use berth_wire::maps::CollectMap as _;
 
 use super::declared::{Bind, Origin, is_inside};
 use super::hosts::{has_content, kind_on};
@@ -79,7 +80,7 @@ fn observe_containers(record: &mut BindRecord, containers: &[ContainerSummary], 
                     .unwrap_or_default(),
                 source: mount.source.clone(),
                 usage,
-                hosts: host.into_iter().map(|name| (name.clone(), name.clone())).collect(),
+                hosts: host.into_iter().map(|name| (name.clone(), name.clone())).collect_map(),
                 ..RecordedBind::default()
             });
         }

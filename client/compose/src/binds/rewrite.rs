@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use berth_wire::binds::PathKind;
 use berth_wire::docker::Mount;
+use berth_wire::maps::CollectMap as _;
 
 use super::declared::{Bind, Origin, split_bind};
 use super::verdict::Verdict;
@@ -186,7 +187,7 @@ impl Decider<'_> {
             source: PathBuf::from(&bind.source),
             target: bind.target.clone(),
             is_single_use: self.planner.request.one_off_volumes.is_some() && service.has_secret_at(&bind.target),
-            mount_points: points.chain(files).collect(),
+            mount_points: points.chain(files).collect_map(),
             user: Some(service.config.user.clone()).filter(|user| !user.is_empty()),
         }
     }

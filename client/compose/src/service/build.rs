@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::maps::CollectMap as _;
+
 use crate::context::ServiceParseContext;
 use crate::definitions::{ConfigOrSecretSource, EXTERNAL_NEEDS_STACK};
 use crate::error::Result;
@@ -101,7 +103,7 @@ impl BuildConfig {
             arguments: arguments
                 .filter_map(|(name, value)| Some((value.or_else(|| lookup(&name))?, name)))
                 .map(|(value, name)| (name, value))
-                .collect(),
+                .collect_map(),
             labels: fields.take_string_map("labels")?,
             target: fields.take_string("target")?,
             network: fields.take_string("network")?,

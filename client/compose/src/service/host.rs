@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use berth_wire::docker::{DeviceMapping, HostConfig, LogConfig, PortMap, Words};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::ports::Ports;
 
 use crate::context::ServiceParseContext;
@@ -59,7 +60,7 @@ fn parse_tmpfs(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
         Some((path, options)) => (path.to_owned(), options.to_owned()),
         None => (text, String::new()),
     };
-    Ok(fields.take_strings("tmpfs")?.into_iter().map(pair).collect())
+    Ok(fields.take_strings("tmpfs")?.into_iter().map(pair).collect_map())
 }
 
 /// Parses `devices`: `HOST[:CONTAINER[:PERMISSIONS]]` or the long syntax.
@@ -109,7 +110,7 @@ fn parse_security_options(fields: &mut Fields<'_>, context: &ServiceParseContext
         let profile = context.environment.read(&context.directory.join(Path::new(value)));
         let profile = profile.map_err(|error| profile_error(error.to_string()))?;
         let profile: serde_json::Value =
-            serde_json::from_str(&profile).map_err(|error| profile_error(error.to_string()))?;
+            berth_wire::json::from_str(&profile).map_err(|error| profile_error(error.to_string()))?;
         Ok(format!("seccomp={profile}"))
     };
     fields

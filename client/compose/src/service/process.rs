@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use berth_wire::docker::{ContainerConfig, HealthConfig, Words};
+use berth_wire::maps::CollectMap as _;
 
 use crate::context::ServiceParseContext;
 use crate::dotenv::{self, Variable};
@@ -74,17 +75,17 @@ fn parse_environment(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>)
             let value = value.or_else(|| project_variable(&name));
             (name, value)
         })
-        .collect();
+        .collect_map();
     let valued = own.iter();
     let mut found = valued
         .filter_map(|(name, value)| Some((name.clone(), value.clone()?)))
-        .collect();
+        .collect_map();
     let lookup = |name: &str| project_variable(name).or_else(|| own.get(name)?.clone());
     for item in files {
         load_env_file(fields, item, context, &lookup, &mut found)?;
     }
     let mut all: BTreeMap<String, Option<String>> =
-        found.into_iter().map(|(name, value)| (name, Some(value))).collect();
+        found.into_iter().map(|(name, value)| (name, Some(value))).collect_map();
     all.extend(own);
     let line = |(name, value): (String, Option<String>)| match value {
         Some(value) => format!("{name}={value}"),

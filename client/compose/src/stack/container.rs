@@ -74,7 +74,7 @@ fn add_own_options(service: &Service, options: &mut Map<String, Value>) -> Resul
         let message = format!("services.{}.labels: invalid {OPTIONS_LABEL}: {reason}", service.name);
         service.location.error(message)
     };
-    let own: Map<String, Value> = serde_json::from_str(label).map_err(|error| invalid(error.to_string()))?;
+    let own: Map<String, Value> = berth_wire::json::from_str(label).map_err(|error| invalid(error.to_string()))?;
     for (name, value) in own {
         if options.get(&name).is_some_and(|other| *other != value) {
             return Err(invalid(format!("another key of the service also sets {name}")));

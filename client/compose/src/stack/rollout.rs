@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::ServiceState;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::reasons::DeployFailure;
 use serde::Deserialize;
 
@@ -121,7 +122,7 @@ impl Target {
             depends_on: depends_on
                 .iter()
                 .map(|other| (other.clone(), Dependency::STARTED))
-                .collect(),
+                .collect_map(),
             version,
             is_stored_spec: true,
             ..Self::default()

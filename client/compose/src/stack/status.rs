@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::binds::BindRecord;
 use berth_wire::cluster::ServiceState;
+use berth_wire::maps::CollectMap as _;
 use serde::Deserialize;
 
 use crate::names;
@@ -271,7 +272,7 @@ impl StackService {
         let entries = entries.filter_map(|entry| entry.split_once(':'));
         entries
             .map(|(name, _)| (name.to_owned(), Dependency::STARTED))
-            .collect()
+            .collect_map()
     }
 
     pub(super) fn is_from_compose(&self) -> bool {
@@ -288,7 +289,8 @@ impl StackService {
 pub fn removal_order(mut services: Vec<&StackService>) -> Vec<Vec<&StackService>> {
     let mut batches = Vec::new();
     while !services.is_empty() {
-        let needed: BTreeMap<String, Dependency> = services.iter().flat_map(|service| service.dependencies()).collect();
+        let needed: BTreeMap<String, Dependency> =
+            services.iter().flat_map(|service| service.dependencies()).collect_map();
         let (later, now): (Vec<_>, Vec<_>) = services
             .into_iter()
             .partition(|service| needed.contains_key(service.compose_name()));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_wire::docker::{ContainerSummary, PortSummary};
+use berth_wire::maps::CollectMap as _;
 
 use super::status::{StackService, StackStatus, StackTask};
 use crate::names;
@@ -25,7 +26,7 @@ impl StackStatus {
     /// Picks each slot's current container from `listed`, and gives it its alias and its service's ingress ports.
     #[must_use]
     pub fn current_containers(&self, listed: &[ContainerSummary]) -> Vec<ContainerSummary> {
-        let listed: BTreeMap<&str, &ContainerSummary> = listed.iter().map(|row| (row.id.as_str(), row)).collect();
+        let listed: BTreeMap<&str, &ContainerSummary> = listed.iter().map(|row| (row.id.as_str(), row)).collect_map();
         let mut rows = Vec::new();
         for service in self.services() {
             for slot in slots(service) {

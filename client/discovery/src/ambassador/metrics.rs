@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use berth_wire::prometheus::CONTENT_TYPE;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -35,10 +36,10 @@ pub(super) async fn serve(listener: TcpListener, routes: Vec<Arc<Route>>) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let routes = routes.clone();
-                connections.spawn(async move {
+                connections.spawn(boxed(async move {
                     // Ignore errors: the client may have disconnected.
                     drop(timeout(REQUEST_TIMEOUT, handle_request(stream, &routes)).await);
-                });
+                }));
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot accept a metrics connection");

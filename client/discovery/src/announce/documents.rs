@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::reasons::RegistrationWarning;
 use berth_wire::registration::{RegisteredPort, Registration};
 use serde::{Deserialize, Serialize};
@@ -204,7 +205,7 @@ pub(super) fn describe_instance(
         image: container.image.clone(),
         project: settings.project().to_owned(),
         tags: texts.tags,
-        attributes: attributes.map(|(name, value)| (name, value.to_owned())).collect(),
+        attributes: attributes.map(|(name, value)| (name, value.to_owned())).collect_map(),
         ports,
         state,
         reason,
@@ -295,7 +296,7 @@ pub(super) fn change_log_entries(
             continue;
         };
         let document =
-            |text: &Option<String>| -> Option<InstanceDocument> { serde_json::from_str(text.as_deref()?).ok() };
+            |text: &Option<String>| -> Option<InstanceDocument> { berth_wire::json::from_str(text.as_deref()?).ok() };
         let (before, after) = (document(&write.from), document(&write.to));
         let moment = |document: &InstanceDocument| (document.state.clone(), document.since.clone());
         if before.as_ref().map(moment) == after.as_ref().map(moment) {
@@ -339,7 +340,7 @@ pub(super) fn change_log_entries(
 /// Prepends changes to a change log, newest first. An unparsable log is replaced.
 pub(super) fn prepend_changes(list: Option<&str>, changes: &[ChangeLogEntry]) -> String {
     let old: Vec<ChangeLogEntry> = list
-        .and_then(|list| serde_json::from_str(list).ok())
+        .and_then(|list| berth_wire::json::from_str(list).ok())
         .unwrap_or_default();
     let all: Vec<&ChangeLogEntry> = changes.iter().rev().chain(&old).take(MAX_CHANGE_LOG_ENTRIES).collect();
     serde_json::to_string(&all).unwrap_or_default()

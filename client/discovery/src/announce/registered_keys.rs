@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use berth_wire::maps::CollectMap as _;
 use serde::{Deserialize, Serialize};
 
 use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
@@ -232,7 +233,7 @@ impl RegisteredKeys {
             let details = details.remove(&key).unwrap_or_default();
             (key, details.into_written_key(value))
         });
-        registered.keys = keys.collect();
+        registered.keys = keys.collect_map();
         registered.lease = document.lease;
         registered.saves = document.saves;
         registered.may_lack_keys = fs::read(boot_path(path)).is_ok_and(|boot| boot != current_boot());
@@ -302,9 +303,11 @@ impl RegisteredKeys {
         let document = StateFileRef {
             version: STATE_FILE_VERSION,
             saves,
-            keys: keys.map(|(key, ours)| (key.as_str(), ours.value.as_str())).collect(),
+            keys: keys
+                .map(|(key, ours)| (key.as_str(), ours.value.as_str()))
+                .collect_map(),
             lease: &self.lease,
-            details: details.collect(),
+            details: details.collect_map(),
         };
         let next = path.with_extension("next");
         fs::write(&next, serde_json::to_vec(&document)?)?;

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_sdk::V3Error;
+use berth_tasks::boxed;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -54,7 +56,7 @@ impl V3Writer {
                 key_cache: DesiredKeyCache::default(),
                 is_failing: false,
             };
-            task.spawn(reconciler.run(receiver));
+            task.spawn(boxed(reconciler.run(receiver)));
         }
         Self { updates, task }
     }
@@ -134,7 +136,7 @@ impl V3Reconciler {
         };
         self.key_cache.update(&desired.containers, true, build_keys);
         let own = self.key_cache.all().iter().flat_map(|keys| &keys.own);
-        let wanted = own.map(|own| (own.key.as_str(), own.value.as_str())).collect();
+        let wanted = own.map(|own| (own.key.as_str(), own.value.as_str())).collect_map();
         let result = self.keys.sync(lease, &wanted, renew_after).await;
         match (&result, std::mem::replace(&mut self.is_failing, result.is_err())) {
             (Err(error), false) => tracing::warn!(

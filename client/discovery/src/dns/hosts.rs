@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use berth_tasks::boxed;
 use hickory_resolver::proto::rr::Name;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
@@ -63,12 +64,12 @@ impl HostnameCache {
         let mut lookups = JoinSet::new();
         for name in names {
             let hosts = Arc::clone(&self);
-            lookups.spawn(async move {
+            lookups.spawn(boxed(async move {
                 if timeout(LOOKUP_TIMEOUT, hosts.resolve(&name)).await.is_err() {
                     tracing::debug!(%name, "hostname lookup timed out");
                     hosts.extend_cached_entry(name);
                 }
-            });
+            }));
         }
         lookups.join_all().await;
     }

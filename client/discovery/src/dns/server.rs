@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use berth_dns::{QueryingContainer, error_response, nxdomain_for_local_ptr_query};
 use berth_sdk::EtcdClient;
+use berth_tasks::boxed;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -75,7 +76,7 @@ impl LazyCacheSync {
             // Ignore errors: the sync task started below logs an unreachable store.
             let _ = timeout(INITIAL_LOAD_TIMEOUT, load_services_once(store, services)).await;
             let mut task = self.task.lock().unwrap_or_else(PoisonError::into_inner);
-            task.spawn(sync_service_cache(store.clone(), services.clone()));
+            task.spawn(boxed(sync_service_cache(store.clone(), services.clone())));
         };
         self.started.get_or_init(begin).await;
     }
@@ -235,6 +236,6 @@ impl Server {
 
     /// Spawns query handling that has to wait, such as forwarding or a hostname lookup, on the Tokio runtime.
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(work);
+        self.runtime.spawn(boxed(work));
     }
 }

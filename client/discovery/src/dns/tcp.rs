@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_dns::{read_message, write_message};
+use berth_tasks::boxed;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -38,11 +39,11 @@ pub(super) async fn serve(listener: TcpListener, server: Arc<Server>) {
                     oldest.abort();
                 }
                 let server = Arc::clone(&server);
-                oldest_first.push_back(connections.spawn(async move {
+                oldest_first.push_back(connections.spawn(boxed(async move {
                     if let Err(error) = serve_connection(stream, from.ip(), &server).await {
                         tracing::debug!(%error, "DNS client connection closed");
                     }
-                }));
+                })));
             }
             Err(error) => {
                 tracing::debug!(%error, "DNS socket error");

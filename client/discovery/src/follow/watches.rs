@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_sdk::EtcdClient;
+use berth_tasks::boxed;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -41,7 +42,7 @@ impl Watches {
         let state = Arc::<WatchState>::default();
         let mut tasks = JoinSet::new();
         for (key, index) in coalesce_keys(keys) {
-            tasks.spawn(watch_and_notify(store.clone(), key, index, Arc::clone(&state)));
+            tasks.spawn(boxed(watch_and_notify(store.clone(), key, index, Arc::clone(&state))));
         }
         Self { _tasks: tasks, state }
     }

@@ -128,7 +128,7 @@ impl SharedServiceCache {
         let (services, mut container_changes) = (self.clone(), local_containers.changes.clone());
         // The local containers are set only once, since a process has a single engine.
         if self.local_containers.set(local_containers).is_ok() {
-            tokio::spawn(async move {
+            berth_tasks::spawn(async move {
                 while container_changes.changed().await.is_ok() {
                     services.lock_for_update().journal.touch_all();
                 }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use berth_wire::etcd::Node;
+use berth_wire::maps::CollectMap as _;
 
 use super::cache::{Endpoint, Host, parse_endpoint};
 use super::claims::{AddressClaim, AddressOwner};
@@ -166,7 +167,7 @@ pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>)
             .map(move |(address, reachability)| ((network.clone(), address), reachability))
             .collect::<Vec<_>>()
     });
-    routes.collect()
+    routes.collect_map()
 }
 
 /// Parses the JSON metadata of healthy service instances from store nodes, and checks whether this host can
@@ -195,7 +196,7 @@ fn service_name_in_key<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
 }
 
 fn parse_instance(text: &str) -> Option<Instance> {
-    let document: InstanceDocument = serde_json::from_str(text).ok()?;
+    let document: InstanceDocument = berth_wire::json::from_str(text).ok()?;
     let ports = document.ports.iter();
     let mut endpoints: Vec<Endpoint> = ports.filter_map(|port| endpoint_for_port(&document, port)).collect();
     let info = Arc::new(InstanceInfo {

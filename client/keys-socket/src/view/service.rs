@@ -7,6 +7,7 @@ use std::time::Instant;
 use berth_discovery::services::{FoundKey, InstanceInfo, LastWrite, Services, Visibility};
 use berth_wire::access::is_within;
 use berth_wire::etcd::{Event, Node};
+use berth_wire::maps::CollectMap as _;
 
 use super::Source;
 
@@ -115,7 +116,7 @@ impl ServiceView {
         let found = changed.into_iter().flatten();
         let mut current: BTreeMap<_, _> = found
             .flat_map(|key| source.look_up(directory, name, Some(key)))
-            .collect();
+            .collect_map();
         let changed = changed.filter(|changed| match &self.own_key {
             Some(key) => !changed.contains(key),
             None => !current.values().any(|found| source.is_own(found)),

@@ -253,7 +253,7 @@ fn parse_import_result(transport: &Transport, reply: &Answer) -> Result<String, 
     let mut id = None;
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let message: ProgressMessage =
-            serde_json::from_str(line).map_err(|_| transport.unexpected_response_error(reply))?;
+            berth_wire::json::from_str(line).map_err(|_| transport.unexpected_response_error(reply))?;
         if let Some(message) = message.error {
             return Err(SdkError::Engine {
                 status: reply.status.as_u16(),

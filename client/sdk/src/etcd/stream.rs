@@ -49,7 +49,7 @@ impl EventStream {
         let Some(document) = self.lines.next_line_within(idle_timeout).await? else {
             return Ok(None);
         };
-        let event: Event = serde_json::from_str(&document)?;
+        let event: Event = berth_wire::json::from_str(&document)?;
         Ok(Some(KeyAnswer {
             index: event.node.modified_index,
             event,

@@ -85,7 +85,7 @@ impl V3Stream {
         let line = self.lines.next_line().await;
         let line = line.and_then(|line| line.ok_or(std::io::ErrorKind::UnexpectedEof.into()));
         let line = line.map_err(|error| broken(error.into()))?;
-        let line: Value = serde_json::from_str(&line).map_err(|error| broken(error.into()))?;
+        let line: Value = berth_wire::json::from_str(&line).map_err(|error| broken(error.into()))?;
         match parse_api_error(&line) {
             Some(failure) => Err(failure),
             None => Ok(json::from_value(&line["result"]).map_err(|why| broken(why.into()))?),

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use berth_compose::stack::{DeployAction, Rollout, ServiceWrite, StackService, StackStatus, Target};
 use berth_sdk::{EngineClient, LogsOptions};
+use berth_wire::maps::CollectMap as _;
 use serde_json::Value;
 
 use crate::compose::state::confirmed_stack_status;
@@ -103,7 +104,7 @@ impl<'a> Deploy<'a> {
         let services = self.targets.iter().filter_map(|target| status.service(&target.name));
         Ok(services
             .map(|service| (service.name.clone(), service.version))
-            .collect())
+            .collect_map())
     }
 
     async fn poll(&self, timeout: Duration) -> Result<StackStatus, Failure> {

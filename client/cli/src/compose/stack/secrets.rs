@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_compose::{ConfigOrSecret, ConfigOrSecretSource, Project, names};
 use berth_sdk::EngineClient;
+use berth_wire::maps::CollectMap as _;
 use serde_json::{Value, json};
 
 use crate::compose::executor::ignore_not_found;
@@ -40,7 +41,7 @@ pub(super) async fn versions(
             one["Version"]["Index"].as_u64()?,
         ))
     };
-    Ok(listed.iter().filter_map(entry).collect())
+    Ok(listed.iter().filter_map(entry).collect_map())
 }
 
 /// Sends each file's data. The cluster makes a new version, which only `up` rolls out, only if it differs.
@@ -62,7 +63,10 @@ pub(super) async fn store(client: &EngineClient, project: &str, files: &[ConfigO
             let spec = json!({ "Name": file.name, "Labels": file.labels, "Data": STANDARD.encode(read(file)?) });
             if let Some(version) = stored.get(&file.name) {
                 let path = format!("/{section}/{}/update?version={version}&if-changed=1", file.name);
-                updates.push((file, tokio::spawn(async move { client.post_value(&path, &spec).await })));
+                updates.push((
+                    file,
+                    berth_tasks::spawn(async move { client.post_value(&path, &spec).await }),
+                ));
             } else {
                 let created = client.post_value(&format!("/{section}/create"), &spec).await;
                 created.map_err(|error| failure(file, error.into()))?;

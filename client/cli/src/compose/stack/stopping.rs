@@ -9,6 +9,7 @@ use berth_compose::stack::{StackService, StackStatus, Transition, removal_order}
 use berth_sdk::EngineClient;
 use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyRequest, SurveyedHost};
 use berth_wire::host_paths::docker_data_subpath;
+use berth_wire::maps::CollectMap as _;
 use serde_json::{Value, json};
 
 use super::changes::stored_spec;
@@ -163,7 +164,10 @@ pub(super) async fn check_data(
         return Ok(());
     }
     let request = SurveyRequest {
-        paths: written.iter().map(|(_, bind)| (bind.source.clone(), None)).collect(),
+        paths: written
+            .iter()
+            .map(|(_, bind)| (bind.source.clone(), None))
+            .collect_map(),
         ..SurveyRequest::default()
     };
     let hosts: Vec<SurveyedHost> = serde_json::from_value(client.post_value("/berth/surveys", &json!(request)).await?)?;

@@ -7,6 +7,7 @@ use berth_sdk::{EngineClient, SdkError};
 use berth_wire::backups::{
     BackupMode, CLUSTER, ManualBackup, PolicyChange, PolicyReport, SaveState, SaveStatus, check_volume_name,
 };
+use berth_wire::maps::CollectMap as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -80,7 +81,10 @@ async fn save(client: &EngineClient, names: &[String], progress: &mut Progress) 
         .post_value("/berth/backups/jobs", &json!({ "volumes": names }))
         .await;
     let (ManualBackup { id, mut volumes }, started) = (read_response(response)?, Instant::now());
-    let mut last_heard: BTreeMap<_, _> = volumes.iter().map(|status| (status.host.clone(), started)).collect();
+    let mut last_heard: BTreeMap<_, _> = volumes
+        .iter()
+        .map(|status| (status.host.clone(), started))
+        .collect_map();
     let is_open = |status: &SaveStatus, host: &str| status.host == host && !status.state.is_final();
     loop {
         last_heard.retain(|host, _| volumes.iter().any(|status| is_open(status, host)));

@@ -75,12 +75,12 @@ pub(crate) async fn events(global: &GlobalFlags, args: EventsArgs) -> Outcome {
     let format = args.template.as_deref().map(OutputTemplate::new).transpose()?;
     while let Some(line) = events.next_line().await? {
         if let Some(format) = &format {
-            print(&format.render_object(&serde_json::from_str::<serde_json::Value>(&line)?)?)?;
+            print(&format.render_object(&berth_wire::json::from_str::<serde_json::Value>(&line)?)?)?;
             continue;
         }
         match global.output {
             Output::Json => print_line(&line)?,
-            Output::Text => print_line(&format_event(&serde_json::from_str(&line)?))?,
+            Output::Text => print_line(&format_event(&berth_wire::json::from_str(&line)?))?,
         }
     }
     Ok(0)

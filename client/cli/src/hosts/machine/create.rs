@@ -139,7 +139,7 @@ impl Machines {
 /// The machine's cluster host ID; `None` if it is not in a cluster or berth is not installed.
 fn remote_host_id(shell: &Shell<'_>) -> Option<String> {
     let rows: Vec<HostRow> =
-        serde_json::from_str(&shell.run_service_action(&["berth", "--output", "json", "hosts"]).ok()?).ok()?;
+        berth_wire::json::from_str(&shell.run_service_action(&["berth", "--output", "json", "hosts"]).ok()?).ok()?;
     rows.into_iter().find(|row| row.is_own).map(|row| row.host.id)
 }
 

@@ -48,7 +48,7 @@ impl<'a> KeyBasedCandidate<'a> {
         let call = call.form("value", self.name).form("ttl", self.ttl);
         let guard = Arc::clone(&self.create_lock).lock_owned().await;
         let (client, has_led) = (self.client.clone(), Arc::clone(&self.has_led));
-        let result = tokio::spawn(async move {
+        let result = berth_tasks::spawn(async move {
             let result = client.send(&call).await;
             has_led.store(result.is_ok(), Ordering::Relaxed);
             drop(guard);

@@ -167,7 +167,7 @@ async fn wait_for_free_slot(running: &mut Vec<Child>) -> Result<(), Failure> {
     *running = still;
     if running.len() >= MAX_CONCURRENT_COMMANDS {
         let mut oldest = running.remove(0);
-        tokio::task::spawn_blocking(move || oldest.wait()).await??;
+        berth_tasks::spawn_blocking(move || oldest.wait()).await??;
     }
     Ok(())
 }

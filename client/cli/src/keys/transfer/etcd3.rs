@@ -12,6 +12,7 @@ use berth_etcd3::kv::{DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Ra
 use berth_etcd3::watch::{EventType, WatchResponse};
 use berth_etcd3::{Bytes, Done};
 use berth_sdk::{EtcdClient, V3Error};
+use berth_wire::maps::CollectMap as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
@@ -127,7 +128,7 @@ impl EtcdMirror {
         while let Some(page) = pages.next(source).await.context("cannot read the keys of etcd")? {
             bar.inc(page.len() as u64);
             let changes = page.into_iter().map(|kv| (kv.key.clone(), Some(kv)));
-            self.write_changes(changes.collect()).await?;
+            self.write_changes(changes.collect_map()).await?;
         }
         bar.finish_and_clear();
         Ok(bar.position())

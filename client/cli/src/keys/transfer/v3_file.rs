@@ -43,7 +43,7 @@ struct Trailer {
 
 /// Whether this is the first line of a v3 export.
 pub(super) fn is_header(line: &str) -> bool {
-    serde_json::from_str(line.trim_start_matches('\u{feff}')).is_ok_and(|header: Header| header.keyspace == "v3")
+    berth_wire::json::from_str(line.trim_start_matches('\u{feff}')).is_ok_and(|header: Header| header.keyspace == "v3")
 }
 
 pub(crate) async fn export(session: &StoreSession, args: &ExportArgs) -> Outcome {
@@ -142,11 +142,11 @@ impl ParsedExport {
             let error = "not the header of `berth export --v3`; a v2 export needs --keys without --v3";
             return is_header(line).then_some(()).ok_or(error.to_owned());
         }
-        let error = match serde_json::from_str(line) {
+        let error = match berth_wire::json::from_str(line) {
             Ok(key) => return Ok(self.add_key(key, prefix)?),
             Err(error) => error,
         };
-        let count = match serde_json::from_str(line) {
+        let count = match berth_wire::json::from_str(line) {
             Ok(Trailer { count }) => count,
             Err(other) if error.is_eof() || other.is_eof() => return Err("the line is truncated".to_owned()),
             Err(_) => return Err(describe_json_error(&error)),

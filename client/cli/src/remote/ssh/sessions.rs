@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use berth_tasks::boxed;
 use tokio::io::{AsyncWriteExt as _, copy, sink, split};
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -48,7 +49,7 @@ pub(super) async fn serve(
         returns,
     });
     let (first, mut tasks) = (pool.add_slots(&login), JoinSet::new());
-    tasks.spawn(keep_open(login));
+    tasks.spawn(boxed(keep_open(login)));
     loop {
         tokio::select! {
             Some(result) = tasks.join_next() => result??,
@@ -56,8 +57,8 @@ pub(super) async fn serve(
                 let (api, response) = request.context("the command has ended")?;
                 let (ours, theirs) = socket_pair()?;
                 match api {
-                    Api::Engine => tasks.spawn(Arc::clone(&pool).run_session(theirs)),
-                    Api::Store => tasks.spawn(Arc::clone(&pool).forward_to_store(first.clone(), theirs)),
+                    Api::Engine => tasks.spawn(boxed(Arc::clone(&pool).run_session(theirs))),
+                    Api::Store => tasks.spawn(boxed(Arc::clone(&pool).forward_to_store(first.clone(), theirs))),
                 };
                 drop(response.send(Ok(ours)));
             }
@@ -68,8 +69,8 @@ pub(super) async fn serve(
 /// Fails if the link is lost. If only the daemon restarts, further sessions log in by themselves.
 async fn keep_open(login: Login) -> anyhow::Result<()> {
     let (mut reader, mut writer) = split(login.socket);
-    tokio::spawn(async move { copy(&mut reader, &mut sink()).await });
-    tokio::spawn(async move {
+    berth_tasks::spawn(async move { copy(&mut reader, &mut sink()).await });
+    berth_tasks::spawn(async move {
         while writer.write_all(OFFER).await.is_ok() {
             sleep(PING_INTERVAL).await;
         }
@@ -101,7 +102,7 @@ impl Pool {
             }
             let login = self.settings.log_in(Some(ControlDirectory::create()?)).await?;
             self.add_slots(&login);
-            tokio::spawn(keep_open(login));
+            berth_tasks::spawn(keep_open(login));
         }
     }
 

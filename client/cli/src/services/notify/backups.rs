@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_sdk::{EtcdClient, Method};
 use berth_wire::backups::report::{BackupReport, Problem, ProblemKind};
+use berth_wire::maps::CollectMap as _;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -27,7 +28,7 @@ impl Tracker {
             return Vec::new();
         }
         let count = |one: &Problem| (one.text.clone(), self.0.get(&one.text).map_or(1, |polls| polls + 1));
-        self.0 = problems.iter().map(count).collect();
+        self.0 = problems.iter().map(count).collect_map();
         problems.retain(|one| one.kind != ProblemKind::Unset && self.0[&one.text] == CONFIRMING_POLLS);
         problems
     }

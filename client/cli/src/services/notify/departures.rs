@@ -130,7 +130,7 @@ impl LostInstanceTracker {
             return Some(format_state(&now.state, &now.reason));
         }
         let entries = files.get(&format!("{}/{CHANGE_LOG_SUBDIR}/{service}", self.directory))?;
-        let entries: Vec<announce::ChangeLogEntry> = serde_json::from_str(entries).ok()?;
+        let entries: Vec<announce::ChangeLogEntry> = berth_wire::json::from_str(entries).ok()?;
         let last = entries.into_iter().find(|entry| entry.id == id)?;
         (last.state != STATE_HEALTHY).then(|| format_state(&sanitize(&last.state), &sanitize(&last.reason)))
     }

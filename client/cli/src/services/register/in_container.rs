@@ -8,6 +8,7 @@ use berth_discovery::announce::{KeysAtShutdown, services_directory};
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_sdk::{DeleteOptions, EtcdClient, SetOptions};
 use berth_wire::access::{KEYS_ADDRESS, KEYS_HOST, KEYS_PORT, KEYS_URL, MAX_TTL_SECONDS};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::registration::Registrations;
 use tokio::net::lookup_host;
 use tokio::sync::{oneshot, watch};
@@ -83,5 +84,5 @@ async fn sync(store: &EtcdClient, ttl: u64, written: &mut BTreeMap<String, Strin
             Err(error) => tracing::warn!(key, error = error.chain(), "cannot register"),
         }
     }
-    *written = wanted.into_iter().chain(undeleted).collect();
+    *written = wanted.into_iter().chain(undeleted).collect_map();
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use berth_tasks::boxed;
 use berth_wire::registration::{InstanceState, RegisteredPort, Registration, Registrations};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -62,12 +63,12 @@ impl LocalRegistry {
             for instance in self.instances.values() {
                 let mut health = instance.health.clone();
                 let seen = health.borrow().clone();
-                changes.spawn(async move {
+                changes.spawn(boxed(async move {
                     // A closed channel means that the instance has no health check, so wait forever.
                     if health.wait_for(|health| *health != seen).await.is_err() {
                         std::future::pending::<()>().await;
                     }
-                });
+                }));
             }
             // Publish only after the health watchers are spawned, so that no health change is missed.
             self.publish();
@@ -97,7 +98,7 @@ impl RegisteredInstance {
         let (health, seen) = watch::channel(Health::new(state, String::new()));
         let mut checks = JoinSet::new();
         if let Some(check) = flags.check.clone() {
-            checks.spawn(health::monitor(check, address.clone(), flags.clone(), health));
+            checks.spawn(boxed(health::monitor(check, address.clone(), flags.clone(), health)));
         }
         Self {
             flags: flags.clone(),

@@ -10,6 +10,7 @@ use super::values::{Arguments, register_function, string_value};
 use crate::args::parse_port_filter;
 use berth_discovery::announce::key_segment_error;
 use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
+use berth_wire::maps::CollectMap as _;
 
 /// Fields of an endpoint record. Lower-case names follow `berth lookup`, capitalized ones consul-template.
 pub(super) const ENDPOINT_FIELDS: [&str; 14] = [
@@ -188,7 +189,7 @@ fn endpoint_value(service: &str, endpoint: &ServiceEndpoint, documents: &[Instan
 
 fn build_record<const N: usize>(names: [&str; N], values: [Value; N]) -> Value {
     let fields = names.into_iter().map(str::to_owned).zip(values);
-    fields.collect::<BTreeMap<String, Value>>().into()
+    fields.collect_map().into()
 }
 
 fn list_to_strings(list: &Value) -> Vec<String> {

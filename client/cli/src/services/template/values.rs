@@ -161,7 +161,7 @@ fn add_string_functions(functions: &mut FuncMap) {
 fn parse_or_encode_json(args: Arguments<'_>) -> FunctionResult {
     let wrong = |error: &dyn std::fmt::Display| args.error(&error.to_string());
     if let Value::String(document) = args.value(0)? {
-        let value: serde_json::Value = serde_json::from_str(document).map_err(|error| wrong(&error))?;
+        let value: serde_json::Value = berth_wire::json::from_str(document).map_err(|error| wrong(&error))?;
         return gotmpl::to_value(&value);
     }
     Ok(string_value(
