@@ -17,6 +17,7 @@ use berth_replica::{
     SnapshotMeta, Status,
 };
 use berth_store::{Keyspace, Store, View};
+use berth_tasks::boxed_fn;
 use berth_wire::failure::chain;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -263,7 +264,7 @@ impl Effects {
         if before.history_len() > self.watched_keyspace.history_len() + MAX_INLINE_DROP_KEYS {
             drop_in_background(move || Arc::unwrap_or_clone(before).into_chunks());
         } else {
-            drop(self.runtime.spawn_blocking(move || drop(before)));
+            drop(self.runtime.spawn_blocking(boxed_fn(move || drop(before))));
         }
     }
 

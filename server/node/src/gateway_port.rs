@@ -7,6 +7,7 @@ use crate::error::NodeError;
 use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::Tls;
 use crate::tls_setup;
+use berth_tasks::boxed;
 use berth_wire::access::ClientInfo;
 use futures_util::future::BoxFuture;
 use std::net::SocketAddr;
@@ -81,10 +82,10 @@ impl Acceptor {
             };
             if let Some(address_permit) = self.address_limit.try_acquire(peer.ip()) {
                 let served = Arc::clone(&self).serve(socket, peer, tls.clone());
-                connections.spawn(async move {
+                connections.spawn(boxed(async move {
                     served.await;
                     drop((permit, address_permit));
-                });
+                }));
             }
         }
     }

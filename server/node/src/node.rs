@@ -18,6 +18,7 @@ use crate::v3;
 use berth_access::StoreConnector;
 use berth_replica::Input;
 use berth_store::Key;
+use berth_tasks::boxed;
 use berth_wire::cluster::HostDocument;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -131,8 +132,8 @@ impl Node {
         });
         let mut tasks = JoinSet::from_iter(access.clone().map(HostAccess::close_revoked_clients));
         let starting = Arc::clone(&app);
-        tasks.spawn(async move { starting.catch_up.run(&starting.handle).await });
-        tasks.spawn(v3::run_auto_compaction(handle.clone(), config.auto_compaction));
+        tasks.spawn(boxed(async move { starting.catch_up.run(&starting.handle).await }));
+        tasks.spawn(boxed(v3::run_auto_compaction(handle.clone(), config.auto_compaction)));
         let metrics =
             metrics_listeners.map(|listeners| clients::serve_metrics(listeners, loaded.clients.as_ref(), &app));
         let peer_tls = loaded.peers.filter(|_| config.tls.peer_listen);

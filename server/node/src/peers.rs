@@ -39,6 +39,8 @@ use crate::requests::Request;
 use crate::tls::Tls;
 use arc_swap::ArcSwap;
 use berth_replica::{Input, Member, Membership, Message, MessageType};
+use berth_tasks::{boxed, boxed_fn};
+use berth_wire::maps::CollectMap as _;
 use claim::ForeignClusterClaim;
 use frame::{Hello, MemberAttributes, PROTOCOL_VERSION_RANGE, RejectReason, StreamKind};
 use inbound::InboundConnections;
@@ -544,14 +546,14 @@ impl Peers {
         let unpersisted = self.cluster.known_peers.unpersisted_members(&member_ids);
         if !unpersisted.is_empty() {
             let cluster = Arc::clone(&self.cluster);
-            self.runtime.spawn_blocking(move || {
+            self.runtime.spawn_blocking(boxed_fn(move || {
                 for (id, data_dir_id) in unpersisted {
                     if let Err(error) = cluster.known_peers.verify_member(id, data_dir_id) {
                         let error = &error as &dyn std::error::Error;
                         tracing::error!(error, "cannot record the peer in the data directory");
                     }
                 }
-            });
+            }));
         }
         self.streams.retain(|id, _| member_ids.contains(id));
         for id in member_ids {
@@ -563,7 +565,7 @@ impl Peers {
             .streams
             .values()
             .map(|streams| (streams.link.id, Arc::clone(&streams.link)));
-        self.cluster.links.store(Arc::new(links.collect()));
+        self.cluster.links.store(Arc::new(links.collect_map()));
     }
 
     fn connect(&mut self, id: u64) {
@@ -572,7 +574,7 @@ impl Peers {
         let (bulk, bulk_outlet) = outbox::new(BULK_QUEUE_CAPACITY);
         for (stream, outlet) in [(StreamKind::Control, control_outlet), (StreamKind::Bulk, bulk_outlet)] {
             let sender = sender::run(Arc::clone(&self.cluster), Arc::clone(&link), stream, outlet);
-            self.runtime.spawn(sender);
+            self.runtime.spawn(boxed(sender));
         }
         self.streams.insert(id, OutboundPeerStreams { link, control, bulk });
     }
@@ -624,7 +626,8 @@ impl Peers {
             return self.cluster.inbox.push(lost, None);
         };
         let (cluster, link) = (Arc::clone(&self.cluster), Arc::clone(&streams.link));
-        self.runtime.spawn(snapshot::send(cluster, link, message, index, store));
+        self.runtime
+            .spawn(boxed(snapshot::send(cluster, link, message, index, store)));
     }
 
     /// Notifies a member of its removal.

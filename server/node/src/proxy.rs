@@ -120,7 +120,7 @@ impl Proxy {
         let (alive_sender, alive) = mpsc::channel(1);
         let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for (listener, secure) in listeners.into_iter().map(BoundListener::into_parts) {
-            tokio::spawn(accept_loop(
+            berth_tasks::spawn(accept_loop(
                 listener,
                 tls.clone().filter(|_| secure),
                 Arc::clone(&gateway),
@@ -129,7 +129,7 @@ impl Proxy {
                 alive_sender.clone(),
             ));
         }
-        let tracking = tokio::spawn(async move {
+        let tracking = berth_tasks::spawn(async move {
             tokio::join!(
                 members::refresh_periodically(Arc::clone(&members)),
                 health::monitor(members)
@@ -188,7 +188,7 @@ async fn accept_loop(
         };
         let (gateway, draining, alive) = (Arc::clone(&gateway), draining.clone(), alive.clone());
         let tls = tls.clone();
-        tokio::spawn(async move {
+        berth_tasks::spawn(async move {
             serve(socket, tls.as_ref(), address, &gateway, draining).await;
             drop((permit, alive));
         });

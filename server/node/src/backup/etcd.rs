@@ -4,6 +4,7 @@ use berth_bolt::{History, Lease, ReadError, SnapshotImport, SnapshotTables, User
 use berth_etcd3::kv::KeyValue;
 use berth_mvcc::{Builder, Keyspace, MAX_LEASE_SECONDS};
 use berth_store::{Auth, GUEST, NO_PASSWORD, ROOT, Store, UserChange, View};
+use berth_wire::maps::CollectMap as _;
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 
@@ -43,7 +44,9 @@ impl History for EtcdHistory<'_> {
         // the last change, as etcd keeps only that one.
         let changes = self.0.changes_since(compacted).map(|change| &change.version);
         let changes = changes.take_while(|version| version.mod_revision() == compacted);
-        let last: BTreeMap<&[u8], u32> = changes.map(|version| (version.key(), version.sub_revision())).collect();
+        let last: BTreeMap<&[u8], u32> = changes
+            .map(|version| (version.key(), version.sub_revision()))
+            .collect_map();
         let kept = self.0.versions().filter(move |version| {
             version.mod_revision() != compacted || last.get(version.key()) == Some(&version.sub_revision())
         });

@@ -10,6 +10,7 @@ use crate::host_access::cluster_directory;
 use berth_mvcc::Keyspace;
 use berth_replica::{HardState, Member, Membership, Persist, SnapshotMeta};
 use berth_store::{Restorer, Store};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Write;
 use rustix::fs::FlockOperation;
 use std::collections::{BTreeMap, BTreeSet};
@@ -382,7 +383,7 @@ pub(super) fn write_data_dir(
     };
     let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let mut membership = Membership::bootstrap(&ids);
-    membership.members = founders.into_iter().map(|member| (member.id, member)).collect();
+    membership.members = founders.into_iter().map(|member| (member.id, member)).collect_map();
     // Continue the log after the backup's last entry, so that indexes seen by clients are not reused.
     let mark = SnapshotMeta {
         index: header.raft_index.max(1),

@@ -11,6 +11,7 @@ use crate::peers::fetch_cluster_info;
 use crate::tls::Tls;
 use berth_replica::{Effect, HardState, Input, Member, Membership, Persist, Recovered, Replica, SnapshotMeta};
 use berth_store::Store;
+use berth_wire::maps::CollectMap as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -81,7 +82,7 @@ pub(crate) async fn become_sole_member(
         .initial_members
         .iter()
         .map(|member| (member.id, member.clone()))
-        .collect();
+        .collect_map();
     ensure_quorum_lost(
         &saved_state.membership,
         &initial_members,
@@ -110,7 +111,7 @@ pub(crate) async fn become_sole_member(
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
 ) -> Result<T, NodeError> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = berth_tasks::spawn_blocking(work).await;
     done.unwrap_or(Err(NodeError::EventLoopExited))
 }
 

@@ -88,7 +88,7 @@ impl MemberBootstrapInfo {
         let initial_members = lines.iter().filter(|(key, _)| key == "founder");
         let initial_members = initial_members.map(|(_, line)| {
             let founder: InitialMemberRecord =
-                serde_json::from_str(line).map_err(|_| corruption_error(path, 0, "invalid initial member"))?;
+                berth_wire::json::from_str(line).map_err(|_| corruption_error(path, 0, "invalid initial member"))?;
             Ok(Member {
                 id: founder.id,
                 name: founder.name,
@@ -105,7 +105,7 @@ impl MemberBootstrapInfo {
             token: lines
                 .iter()
                 .find(|(key, _)| key == "token")
-                .and_then(|(_, text)| serde_json::from_str(text).ok()),
+                .and_then(|(_, text)| berth_wire::json::from_str(text).ok()),
         }))
     }
 

@@ -129,7 +129,7 @@ impl Handle {
             && let Ok(guard) = Arc::clone(&self.trimming).try_lock_owned()
         {
             let handle = self.clone();
-            tokio::spawn(async move {
+            berth_tasks::spawn(async move {
                 handle.trim_history().await;
                 drop(guard);
             });

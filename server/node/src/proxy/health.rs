@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -31,9 +32,9 @@ pub(super) async fn monitor(members: Arc<Members>) {
         let (urls, mut probes) = (members.urls(), JoinSet::new());
         for url in urls.iter().filter(|_| urls.len() > 1).cloned() {
             let members = Arc::clone(&members);
-            probes.spawn(async move {
+            probes.spawn(boxed(async move {
                 (timeout(PROBE_TIMEOUT, probe(&members, &url)).await != Ok(Some(()))).then_some(url)
-            });
+            }));
         }
         let mut failed: BTreeSet<String> = probes.join_all().await.into_iter().flatten().collect();
         if failed.len() == urls.len() {

@@ -7,6 +7,7 @@ use crate::peers::PeerStats;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use berth_replica::Role;
+use berth_wire::maps::CollectMap as _;
 use http::{HeaderValue, Method, header};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -127,7 +128,7 @@ pub(crate) async fn serve_leader_stats(
         leader: app.member_id.clone(),
         followers: followers
             .map(|(id, link)| (format!("{id:x}"), link.stats().into()))
-            .collect(),
+            .collect_map(),
     }))
 }
 

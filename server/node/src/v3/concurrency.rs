@@ -20,6 +20,8 @@ use berth_etcd3::lease::LeaseGrantRequest;
 use berth_etcd3::{Done, Error, ResponseHeader};
 use berth_mvcc::{Change, Keyspace, Span, Version, WatchSlot, WatchSpec};
 use berth_store::{Access, CallerPermissions};
+use berth_tasks::boxed;
+use berth_wire::maps::CollectMap as _;
 use bytes::Bytes;
 use futures_util::stream;
 use std::collections::{BTreeMap, VecDeque};
@@ -104,7 +106,7 @@ pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply,
     let mut observer = Observer {
         candidates: candidates
             .map(|version| (version.key().to_vec(), version.clone()))
-            .collect(),
+            .collect_map(),
         changes: InternalWatches::open(call.shared(), [queue.clone()], &keyspace),
         call: Arc::clone(&call),
         queue,
@@ -290,7 +292,7 @@ impl Drop for Waiter {
                 txn_if_create_revision_matches(&self.entry, delete_request(self.entry.key.clone())),
             );
             // Delete the waiter's key in the background. If that fails, the key expires with its lease.
-            runtime.spawn(async move { drop(kv::run_txn(&call, txn).await) });
+            runtime.spawn(boxed(async move { drop(kv::run_txn(&call, txn).await) }));
         }
     }
 }

@@ -159,7 +159,7 @@ async fn run_blocking<T: Send + 'static>(
     permits: HashPermits,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, KeysError> {
-    let result = tokio::task::spawn_blocking(move || {
+    let result = berth_tasks::spawn_blocking(move || {
         let result = work();
         drop(permits);
         result

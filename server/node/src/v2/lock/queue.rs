@@ -8,6 +8,7 @@ use crate::requests::{WatchKind, WatchReceiver, WatchRequest, WatchResponse};
 use crate::v2::auth::LOCKS_PREFIX;
 use berth_replica::ReplyError;
 use berth_store::{Key, Kind, Put, StoreError, Value, View, code};
+use berth_tasks::boxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -100,7 +101,7 @@ impl Drop for EntryGuard {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let handle = self.handle.clone();
-            runtime.spawn(async move { remove_queue_entry(&handle, key).await });
+            runtime.spawn(boxed(async move { remove_queue_entry(&handle, key).await }));
         }
     }
 }

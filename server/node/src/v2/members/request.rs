@@ -52,7 +52,7 @@ pub(crate) fn require_json(headers: &HeaderMap) -> Result<(), RouteError> {
 /// Parses the JSON body. Invalid UTF-8 is replaced, as in Go.
 fn parse_json(document: &[u8]) -> Result<Value, String> {
     syntax::check_json_syntax(document)?;
-    serde_json::from_str(&String::from_utf8_lossy(document)).map_err(|error| error.to_string())
+    berth_wire::json::from_str(&String::from_utf8_lossy(document)).map_err(|error| error.to_string())
 }
 
 /// Looks up a field case-insensitively, preferring an exact match.
