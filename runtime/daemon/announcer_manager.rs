@@ -92,7 +92,7 @@ impl AnnouncerManager {
             ));
         let (stop, stopped) = oneshot::channel();
         let registrations = self.registrations.clone();
-        *running = Some((stop, tokio::spawn(announcer.run(registrations, stopped))));
+        *running = Some((stop, berth_tasks::spawn(announcer.run(registrations, stopped))));
         Ok(())
     }
 

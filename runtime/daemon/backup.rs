@@ -22,7 +22,7 @@ const FSYNC_INTERVAL_BYTES: u64 = 4 << 20;
 /// Extracts the message from the JSON error of a rejected backup request.
 fn backup_error(error: SdkError) -> Failure {
     if let SdkError::Unexpected { endpoint, text, .. } = &error
-        && let Ok(document) = serde_json::from_str::<serde_json::Value>(text)
+        && let Ok(document) = berth_wire::json::from_str::<serde_json::Value>(text)
         && let Some(message) = document["message"].as_str()
     {
         return Failure::new(FAILED, anyhow::anyhow!("{endpoint}: {}", with_user_hint(message)));

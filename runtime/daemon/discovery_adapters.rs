@@ -31,7 +31,7 @@ pub(crate) fn local_containers(engine: &Engine) -> LocalContainers {
     let residents = engine.container_addresses();
     let (changed, changes) = watch::channel(());
     let mut updates = residents.clone();
-    tokio::spawn(async move {
+    berth_tasks::spawn(async move {
         while updates.changed().await {
             changed.send_replace(());
         }

@@ -82,7 +82,7 @@ impl HostStore {
             cluster.resume(own, is_duplicate).await?;
         }
         if let Some(listener) = metrics {
-            tokio::spawn(Arc::clone(&cluster).serve_metrics(listener));
+            berth_tasks::spawn(Arc::clone(&cluster).serve_metrics(listener));
         }
         Ok(Self {
             process_store,
@@ -302,7 +302,7 @@ impl ClusterBackend for ClusterApi {
         let api = self.1.clone();
         let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
         // Run in a separate task so that a client disconnect cannot cancel a join or leave halfway.
-        let task = tokio::spawn(async move { api.handle(&path, request).await });
+        let task = berth_tasks::spawn(async move { api.handle(&path, request).await });
         Box::pin(async move { task.await.ok()? })
     }
 

@@ -10,6 +10,7 @@ use berth_discovery::announce::services_directory;
 use berth_discovery::services::{SharedServiceCache, sync_service_cache};
 use berth_engine::{Protocol, RelaySocket, RemoteServices, ServicePort, SlotPool, register_proxy_socket};
 use berth_sdk::EtcdClient;
+use berth_tasks::boxed;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -57,7 +58,7 @@ impl StoreLinkResolver {
     pub(super) fn ensure_store_watcher(&self) {
         self.watcher.get_or_init(|| {
             let mut follower = JoinSet::new();
-            follower.spawn(sync_service_cache(self.store.clone(), self.services.clone()));
+            follower.spawn(boxed(sync_service_cache(self.store.clone(), self.services.clone())));
             follower
         });
     }

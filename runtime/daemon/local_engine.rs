@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use berth_cluster::{EngineFuture, LocalEngine, Mark, Thaw, VolumeSettings, VolumeUsers};
 use berth_engine::{EngineHandle, IdMap, Lineage, MoveMark, Volume};
 use berth_wire::docker::{CreateRequest, VolumeKind};
+use berth_wire::maps::CollectMap as _;
 
 #[derive(Debug)]
 pub(super) struct InProcessEngine(pub(super) EngineHandle);
@@ -121,7 +122,7 @@ impl LocalEngine for InProcessEngine {
         let marks = self.0.volumes().marks().into_iter();
         marks
             .map(|(name, MoveMark { move_id, is_incoming })| (name, Mark { move_id, is_incoming }))
-            .collect()
+            .collect_map()
     }
 
     fn mark_outgoing<'a>(&'a self, volumes: &'a BTreeSet<String>, move_id: &'a str) -> EngineFuture<'a, ()> {

@@ -63,7 +63,7 @@ impl ProjectSockets {
         });
         let serving = serve(Arc::clone(&self.cluster), listener.ok()?, id.to_owned(), project);
         let (removed, file) = (wait_for_removal(engine, id.to_owned()), path.clone());
-        let server = tokio::spawn(async move {
+        let server = berth_tasks::spawn(async move {
             tokio::select! {
                 () = serving => {}
                 () = removed => drop(std::fs::remove_file(file)),

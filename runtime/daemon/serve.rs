@@ -284,7 +284,7 @@ async fn start_engine(
         tracing::info!(tcp = %addresses.join(","), "engine listens, for clients with certificates");
     }
     let projects = host.map(|host| Arc::clone(&host.project_sockets));
-    tokio::spawn(super::mounted_sockets::remount(socket.clone(), projects));
+    berth_tasks::spawn(super::mounted_sockets::remount(socket.clone(), projects));
     tracing::info!(
         socket = %socket.display(), data = %data_dir.display(), version = %VERSION, commit = %COMMIT,
         "engine ready"
@@ -298,7 +298,7 @@ async fn start_engine(
 
 /// Whether to stop the containers when the engine shuts down.
 async fn should_stop_containers(settings: &EngineSettings) -> anyhow::Result<bool> {
-    Ok(settings.stops_containers || tokio::task::spawn_blocking(systemd::is_host_shutting_down).await?)
+    Ok(settings.stops_containers || berth_tasks::spawn_blocking(systemd::is_host_shutting_down).await?)
 }
 
 impl RunningEngine {
@@ -341,7 +341,7 @@ impl ShutdownListener {
         raise_file_limit();
         Ok(Self {
             signals: StopSignals::new()?,
-            stdin: until_stdin_ends.then(|| tokio::spawn(wait_for_stdin_eof())),
+            stdin: until_stdin_ends.then(|| berth_tasks::spawn(wait_for_stdin_eof())),
             requested: false,
         })
     }

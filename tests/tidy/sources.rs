@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{assert_no_violations, read_repository_file, repository_files, repository_root};
+use crate::{assert_no_violations, read_repository_file, repository_files};
 
 /// Maximum number of lines in a source file, excluding tests.
 const MAX_FILE_LINES: usize = 800;
@@ -190,21 +190,21 @@ fn raft_rs_is_driven_in_one_file() {
     assert_no_violations("RawNode used outside server/replica/src/ready.rs", &violations);
 }
 
-/// `Cargo.toml` disables debug assertions for some crates, where a `debug_assert!` would silently check nothing.
+/// `Cargo.toml` enables debug assertions for few crates. In the others, a `debug_assert!` would silently check nothing.
 #[test]
 fn no_debug_assertions_in_crates_that_disable_them() {
-    let manifest = read_repository_file(Path::new("Cargo.toml"));
-    let overrides = manifest.split("[profile.test.package.").skip(1);
-    let unchecked = overrides.filter_map(|rest| Some(rest.split_once("]\ndebug-assertions = false")?.0));
-    let dir = |package: &str| package.strip_prefix("berth-").unwrap_or("daemon").to_owned();
-    let dirs: Vec<String> = unchecked.map(dir).collect();
-    assert!(!dirs.is_empty());
+    let manifest: toml::Table = read_repository_file(Path::new("Cargo.toml")).parse().unwrap();
+    let packages = manifest["profile"]["test"]["package"].as_table().unwrap();
+    let checked = packages
+        .iter()
+        .filter(|(_, settings)| settings.get("debug-assertions").is_some());
+    let dirs: Vec<&str> = checked.map(|(name, _)| name.trim_start_matches("berth-")).collect();
     let mut violations = Vec::new();
     for path in rust_files().iter().filter(|path| !path.starts_with("tests")) {
         let is_unchecked = path
             .iter()
             .nth(1)
-            .is_some_and(|name| dirs.iter().any(|dir| name == dir.as_str()));
+            .is_some_and(|name| dirs.iter().all(|dir| name != *dir));
         let text = read_repository_file(path);
         if is_unchecked
             && ["debug_assert!", "debug_assert_", "debug_assertions"]
@@ -215,6 +215,29 @@ fn no_debug_assertions_in_crates_that_disable_them() {
         }
     }
     assert_no_violations("debug assertions that no test checks", &violations);
+}
+
+/// Each such call would compile a copy of tokio's tasks or of a parser (`docs/adr/0039-less-generic-code.md`).
+#[test]
+fn shipped_code_shares_tasks_and_parsers() {
+    let calls = ["tokio::spawn(", "task::spawn_blocking", "serde_json::from_str"];
+    let mut violations = Vec::new();
+    for path in rust_files() {
+        if is_test_file(&path)
+            || ["client/tasks", "runtime/cluster-sim"]
+                .iter()
+                .any(|dir| path.starts_with(dir))
+        {
+            continue;
+        }
+        let text = read_repository_file(&path);
+        for (number, line) in text.lines().take(non_test_lines(&text)).enumerate() {
+            if !line.trim_start().starts_with("//") && calls.iter().any(|call| line.contains(call)) {
+                violations.push(format!("{}:{}: {}", path.display(), number + 1, line.trim()));
+            }
+        }
+    }
+    assert_no_violations("use berth_tasks or berth_wire::json instead", &violations);
 }
 
 /// Counts the indexes by a string literal before a file's inline tests. An array literal follows no expression.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::oci::host_architecture;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -214,7 +215,7 @@ impl Connection {
         ListWorkersResponse {
             workers: vec![WorkerRecord {
                 id: "berth".to_owned(),
-                labels: host.into_iter().collect(),
+                labels: host.into_iter().collect_map(),
                 platforms: vec![platform],
                 version: Some(self.version()),
             }],
@@ -251,7 +252,7 @@ impl Connection {
             ["containerimage.digest", "containerimage.config.digest"].map(|name| (name.to_owned(), id.clone()))
         });
         Ok(SolveResponse {
-            exported: exported.collect(),
+            exported: exported.collect_map(),
         })
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use berth_discovery::announce::{RegisteredServices, SHORT_ID_LEN};
 use berth_scheduler::services::standby::StandbyImages;
 use berth_scheduler::{Changes, Container, LocalState, PlacementFailure, ReconcileStep, State};
+use berth_tasks::boxed;
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
@@ -205,9 +206,9 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                     // Postpone starting the container if it may have failed over to another host. After a
                     // network partition, the store watch replays outdated assignments to this host.
                     let task = if step == ReconcileStep::Start && !agent.fencing.rules_out_failover(&view) {
-                        working.spawn(postpone_reconcile_step())
+                        working.spawn(boxed(postpone_reconcile_step()))
                     } else {
-                        working.spawn(execute_step(Arc::clone(&agent), id, container, step))
+                        working.spawn(boxed(execute_step(Arc::clone(&agent), id, container, step)))
                     };
                     busy.insert(task.id(), name);
                 }

@@ -23,6 +23,7 @@ use berth_discovery::announce::Fencing;
 use berth_scheduler::budget::MEMORY_BUDGET_ATTRIBUTE;
 use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
+use berth_tasks::boxed;
 use berth_wire::cluster::{HOSTS_KEY, HostRow};
 use berth_wire::task_commands::ContainerCommand;
 use http::HeaderName;
@@ -415,46 +416,53 @@ impl Cluster {
         if joined.identity.is_cloned_host() {
             return agents;
         }
-        agents.spawn(Arc::clone(&joined.heartbeat).run());
-        agents.spawn(agent::events::watch_engine_events(Arc::clone(&joined.agent)));
-        agents.spawn(report_status(
+        agents.spawn(boxed(Arc::clone(&joined.heartbeat).run()));
+        agents.spawn(boxed(agent::events::watch_engine_events(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(report_status(
             joined.heartbeat.client.clone(),
             Arc::clone(&joined.agent),
             Arc::clone(&joined.monitor),
+        )));
+        agents.spawn(boxed(
+            Arc::clone(&joined.monitor).track_moves(joined.heartbeat.renewed.subscribe()),
         ));
-        agents.spawn(Arc::clone(&joined.monitor).track_moves(joined.heartbeat.renewed.subscribe()));
-        agents.spawn(report_faults(Arc::clone(&joined.agent), joined.promotion.subscribe()));
-        agents.spawn(agent::run(Arc::clone(&joined.agent)));
-        agents.spawn(agent::tasks::run(
+        agents.spawn(boxed(report_faults(
+            Arc::clone(&joined.agent),
+            joined.promotion.subscribe(),
+        )));
+        agents.spawn(boxed(agent::run(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(agent::tasks::run(
             Arc::clone(&joined.agent),
             Arc::clone(&joined.network),
-        ));
-        agents.spawn(agent::volumes::restorer::run(Arc::clone(&joined.agent)));
-        agents.spawn(agent::volumes::run(Arc::clone(&joined.agent)));
-        agents.spawn(agent::old_images::run(Arc::clone(&joined.agent)));
-        agents.spawn(agent::backups::repository::maintain(Arc::clone(&joined.agent)));
-        agents.spawn(agent::backups::saver::run(Arc::clone(&joined.agent)));
-        agents.spawn(agent::last_known::run(Arc::clone(&joined.agent)));
-        agents.spawn(agent::service_events::run(Arc::clone(&joined.agent)));
-        agents.spawn(crate::schedule::run(
+        )));
+        agents.spawn(boxed(agent::volumes::restorer::run(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(agent::volumes::run(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(agent::old_images::run(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(agent::backups::repository::maintain(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(agent::backups::saver::run(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(agent::last_known::run(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(agent::service_events::run(Arc::clone(&joined.agent))));
+        agents.spawn(boxed(crate::schedule::run(
             Arc::clone(&joined.identity),
             Arc::clone(&joined.store),
-        ));
-        agents.spawn(crate::membership::announce_member::run(
+        )));
+        agents.spawn(boxed(crate::membership::announce_member::run(
             Arc::clone(&joined.identity),
             Arc::clone(&joined.store),
             Arc::clone(&joined.transport),
-        ));
+        )));
         let own = Arc::clone(&joined.agent);
         let is_view_current = move || own.current_view().is_some();
-        agents.spawn(Arc::clone(&joined.network).run(is_view_current, Arc::clone(&joined.transport)));
-        agents.spawn(agent::tasks::endpoints::expire_held_addresses(Arc::clone(
+        agents.spawn(boxed(
+            Arc::clone(&joined.network).run(is_view_current, Arc::clone(&joined.transport)),
+        ));
+        agents.spawn(boxed(agent::tasks::endpoints::expire_held_addresses(Arc::clone(
             &joined.agent,
-        )));
-        agents.spawn(network::watch_removal(Arc::clone(joined)));
-        agents.spawn(silence::log_causes(Arc::clone(joined)));
-        agents.spawn(superseded::run(self.this.clone(), Arc::clone(joined)));
-        agents.spawn(maintenance::run(self.this.clone(), Arc::clone(joined)));
+        ))));
+        agents.spawn(boxed(network::watch_removal(Arc::clone(joined))));
+        agents.spawn(boxed(silence::log_causes(Arc::clone(joined))));
+        agents.spawn(boxed(superseded::run(self.this.clone(), Arc::clone(joined))));
+        agents.spawn(boxed(maintenance::run(self.this.clone(), Arc::clone(joined))));
         agents
     }
 
@@ -491,7 +499,7 @@ impl Cluster {
         let joined = Arc::new(self.build_joined_host(own, store, transport, upstreams)?);
         let socket = self.store_control.open_socket().await?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(watch_task);
+        tasks.spawn(boxed(watch_task));
         match listener {
             Some(listener) => {
                 let server = PeerServer {
@@ -505,15 +513,19 @@ impl Cluster {
                     is_member: is_member.subscribe(),
                     connector: Arc::clone(&self.connector),
                 };
-                tasks.spawn(Arc::new(server).serve(listener));
-                tasks.spawn(self.serve_access_ports(&joined));
+                tasks.spawn(boxed(Arc::new(server).serve(listener)));
+                tasks.spawn(boxed(self.serve_access_ports(&joined)));
                 let (store, upstreams) = (Arc::clone(&self.store_control), Arc::clone(&joined.upstreams));
-                tasks.spawn(crate::membership::bypass::run(store, upstreams, is_member.subscribe()));
+                tasks.spawn(boxed(crate::membership::bypass::run(
+                    store,
+                    upstreams,
+                    is_member.subscribe(),
+                )));
             }
             None => joined.identity.mark_as_cloned_host(),
         }
-        tasks.spawn(keep_connections_warm(Arc::clone(&joined.engines)));
-        tasks.spawn(Arc::clone(&joined.router).serve(socket));
+        tasks.spawn(boxed(keep_connections_warm(Arc::clone(&joined.engines))));
+        tasks.spawn(boxed(Arc::clone(&joined.router).serve(socket)));
         let agents = self.start_agents(&joined);
         *self.lock_tasks() = Some(ClusterTasks {
             joined,

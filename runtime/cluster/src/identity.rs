@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 use berth_scheduler::{Agent, Feature};
 use berth_wire::cluster::HostDocument;
+use berth_wire::maps::CollectMap as _;
 
 use crate::error::ClusterError;
 use local_host::{ClusterDir, LocalHostConfig};
@@ -108,7 +109,7 @@ impl Identity {
                 .clone()
                 .into_iter()
                 .chain(Feature::ALL.map(Feature::advertisement))
-                .collect(),
+                .collect_map(),
             takes_containers: true,
             ..machine::build_host_record(own.id, &own.name, &self.description.version, own.address, own.port)
         }

@@ -13,6 +13,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use berth_wire::cluster::HostDocument;
 use bytes::BytesMut;
 use http::StatusCode;
@@ -135,11 +136,11 @@ impl Router {
                 Ok((client, _)) => {
                     self.engines.pool.client_connected.notify_one();
                     let router = Arc::clone(&self);
-                    clients.spawn(async move {
+                    clients.spawn(boxed(async move {
                         if let Err(error) = router.serve_connection(client, None).await {
                             tracing::debug!(%error, "cluster socket client disconnected");
                         }
-                    });
+                    }));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a cluster socket connection");
@@ -171,13 +172,13 @@ impl Router {
                     Arc::clone(self),
                     Route::Forward(self.identity.id.clone(), head.target.clone()),
                 );
-                tokio::spawn(async move { router.dispatch(&head, &mut client, Ok(route)).await });
+                berth_tasks::spawn(async move { router.dispatch(&head, &mut client, Ok(route)).await });
                 break;
             }
             pipelined = head.prepare_keep_alive(&mut client).await?;
             let is_reusable = match caller {
                 Some(caller) => self.serve_project_request(head, &mut client, caller).await?,
-                None => self.serve_request(head, &mut client).await?,
+                None => boxed(self.serve_request(head, &mut client)).await?,
             };
             if !is_reusable {
                 break;
@@ -198,7 +199,7 @@ impl Router {
         }
         match self.route_in_project(&head, caller).await {
             Some(route) => self.dispatch(&head, client, route).await,
-            None => Box::pin(self.serve_request(head, client)).await,
+            None => boxed(self.serve_request(head, client)).await,
         }
     }
 
@@ -247,8 +248,8 @@ impl Router {
                 let body = head.read_body(client).await?;
                 self.change_network_membership(&head, network, &body).await
             }
-            _ if !self.store.snapshot().is_synced => Box::pin(self.route_while_unloaded(&head, &segments)).await,
-            _ => self.route(&head, &segments).await,
+            _ if !self.store.snapshot().is_synced => boxed(self.route_while_unloaded(&head, &segments)).await,
+            _ => boxed(self.route(&head, &segments)).await,
         };
         self.dispatch(&head, client, outcome).await
     }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use berth_cli::terminal::print_diagnostic;
+use berth_wire::maps::CollectMap as _;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 
@@ -108,7 +109,7 @@ fn latest_pids(input: &str) -> Vec<i32> {
         .lines()
         .filter_map(|line| line.split_once(' '))
         .filter_map(|(name, pid)| Some((name, pid.parse().ok().filter(|pid| *pid > 1)?)))
-        .collect();
+        .collect_map();
     named.into_values().collect()
 }
 

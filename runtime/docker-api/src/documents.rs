@@ -15,6 +15,7 @@ use berth_wire::docker::{
     ContainerInspect, ContainerState, ContainerSummary, EndpointIpam, EndpointSettings, GraphDriver, HostNetworkMode,
     NetworkSettings, PortBinding, PortMap, PortSummary, SummaryNetworkSettings,
 };
+use berth_wire::maps::CollectMap as _;
 
 use crate::ago;
 
@@ -197,7 +198,7 @@ fn port_map(container: &Container) -> PortMap {
             Some(bindings).filter(|bindings| !bindings.is_empty()),
         )
     };
-    container.ports().into_iter().map(entry).collect()
+    container.ports().into_iter().map(entry).collect_map()
 }
 
 /// A container's endpoints by network name, or a single entry for its network mode.
@@ -245,7 +246,7 @@ fn endpoints_by_network(container: &Container) -> BTreeMap<String, EndpointSetti
         fill_addresses(container, attachment, &mut settings);
         (attachment.name.clone(), settings)
     };
-    container.attachments.iter().map(to_entry).collect()
+    container.attachments.iter().map(to_entry).collect_map()
 }
 
 /// Fills in a running container's addresses on one network.

@@ -62,7 +62,7 @@ impl Filters {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let value: serde_json::Value = serde_json::from_str(text).map_err(|_| FilterError::Shape)?;
+        let value: serde_json::Value = berth_wire::json::from_str(text).map_err(|_| FilterError::Shape)?;
         if value.is_null() {
             return Ok(Self::default());
         }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ::http::{HeaderValue, Request, Response, StatusCode, header};
 use axum::body::Body;
+use berth_tasks::boxed;
 use berth_tls::{TlsAcceptError, UnauthenticatedConnections};
 use berth_wire::failure::chain;
 use hyper::body::Incoming;
@@ -271,7 +272,7 @@ pub(crate) async fn serve<A: RequestHandler>(
         permits: Arc::clone(&permits),
         ..server_context.clone()
     };
-    listeners.spawn(access_port::serve(access_port, for_people));
+    listeners.spawn(boxed(access_port::serve(access_port, for_people)));
     if let Some(ports) = tcp {
         for (index, listener) in ports.listeners.into_iter().enumerate() {
             let server_context = ServerContext {
@@ -281,7 +282,7 @@ pub(crate) async fn serve<A: RequestHandler>(
                 stop: server_context.stop.clone(),
                 _alive: server_context._alive.clone(),
             };
-            listeners.spawn(serve_tcp(listener, ports.tls.clone(), server_context));
+            listeners.spawn(boxed(serve_tcp(listener, ports.tls.clone(), server_context)));
         }
     }
     serve_unix(unix, server_context).await;
@@ -307,7 +308,7 @@ async fn serve_unix<A: RequestHandler>(
             return;
         };
         let server_context = server_context.clone();
-        tokio::spawn(async move {
+        berth_tasks::spawn(async move {
             let disconnect = DisconnectWatch::new(&stream);
             serve_connection(UpgradeBarrier::new(stream), disconnect, &server_context).await;
             drop((permit, server_context));
@@ -324,7 +325,7 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
         drop(permit);
         let probation = unidentified.admit(client.ip());
         let (tls, server_context) = (tls.clone(), server_context.clone());
-        tokio::spawn(async move {
+        berth_tasks::spawn(async move {
             set_socket_options(&stream);
             let disconnect = DisconnectWatch::new(&stream);
             let Some(accepted) = probation.run(tls.accept(stream)).await else {

@@ -32,6 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_archive::{canonical_digest, digest, erase};
 use berth_wire::docker::ImageConfig;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::oci::{Manifest, Platform};
 use berth_wire::reference::Reference;
 
@@ -572,7 +573,7 @@ impl State {
         };
         let all = self.images.iter();
         all.filter_map(|(id, document)| Some((id.clone(), parent(document)?.0.clone())))
-            .collect()
+            .collect_map()
     }
 }
 

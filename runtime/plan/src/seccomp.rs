@@ -45,7 +45,7 @@ const ACTION_ALLOW: u32 = 0x7fff_0000;
 const ACTION_LOG: u32 = 0x7ffc_0000;
 
 static DEFAULT_PROFILE: LazyLock<Profile> = LazyLock::new(|| {
-    serde_json::from_str(DEFAULT_PROFILE_JSON).expect("the embedded profile is well-formed, as a test makes sure")
+    berth_wire::json::from_str(DEFAULT_PROFILE_JSON).expect("the embedded profile is well-formed, as a test makes sure")
 });
 
 #[derive(Debug, Deserialize)]

@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -37,7 +38,7 @@ impl Connection {
         let mut local = tokio::net::UnixStream::from_std(local)?;
         let control = Arc::new(Control::default());
         let (mut relay, shared) = (JoinSet::new(), Arc::clone(&control));
-        relay.spawn(async move {
+        relay.spawn(boxed(async move {
             let (from_peer, to_peer) = tokio::io::split(peer);
             let (from_local, to_local) = local.split();
             let sending = async {
@@ -50,7 +51,7 @@ impl Connection {
                 error = receive_segments(from_peer, to_local) => error,
             };
             shared.cancel(&format!("the connection between the hosts has ended: {error}"));
-        });
+        }));
         Ok((Self { control, relay }, socket))
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::{LeaseClock, LeaseWrite, State};
+use berth_wire::maps::CollectMap as _;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
@@ -81,7 +82,7 @@ impl AgentState {
         let all = ids
             .iter()
             .filter_map(|id| Some((id.clone(), self.container_kill_deadline(id)?)));
-        let all: KillDeadlines = all.collect();
+        let all: KillDeadlines = all.collect_map();
         self.fencing.deadlines.send_if_modified(|known| {
             let is_new = *known != all;
             *known = all;

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_scheduler::{Container, Image, Request};
+use berth_tasks::boxed;
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -57,7 +58,7 @@ pub(super) async fn fetch_for_task(
 ) -> Result<(), ClusterError> {
     for (image, holder) in images {
         let holders: Vec<&str> = other_holder.into_iter().chain([holder]).collect();
-        fetch_from(agent, image, &holders, None).await?;
+        boxed(fetch_from(agent, image, &holders, None)).await?;
     }
     Ok(())
 }
@@ -69,7 +70,7 @@ async fn fetch(agent: &AgentState, image: &Image, container: &Container) -> Resu
     let pinned = mounted.map(|(_, host)| host.as_str()).or(pinned);
     let holders: Vec<&str> = pinned.into_iter().chain(container.instance_host()).collect();
     let origin_host = request.map(|request| request.asked.as_str());
-    fetch_from(agent, image, &holders, origin_host).await
+    boxed(fetch_from(agent, image, &holders, origin_host)).await
 }
 
 /// Fetches a missing image from any of `holders` and the hosts that report it, else from `fallback`, else by an

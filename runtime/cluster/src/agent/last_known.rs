@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::{Feature, State};
+use berth_wire::maps::CollectMap as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -25,7 +26,7 @@ pub(crate) struct LastKnown {
 
 impl LastKnown {
     pub(crate) fn read(dir: &ClusterDir) -> Option<Self> {
-        serde_json::from_str(&dir.read(FILE).ok()?).ok()
+        berth_wire::json::from_str(&dir.read(FILE).ok()?).ok()
     }
 
     fn of(state: &State, host: &str) -> Self {
@@ -43,7 +44,7 @@ impl LastKnown {
         });
         Self {
             has_services: Feature::Services.is_used(state),
-            volumes: volumes.collect(),
+            volumes: volumes.collect_map(),
         }
     }
 
@@ -90,7 +91,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         if let Some((current, known, is_restored)) = agent.store.wait_for_cached_state(Duration::MAX, change).await {
             let dir = agent.identity.dir.clone();
             if matches!(
-                tokio::task::spawn_blocking(move || known.save(&dir, is_restored)).await,
+                berth_tasks::spawn_blocking(move || known.save(&dir, is_restored)).await,
                 Ok(true)
             ) {
                 saved = Some(current);

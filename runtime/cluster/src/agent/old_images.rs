@@ -42,13 +42,13 @@ struct ImageRecord {
 
 impl ImageRecord {
     fn read(agent: &AgentState, id: &str) -> Option<Self> {
-        serde_json::from_str(&agent.identity.dir.subdir(RECORDS_DIR).read(id).ok()?).ok()
+        berth_wire::json::from_str(&agent.identity.dir.subdir(RECORDS_DIR).read(id).ok()?).ok()
     }
 
     async fn write(self, agent: &AgentState, id: &str) {
         let (dir, file) = (agent.identity.dir.subdir(RECORDS_DIR), id.to_owned());
         let write = move || dir.write(&file, &serde_json::to_string(&self).unwrap_or_default());
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+        if let Ok(Err(error)) = berth_tasks::spawn_blocking(write).await {
             tracing::debug!(image = id, reason = %error, "cannot save the image record");
         }
     }

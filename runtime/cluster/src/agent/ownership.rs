@@ -8,6 +8,7 @@ use berth_scheduler::Feature;
 use berth_scheduler::services::keys;
 use berth_scheduler::services::ownership::{Owned, is_log_owned};
 use berth_sdk::KeysCall;
+use berth_tasks::boxed;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -56,13 +57,13 @@ impl AgentState {
     /// prune most, so the other members are asked too.
     pub(crate) async fn confirm_owned(self: &Arc<Self>) -> Option<Owned> {
         let (agent, mut lookups) = (Arc::clone(self), JoinSet::new());
-        lookups.spawn(async move {
+        lookups.spawn(boxed(async move {
             let view = complete_view(&agent.store, &agent.identity.id).await?;
             Some(Owned::on_host(&view, &agent.identity.id))
-        });
+        }));
         for host in self.store.snapshot().hosts.values() {
             if host.is_member && host.id != self.identity.id {
-                lookups.spawn(Arc::clone(self).ask_for_owned(host.id.clone()));
+                lookups.spawn(boxed(Arc::clone(self).ask_for_owned(host.id.clone())));
             }
         }
         let first = async {

@@ -10,6 +10,7 @@ use berth_scheduler::{
     Container, Placement, Request, State, UploadedArchive, failover_dependencies_on, is_superseded,
     pinned_containers_on, placement_precondition,
 };
+use berth_wire::maps::CollectMap as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -101,7 +102,7 @@ impl ContainerRecords {
             let Some(id) = name.strip_suffix(".json") else {
                 continue;
             };
-            match serde_json::from_str::<ContainerRecord>(&dir.read(&name)?) {
+            match berth_wire::json::from_str::<ContainerRecord>(&dir.read(&name)?) {
                 Ok(record) if record.format <= FORMAT_VERSION => drop(all.insert(id.to_owned(), record)),
                 Ok(_) | Err(_) => {
                     return Err(ClusterError::bad_request(format!(
@@ -203,7 +204,7 @@ impl ContainerRecords {
         work: impl FnOnce(ClusterDir) -> Result<(), ClusterError> + Send + 'static,
     ) -> Result<(), ClusterError> {
         let dir = self.dir.clone();
-        let done = tokio::task::spawn_blocking(move || work(dir)).await;
+        let done = berth_tasks::spawn_blocking(move || work(dir)).await;
         done.map_err(|error| ClusterError::internal("writing a record", &error))?
     }
 
@@ -270,7 +271,7 @@ impl ContainerRecords {
                 (!is_superseded(state, id, &placement)).then(|| placement_precondition(id, &placement)),
             )
         };
-        let fences: FencingConditions = self.lock_all().iter().map(of).collect();
+        let fences: FencingConditions = self.lock_all().iter().map(of).collect_map();
         self.replace_fences(|sources| &mut sources.containers, fences);
     }
 

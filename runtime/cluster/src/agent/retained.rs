@@ -27,7 +27,7 @@ impl Retained {
             return Ok(Self::default());
         }
         let action = format!("reading {}", dir.path(RETAINED_FILE).display());
-        serde_json::from_str(&dir.read(RETAINED_FILE)?).map_err(|error| ClusterError::internal(&action, &error))
+        berth_wire::json::from_str(&dir.read(RETAINED_FILE)?).map_err(|error| ClusterError::internal(&action, &error))
     }
 
     pub(crate) fn contains(&self, resource: &str) -> bool {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use berth_scheduler::{ContainerStatus, Health, LocalResource, Request, Requirements, RunState};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::reasons::Pin;
 use serde_json::{Value, json};
 
@@ -38,7 +39,7 @@ pub(super) fn build_container_status(
 ) -> ContainerStatus {
     let named = &request.requirements.reserved.ports;
     let chosen = fixed_host_ports(&inspected.network_settings.ports).filter(|(_, port)| !named.contains(port));
-    let chosen: BTreeMap<String, String> = chosen.map(|(inner, port)| (inner.to_owned(), port)).collect();
+    let chosen: BTreeMap<String, String> = chosen.map(|(inner, port)| (inner.to_owned(), port)).collect_map();
     let containers = request
         .requirements
         .ties
@@ -66,7 +67,7 @@ pub(super) fn build_container_status(
         host_config: pick_fields(&json!(inspected.host_config), &UPDATABLE_FIELDS),
         blkio_weight: Some(inspected.host_config.blkio_weight.into()),
         endpoints: requested_endpoints(inspected),
-        networks: known.collect(),
+        networks: known.collect_map(),
         ports: chosen.clone(),
         links: remaining_link_aliases(inspected, request),
     };
@@ -180,7 +181,7 @@ fn requested_endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> 
             pick_fields(&json!(endpoint), &["IPAMConfig", "Links", "Aliases", "DriverOpts"]),
         )
     });
-    networks.collect()
+    networks.collect_map()
 }
 
 #[cfg(test)]

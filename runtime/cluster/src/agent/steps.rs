@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::{Container, Request, State, must_keep_subnet};
 use berth_wire::docker::NetworkResource;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::verbatim::Verbatim;
 use serde_json::Value;
 use tokio::sync::OwnedRwLockReadGuard;
@@ -138,7 +139,7 @@ async fn mount_incoming_volumes(
     let old = view.containers_listed_on(&moving.source).find(|listed| listed.id == id);
     let old = old.map(|listed| listed.mounts.as_slice()).unwrap_or_default();
     let moved = old.iter().filter(|mount| moving.volumes.contains(&mount.name));
-    let mut volumes: BTreeMap<&String, &String> = moved.map(|mount| (&mount.destination, &mount.name)).collect();
+    let mut volumes: BTreeMap<&String, &String> = moved.map(|mount| (&mount.destination, &mount.name)).collect_map();
     volumes.extend(moving.containers.get(id).into_iter().flatten());
     for (path, name) in volumes {
         let is_read_only = old.iter().any(|mount| mount.destination == *path && !mount.rw);

@@ -20,6 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use berth_scheduler::Changes;
 use berth_scheduler::services::agent::{TaskStep, plan_steps, registration_fence};
 use berth_scheduler::services::restore::{services_to_save, write_back};
+use berth_tasks::boxed;
+use berth_wire::maps::CollectMap as _;
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::sleep;
 
@@ -89,7 +91,7 @@ pub(super) fn publish_fences(agent: &AgentState) {
     let fences = local
         .iter()
         .map(|(id, task)| (id.clone(), registration_fence(&view, &task.record)));
-    agent.records.publish_task_fences(fences.collect());
+    agent.records.publish_task_fences(fences.collect_map());
 }
 
 /// Runs this host's tasks until it leaves or the daemon exits.
@@ -221,7 +223,7 @@ impl RunningSteps {
                 let network = Arc::clone(&self.network);
                 let handle = self
                     .set
-                    .spawn(steps::execute(Arc::clone(agent), network, task.clone(), step));
+                    .spawn(boxed(steps::execute(Arc::clone(agent), network, task.clone(), step)));
                 self.steps.insert(
                     handle.id(),
                     RunningStep {
@@ -251,7 +253,7 @@ pub(crate) async fn remove_all(agent: &Arc<AgentState>) -> Result<(), ClusterErr
         let mut removals = JoinSet::new();
         for id in batch {
             let (agent, id) = (Arc::clone(agent), id.clone());
-            removals.spawn(async move { steps::remove(&agent, &id).await });
+            removals.spawn(boxed(async move { steps::remove(&agent, &id).await }));
         }
         results.extend(removals.join_all().await);
     }

@@ -266,5 +266,5 @@ pub(crate) async fn abandon_moves(engine: Arc<dyn LocalEngine>) {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
+    berth_tasks::spawn_blocking(work).await?
 }

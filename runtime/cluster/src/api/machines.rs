@@ -53,7 +53,7 @@ impl ClusterStore {
             Ok(response) => {
                 let nodes = response.event.node.nodes.into_iter();
                 Ok(nodes
-                    .filter_map(|node| serde_json::from_str(&node.value?).ok())
+                    .filter_map(|node| berth_wire::json::from_str(&node.value?).ok())
                     .collect())
             }
             Err(error) if error.is_store_refusal() => Ok(Vec::new()),

@@ -8,6 +8,7 @@ use axum::body::Bytes;
 use axum::extract::Query;
 use berth_scheduler::Feature;
 use berth_scheduler::services::Port;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{Cidr, Mode, NetworkReport, NetworkSetting, port_key};
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -213,5 +214,5 @@ async fn query_hosts(
             (id, report)
         });
     }
-    requests.join_all().await.into_iter().collect()
+    requests.join_all().await.into_iter().collect_map()
 }

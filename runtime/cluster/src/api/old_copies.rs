@@ -1,6 +1,6 @@
 //! API handlers for `berth volume promote`. The host that is asked decides, and sends steps to those with the copies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
@@ -12,6 +12,7 @@ use berth_scheduler::volumes::orders::check_creation;
 use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use berth_scheduler::volumes::{VolumeMove, is_volume_reported, old_copy_name, original_name};
 use berth_wire::clock::parse_rfc3339;
+use berth_wire::maps::CollectMap as _;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -114,10 +115,10 @@ async fn list_volumes(joined: &JoinedHost) -> Listings {
         calls.spawn(async move {
             let volumes = engines.for_host(&host).volumes().await.ok()?.into_iter();
             let times = volumes.map(|volume| (volume.name, parse_rfc3339(&volume.created_at).unwrap_or(0)));
-            Some((host, times.collect::<BTreeMap<_, _>>()))
+            Some((host, times.collect_map()))
         });
     }
-    calls.join_all().await.into_iter().flatten().collect()
+    calls.join_all().await.into_iter().flatten().collect_map()
 }
 
 async fn send_step(joined: &JoinedHost, host: &str, name: &str, step: Step) -> Result<(), ClusterError> {

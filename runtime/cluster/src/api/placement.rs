@@ -12,6 +12,7 @@ use berth_scheduler::services::rebalance::{order_move, propose_moves};
 use berth_scheduler::volumes::commands::check_drainable;
 use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_order};
 use berth_sdk::{GetOptions, SetOptions};
+use berth_tasks::boxed;
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::reasons::Failover;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
@@ -197,10 +198,10 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster, Query(query): Query
     let mut probes = JoinSet::new();
     for host in state.leases.keys().cloned() {
         let engines = Arc::clone(&joined.engines);
-        probes.spawn(async move {
+        probes.spawn(boxed(async move {
             let connected = timeout(CONNECT_TIMEOUT, engines.connect(&host)).await;
             (!matches!(connected, Ok(Ok(_)))).then_some(host)
-        });
+        }));
     }
     for host in probes.join_all().await.into_iter().flatten() {
         state.leases.remove(&host);

@@ -18,6 +18,7 @@ use berth_scheduler::State;
 use berth_scheduler::report::docker::find_task;
 use berth_scheduler::services::{Desired, TaskRef, TaskState};
 use berth_sdk::log_merge::LogMerge;
+use berth_tasks::boxed;
 use berth_wire::clock;
 use berth_wire::docker::Stream;
 use http::header;
@@ -149,7 +150,7 @@ fn respond(joined: &JoinedHost, subject: Subject, query: &LogQuery, is_raw: bool
         connecting: Semaphore::new(MAX_CONNECTING),
         output,
     };
-    tokio::spawn(merge_logs(Arc::new(session), subject, query.tail.parse().ok()));
+    berth_tasks::spawn(merge_logs(Arc::new(session), subject, query.tail.parse().ok()));
     let content_type = if is_raw {
         "application/vnd.docker.raw-stream"
     } else {
@@ -185,7 +186,7 @@ async fn merge_logs(session: Arc<Session>, subject: Subject, mut tail: Option<u6
             for (task, is_raw, tail, followed_since) in due {
                 readers.spawn(TaskReader::new(&session, &task, is_raw, tail, merge.add(followed_since)).run());
             }
-            merges.spawn(merge.run());
+            merges.spawn(boxed(merge.run()));
         }
         if readers.is_empty() && merges.is_empty() && !expects_tasks {
             break;

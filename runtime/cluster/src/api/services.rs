@@ -20,6 +20,7 @@ use berth_scheduler::services::parse::{ParsedSpec, parse_spec, preference_warnin
 use berth_scheduler::services::stopping::set_stopped;
 use berth_scheduler::services::writers::writer_warnings;
 use berth_scheduler::services::{ServiceError, guard, swarm_id};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -380,7 +381,7 @@ impl DeployRequest {
 async fn builtin_networks(joined: &JoinedHost) -> Result<BTreeMap<String, String>, ClusterError> {
     let networks = joined.engines.local().networks().await?.into_iter();
     let builtin = networks.filter(|network| is_builtin(&network.name));
-    Ok(builtin.map(|network| (network.id, network.name)).collect())
+    Ok(builtin.map(|network| (network.id, network.name)).collect_map())
 }
 
 fn is_builtin(network: &str) -> bool {

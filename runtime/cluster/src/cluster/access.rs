@@ -12,6 +12,7 @@ use berth_discovery::follow::index_from_not_found_error;
 use berth_sdk::KeysCall;
 use berth_wire::access::Person;
 use berth_wire::grants::{self, DOCKER_PORT, KEYS_PORT};
+use berth_wire::maps::CollectMap as _;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -142,7 +143,7 @@ impl Ports {
         } else {
             let connector = Arc::clone(&self.connector);
             // Only gRPC clients offer nothing but HTTP/2.
-            tokio::spawn(port.serve(&["http/1.1", "h2"], move |client| {
+            berth_tasks::spawn(port.serve(&["http/1.1", "h2"], move |client| {
                 let connector = Arc::clone(&connector);
                 Box::pin(async move { connector.connect(client).await })
             }));
@@ -180,7 +181,7 @@ fn admitted_people(view: &View, confirmation: Option<&Confirmation>) -> Option<B
         let (name, role) = (grant.name.clone(), grant.role);
         (grant.fingerprint.clone(), Person { name, role })
     });
-    Some(people.collect())
+    Some(people.collect_map())
 }
 
 /// Waits until the grants differ from those in `seen`, or for `interval` if there are any.

@@ -44,7 +44,7 @@ pub async fn is_cloned_host(data_dir: &Path, own: &LocalHostConfig) -> bool {
     let lookup = send_to_any_member(&transport, &own.key, &own.peers, (Method::GET, &target), String::new());
     let recorded = timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(|response| {
         let event: Event = response.ok()?.json().ok()?;
-        serde_json::from_str::<HostDocument>(&event.node.value?).ok()
+        berth_wire::json::from_str::<HostDocument>(&event.node.value?).ok()
     });
     let address = recorded.as_ref().map_or(&own.address, |host| &host.address);
     let is_found = is_identity_in_use_at(&transport, (&own.id, ""), address, own.port).await;

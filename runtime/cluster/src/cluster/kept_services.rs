@@ -130,7 +130,7 @@ impl JoinedHost {
         if !view.is_synced || !view.hosts.is_empty() {
             return None;
         }
-        let kept: KeptServices = serde_json::from_str(&dir.former().read(FILE).ok()?).ok()?;
+        let kept: KeptServices = berth_wire::json::from_str(&dir.former().read(FILE).ok()?).ok()?;
         let advice = "this host has not finished ending or creating its cluster. If that was interrupted, run berth \
                       leave, then berth cluster init, which brings its services back";
         dir.read(CA_KEY_FILE)
@@ -184,7 +184,7 @@ impl Cluster {
         if !dir.path(FILE).exists() {
             return Ok(KeptServices::default());
         }
-        serde_json::from_str(&dir.read(FILE)?)
+        berth_wire::json::from_str(&dir.read(FILE)?)
             .map_err(|error| ClusterError::internal(&format!("reading {}", dir.path(FILE).display()), &error))
     }
 

@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     fn unconfirmed_report(&self, request: &RecoveryRequest) -> Option<RecoveryReport> {
-        let report: RecoveryReport = serde_json::from_str(&self.dir.read(REPORT_FILE).ok()?).ok()?;
+        let report: RecoveryReport = berth_wire::json::from_str(&self.dir.read(REPORT_FILE).ok()?).ok()?;
         let wanted = request.snapshot.as_deref().unwrap_or_default();
         (report.repository == request.access.location && report.snapshot.starts_with(wanted)).then_some(report)
     }

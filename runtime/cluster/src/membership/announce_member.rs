@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -28,7 +29,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, trans
         let mut requests = JoinSet::new();
         for host in view.hosts.values().filter(|host| view.is_host_lost(&host.id)).cloned() {
             let (transport, endpoint) = (Arc::clone(&transport), host_port(&own.address, own.port));
-            requests.spawn(async move {
+            requests.spawn(boxed(async move {
                 let stream = transport
                     .dial(&host_port(&host.address, host.port), PeerService::Joining)
                     .await;
@@ -36,7 +37,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, trans
                     // Ignore errors: hosts running an older Berth version reject this address announcement.
                     drop(post_json::<()>(stream, ANNOUNCE_MEMBER_PATH, &endpoint, CONNECT_TIMEOUT).await);
                 }
-            });
+            }));
         }
         drop(view);
         requests.join_all().await;

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use berth_scheduler::{HostFaults, keys};
 use berth_sdk::SetOptions;
+use berth_tasks::boxed;
+use berth_wire::maps::CollectMap as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -47,7 +49,7 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
                 .0
                 .iter()
                 .map(|(id, (_, error))| (id.clone(), error.clone()))
-                .collect(),
+                .collect_map(),
             unreachable: current.1.clone(),
             strays: strays.borrow_and_update().clone(),
             has_failed_as_member: promotion.borrow_and_update().is_some(),
@@ -98,7 +100,7 @@ async fn recheck_unreachable_hosts(agent: &AgentState, faults: &HostFaults) {
     let mut probes = JoinSet::new();
     for host in &faults.unreachable {
         let (engines, host) = (Arc::clone(&agent.engines), host.clone());
-        probes.spawn(async move { drop(engines.connect(&host).await) });
+        probes.spawn(boxed(async move { drop(engines.connect(&host).await) }));
     }
     probes.join_all().await;
 }

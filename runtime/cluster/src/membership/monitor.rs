@@ -9,6 +9,7 @@ use std::time::Duration;
 use berth_scheduler::{Changes, CompletedMove, Container, ContainerState, HostMonitoring, StoredStatus};
 use berth_wire::cluster::{DiskSpace, MIN_FREE_IMAGE_DISK_BYTES};
 use berth_wire::docker::ContainerSummary;
+use berth_wire::maps::CollectMap as _;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::sync::watch;
@@ -238,7 +239,7 @@ impl Monitor {
                 .is_ok_and(|usage| usage.f_bavail.saturating_mul(usage.f_frsize) < MIN_FREE_IMAGE_DISK_BYTES),
             certificate_expiry: self.certificate_expiry(HOST_PEM_FILE),
             metrics_address: self.metrics_address,
-            services: services.collect(),
+            services: services.collect_map(),
             self_registered,
             unhealthy: containers
                 .iter()

@@ -40,7 +40,7 @@ pub(crate) struct Intent {
 
 impl Intent {
     pub(crate) fn read(dir: &ClusterDir) -> Option<Self> {
-        serde_json::from_str(&dir.read(INTENT_FILE).ok()?).ok()
+        berth_wire::json::from_str(&dir.read(INTENT_FILE).ok()?).ok()
     }
 
     pub(crate) fn write(&self, dir: &ClusterDir) -> Result<(), ClusterError> {
@@ -54,7 +54,7 @@ impl Intent {
 
 /// The recovery that this host follows, which a gateway must know before it reaches a store.
 pub(crate) fn saved_epoch(dir: &ClusterDir) -> Epoch {
-    serde_json::from_str(&dir.read(EPOCH_FILE).unwrap_or_default()).unwrap_or_default()
+    berth_wire::json::from_str(&dir.read(EPOCH_FILE).unwrap_or_default()).unwrap_or_default()
 }
 
 pub(crate) fn save_epoch(dir: &ClusterDir, epoch: Epoch) -> Result<(), ClusterError> {

@@ -94,7 +94,7 @@ impl LocalNetwork {
     pub(super) async fn apply(&self, network: Option<Arc<HostNetwork>>) -> Result<(), ClusterError> {
         let engine = self.wait_for_engine(super::APPLY_TIMEOUT).await?;
         let guard = Arc::clone(&self.apply_lock).lock_owned().await;
-        let task = tokio::spawn(async move {
+        let task = berth_tasks::spawn(async move {
             let _guard = guard;
             engine.apply(network).await
         });

@@ -9,6 +9,7 @@ use berth_scheduler::report::leftovers::failover_warning;
 use berth_scheduler::{
     Feature, LocalResource, Request, budget, container_id_from, submit_create_request, withdraw_request,
 };
+use berth_tasks::boxed;
 use berth_wire::docker::CreateRequest;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -181,7 +182,7 @@ impl Router {
         // The store may still commit the create request after the client gets this error, so watch for it in
         // the background and cancel it.
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
-        tokio::spawn(async move {
+        berth_tasks::spawn(async move {
             if store
                 .wait_for_cached_state(CREATE_TIMEOUT, |view| view.containers.contains_key(&id).then_some(()))
                 .await
@@ -198,7 +199,9 @@ impl Router {
         let mut probes = tokio::task::JoinSet::new();
         for member in self.hosts().into_iter().filter(|host| host.is_member) {
             let engines = Arc::clone(&self.engines);
-            probes.spawn(async move { engines.connect(&member.id).await.is_err().then(|| member.name.clone()) });
+            probes.spawn(boxed(async move {
+                engines.connect(&member.id).await.is_err().then(|| member.name.clone())
+            }));
         }
         let mut missing: Vec<String> = probes.join_all().await.into_iter().flatten().collect();
         missing.sort();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use berth_tasks::boxed;
 use berth_wire::cluster::HostDocument;
 use bytes::Bytes;
 use http::{Request, header};
@@ -69,10 +70,18 @@ impl Router {
             }
         }
         if let Some(caller) = caller.filter(|_| remaining_stream_time(head) == Duration::MAX) {
-            streams.spawn(Arc::clone(self).report_list_changes(head.clone(), caller.clone(), sender.clone()));
+            streams.spawn(boxed(Arc::clone(self).report_list_changes(
+                head.clone(),
+                caller.clone(),
+                sender.clone(),
+            )));
         }
         let remote = caller.map_or_else(|| head.clone(), |caller| remote_request(head, caller));
-        streams.spawn(Arc::clone(self).follow_all_host_events(head.clone(), remote, sender));
+        streams.spawn(boxed(Arc::clone(self).follow_all_host_events(
+            head.clone(),
+            remote,
+            sender,
+        )));
         let begin =
             self.response_headers(http::StatusCode::OK) + "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
         client.write_all(begin.as_bytes()).await?;
@@ -119,7 +128,12 @@ impl Router {
                     since.resume_request_target(head)
                 };
                 let router = Arc::clone(&self);
-                streams.spawn(router.follow_host_events(host, head.clone(), (target, since), events.clone()));
+                streams.spawn(boxed(router.follow_host_events(
+                    host,
+                    head.clone(),
+                    (target, since),
+                    events.clone(),
+                )));
             }
             let left = remaining_stream_time(&head);
             if left.is_zero() || !matches!(timeout(left, views.changed()).await, Ok(Ok(()))) {
@@ -171,7 +185,7 @@ impl Router {
         let engine = self.engines.connect(&host.id).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(engine)).await.map_err(failed)?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(async move { drop(connection.await) });
+        tasks.spawn(boxed(async move { drop(connection.await) }));
         let request = Request::builder().uri(target).header(header::HOST, "berth");
         let request = request.body(Empty::<Bytes>::new());
         let request = request.map_err(|error| ClusterError::internal("requesting events", &error))?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{ContainerSummary, PortSummary};
 use berth_wire::labels::has_label;
+use berth_wire::maps::CollectMap as _;
 use regex::bytes::RegexBuilder;
 use serde_json::Value;
 
@@ -15,13 +16,17 @@ use crate::agent::images::familiar_name;
 
 /// Parses the `filters` parameter, in either the map or the list form.
 pub(crate) fn parse(text: &str) -> Option<BTreeMap<String, Vec<String>>> {
-    let read: BTreeMap<String, Value> = serde_json::from_str(text).ok()?;
+    let read: BTreeMap<String, Value> = berth_wire::json::from_str(text).ok()?;
     let values = |value: Value| match value {
         Value::Object(map) => map.into_iter().map(|(name, _)| name).collect(),
         Value::Array(list) => list.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
     };
-    Some(read.into_iter().map(|(kind, value)| (kind, values(value))).collect())
+    Some(
+        read.into_iter()
+            .map(|(kind, value)| (kind, values(value)))
+            .collect_map(),
+    )
 }
 
 /// Whether a list entry matches the filters. Without `all`, only running containers match.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_scheduler::Container;
 use berth_scheduler::services::names::find_slot_task;
+use berth_tasks::boxed;
 use berth_wire::docker::ContainerInspect;
 use berth_wire::docker::ContainerSummary;
 use tokio::time::timeout;
@@ -99,14 +100,17 @@ impl Router {
 
     /// Resolves a container name or ID to its host ID and full container ID.
     pub(crate) async fn find_container(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
-        let found = self.find_by_name_or_long_id(reference).await;
-        if is_short_id(reference)
-            && found.as_ref().is_err_and(|error| error.status() == 404)
-            && let Some(id) = self.expand_container_id(reference).await?
-        {
-            return self.find_by_name_or_long_id(&id).await;
-        }
-        found
+        boxed(async move {
+            let found = self.find_by_name_or_long_id(reference).await;
+            if is_short_id(reference)
+                && found.as_ref().is_err_and(|error| error.status() == 404)
+                && let Some(id) = self.expand_container_id(reference).await?
+            {
+                return self.find_by_name_or_long_id(&id).await;
+            }
+            found
+        })
+        .await
     }
 
     /// Resolves a container reference other than a short ID. Searches in order: local containers not replaced

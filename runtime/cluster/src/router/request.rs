@@ -74,7 +74,7 @@ pub(super) fn parse_create_request(
 
 fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<Vec<String>, ClusterError> {
     let mut all: Vec<String> = match body["Labels"][label].as_str() {
-        Some(list) => serde_json::from_str(list).map_err(|_| {
+        Some(list) => berth_wire::json::from_str(list).map_err(|_| {
             ClusterError::bad_request(format!("label {label}: write a list in JSON, such as [\"a==b\"]"))
         })?,
         None => Vec::new(),

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use berth_tasks::boxed;
 use http::StatusCode;
 
 use super::request_head::RequestHead;
@@ -53,7 +54,7 @@ impl Router {
         if needs_state {
             loaded.clone()?;
         }
-        let route = self.route(head, segments).await?;
+        let route = boxed(self.route(head, segments)).await?;
         if is_list && is_empty_list(&route) {
             loaded?;
         }

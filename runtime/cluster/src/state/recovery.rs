@@ -24,7 +24,7 @@ pub(crate) struct Recovery {
 impl Recovery {
     pub(crate) fn parse(value: Option<&str>) -> Self {
         value
-            .and_then(|text| serde_json::from_str(text).ok())
+            .and_then(|text| berth_wire::json::from_str(text).ok())
             .unwrap_or_default()
     }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use berth_wire::cluster::HostDocument;
 use bytes::Bytes;
 use http::Method;
@@ -114,7 +115,7 @@ impl Engines {
             let engine = engine.map_err(|error| ClusterError::internal("calling the engine of this host", &error))?;
             return Ok(Box::new(engine));
         }
-        self.connect_peer(id, PeerService::Engine).await
+        boxed(self.connect_peer(id, PeerService::Engine)).await
     }
 
     /// Connects to a service of another host, and checks that host's identity.
@@ -185,45 +186,48 @@ impl Engines {
 
     /// Sends a GET to a host's engine on a pooled connection. `limit` applies only to remote hosts.
     pub(crate) async fn get(&self, id: &str, target: &str, limit: Duration) -> Result<BufferedResponse, ClusterError> {
-        let limit = if id == self.id { LOCAL_TIMEOUT } else { limit };
-        let key = {
-            let view = self.view.borrow();
-            let address = view.hosts.get(id).map(|host| host.address.clone());
-            // Do not reuse a pooled connection to a host without a live lease: it is probably dead, and a new
-            // connection fails faster.
-            address
-                .filter(|_| id == self.id || view.is_host_ready(id))
-                .map(|address| (id.to_owned(), address))
-        };
-        let no_response = |reason: &dyn std::fmt::Display| {
-            ClusterError::unavailable(format!(
-                "{} does not respond: {reason}",
-                self.view.borrow().host_name(id)
-            ))
-        };
-        let mut pooled = key.as_ref().and_then(|key| self.pool.idle_connections().remove(key));
-        loop {
-            let is_new = pooled.is_none();
-            let mut sender = match pooled.take() {
-                Some(sender) => sender,
-                None => start_http_connection(self.connect(id).await?)
-                    .await
-                    .map_err(|error| no_response(&error))?,
+        boxed(async move {
+            let limit = if id == self.id { LOCAL_TIMEOUT } else { limit };
+            let key = {
+                let view = self.view.borrow();
+                let address = view.hosts.get(id).map(|host| host.address.clone());
+                // Do not reuse a pooled connection to a host without a live lease: it is probably dead, and a new
+                // connection fails faster.
+                address
+                    .filter(|_| id == self.id || view.is_host_ready(id))
+                    .map(|address| (id.to_owned(), address))
             };
-            match timeout(limit, get(&mut sender, target))
-                .await
-                .map_err(|elapsed| no_response(&elapsed))?
-            {
-                Ok(response) => {
-                    let mut all = self.pool.idle_connections();
-                    all.retain(|_, sender| !sender.is_closed());
-                    all.extend(key.map(|key| (key, sender)));
-                    return Ok(response);
+            let no_response = |reason: &dyn std::fmt::Display| {
+                ClusterError::unavailable(format!(
+                    "{} does not respond: {reason}",
+                    self.view.borrow().host_name(id)
+                ))
+            };
+            let mut pooled = key.as_ref().and_then(|key| self.pool.idle_connections().remove(key));
+            loop {
+                let is_new = pooled.is_none();
+                let mut sender = match pooled.take() {
+                    Some(sender) => sender,
+                    None => start_http_connection(self.connect(id).await?)
+                        .await
+                        .map_err(|error| no_response(&error))?,
+                };
+                match timeout(limit, get(&mut sender, target))
+                    .await
+                    .map_err(|elapsed| no_response(&elapsed))?
+                {
+                    Ok(response) => {
+                        let mut all = self.pool.idle_connections();
+                        all.retain(|_, sender| !sender.is_closed());
+                        all.extend(key.map(|key| (key, sender)));
+                        return Ok(response);
+                    }
+                    Err(error) if is_new => return Err(no_response(&error)),
+                    // The peer closed the idle connection, so retry on a new one.
+                    Err(_) => {}
                 }
-                Err(error) if is_new => return Err(no_response(&error)),
-                // The peer closed the idle connection, so retry on a new one.
-                Err(_) => {}
             }
-        }
+        })
+        .await
     }
 }

@@ -60,7 +60,7 @@ impl BufferedResponse {
     pub(crate) fn check_progress_stream(self) -> Result<(), ClusterError> {
         let body = self.error_for_status()?.body;
         let text = String::from_utf8_lossy(&body);
-        let last: Value = serde_json::from_str(text.lines().next_back().unwrap_or_default()).unwrap_or_default();
+        let last: Value = berth_wire::json::from_str(text.lines().next_back().unwrap_or_default()).unwrap_or_default();
         last["error"]
             .as_str()
             .map_or(Ok(()), |error| Err(ClusterError::unavailable(error)))
@@ -140,7 +140,7 @@ where
 {
     let handshake = http1::handshake(TokioIo::new(stream)).await;
     let (sender, connection) = handshake.map_err(io::Error::other)?;
-    tokio::spawn(async move {
+    berth_tasks::spawn(async move {
         if let Err(error) = connection.await {
             tracing::trace!(%error, "engine connection failed");
         }

@@ -79,7 +79,7 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
             continue;
         };
         let api = Arc::clone(&api);
-        tokio::spawn(async move {
+        berth_tasks::spawn(async move {
             if let Err(error) = handle_request(stream, api).await {
                 tracing::debug!(%error, "request aborted");
             }

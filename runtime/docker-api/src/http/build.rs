@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use berth_engine::{BuildEvent, BuildRequest, Credentials, decode_map_header};
 use berth_wire::docker::{HostConfig, ProgressMessage, Ulimit};
+use berth_wire::maps::CollectMap as _;
 use http::{HeaderMap, Request};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -78,7 +79,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
         secrets: decode_map_header::<String>(secrets)?
             .into_iter()
             .map(|(id, secret)| (id, secret.into_bytes()))
-            .collect(),
+            .collect_map(),
         // Named build contexts are not query parameters: Berth's CLI sends them inside the build context archive.
         contexts: BTreeMap::new(),
     })
@@ -88,7 +89,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
 fn json_param<T: DeserializeOwned + Default>(params: &Params, name: &'static str) -> Result<T, Failure> {
     match params.get_or_empty(name) {
         "" | "null" => Ok(T::default()),
-        text => serde_json::from_str(text).map_err(|_| Failure::BadParameter {
+        text => berth_wire::json::from_str(text).map_err(|_| Failure::BadParameter {
             name,
             value: text.to_owned(),
         }),

@@ -97,7 +97,7 @@ where
     let permit = acquire_attach_permit(api)?;
     let upgrade = Upgrade::from_request(&mut request);
     let mut stop = api.stop.subscribe();
-    tokio::spawn(async move {
+    berth_tasks::spawn(async move {
         match upgrade.connection().await {
             Ok(connection) => tokio::select! {
                 () = work(connection) => {}

@@ -11,6 +11,7 @@ use berth_wire::docker::{
     IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect, NetworkIpam,
     NetworkResource, PruneNetworksResponse,
 };
+use berth_wire::maps::CollectMap as _;
 use berth_wire::task_commands::{AGENT_PARAMETER, ContainerCommand};
 use http::{Request, StatusCode};
 
@@ -196,7 +197,7 @@ fn network_resource(view: &NetworkWithContainers) -> NetworkResource {
             .kept
             .iter()
             .map(|(name, address)| (name.clone(), address.to_string()))
-            .collect(),
+            .collect_map(),
     };
     let subnet6 = network.ipv6.as_ref().map(|ipv6| IpamConfig {
         subnet: format!("{}/{}", ipv6.subnet.0, ipv6.subnet.1),
@@ -209,7 +210,7 @@ fn network_resource(view: &NetworkWithContainers) -> NetworkResource {
             .kept
             .iter()
             .map(|(name, address)| (name.clone(), address.to_string()))
-            .collect(),
+            .collect_map(),
     });
     let blocks = network.blocks.iter().map(|block| IpamConfig {
         subnet: block.to_string(),
@@ -230,7 +231,7 @@ fn network_resource(view: &NetworkWithContainers) -> NetworkResource {
         },
         internal: network.internal,
         attachable: network.attachable,
-        containers: view.rows.iter().map(network_container_entry).collect(),
+        containers: view.rows.iter().map(network_container_entry).collect_map(),
         options: network.options.clone(),
         labels: network.labels.clone(),
         ..NetworkResource::default()

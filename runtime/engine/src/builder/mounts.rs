@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use berth_images::{ExtractOptions, Instruction, expand_variables};
 use berth_plan::normalize_path;
 use berth_wire::docker::Mount;
+use berth_wire::maps::CollectMap as _;
 
 use super::caches::CacheGuard;
 use super::sources::ResolvedSource;
@@ -97,7 +98,7 @@ impl Mounts {
                 .map(|size| format!("size={size}"))
                 .unwrap_or_default()
         };
-        flags.map(|flag| (flag.target.clone(), options(flag))).collect()
+        flags.map(|flag| (flag.target.clone(), options(flag))).collect_map()
     }
 }
 

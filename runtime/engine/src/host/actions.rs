@@ -35,6 +35,7 @@ use std::time::Duration;
 use berth_exec::{AttachStreams, ContainerExit, ExecError, Launcher, UserRemap};
 use berth_images::ImageStore;
 use berth_plan::{HostFeatures, Network, PlanError, ResolveContext, Spec};
+use berth_tasks::{boxed, boxed_fn};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, watch};
@@ -221,7 +222,7 @@ impl Actions {
     /// Sends a signal, then completes `reply` if there is one.
     pub(crate) fn signal(&self, id: &str, signal: i32, reply: Option<Reply<Outcome>>) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             shared.freezes.interrupt(&id);
             let sent = shared.launcher.signal(&id, signal);
             match (reply, sent) {
@@ -230,42 +231,42 @@ impl Actions {
                 // A failed signal is harmless here: the process may have just exited, which is reported separately.
                 (None, Err(error)) => tracing::debug!(container = id, signal, %error, "signal was not sent"),
             }
-        });
+        }));
     }
 
     /// Starts a timer that tells the event loop to restart the container (`RestartDue`).
     pub(crate) fn schedule_restart(&self, id: &str, number: u64, milliseconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             tokio::time::sleep(Duration::from_millis(milliseconds)).await;
             send_to_event_loop(&inputs, Input::RestartDue { id, number }).await;
-        });
+        }));
     }
 
     /// Starts a timer that notifies the event loop (`ReturnOverdue`) when a restarting container may no
     /// longer stay registered for service discovery.
     pub(crate) fn schedule_deregistration(&self, id: &str, exits: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             tokio::time::sleep(RESTART_REGISTRATION_GRACE).await;
             send_to_event_loop(&inputs, Input::ReturnOverdue { id, exits }).await;
-        });
+        }));
     }
 
     /// Starts a timer that tells the event loop to save pending container state (`RecordsDue`).
     pub(crate) fn schedule_record_flush(&self) {
         let inputs = self.shared.inputs.clone();
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             tokio::time::sleep(RECORD_FLUSH_DELAY).await;
             send_to_event_loop(&inputs, Input::RecordsDue).await;
-        });
+        }));
     }
 
     /// Starts a timer that notifies the event loop (`GraceOver`) when the container's stop timeout expires.
     pub(crate) fn schedule_stop_timeout(&self, id: &str, number: u64, seconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         let (shared, grace) = (Arc::downgrade(&self.shared), Duration::from_secs(seconds));
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             tokio::time::sleep(grace).await;
             // The container gets back the time that a backup has taken from its shutdown.
             let lost = shared
@@ -278,7 +279,7 @@ impl Actions {
                 tokio::time::sleep(lost).await;
             }
             send_to_event_loop(&inputs, Input::GraceOver { id, number }).await;
-        });
+        }));
     }
 
     /// A live connection to the container's input and output.
@@ -291,11 +292,11 @@ impl Actions {
     /// Tells the keeper (container shim) to discard a process's exit status, now or when it exits.
     pub(crate) fn discard_exit_status(&self, id: &str) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             if let Err(error) = shared.launcher.forget_container(&id) {
                 tracing::debug!(id, %error, "cannot drop the process from the keeper");
             }
-        });
+        }));
     }
 
     /// Sets the size of the terminal of a container or an exec.
@@ -317,17 +318,17 @@ impl Actions {
     ) -> Result<T, Failure> {
         self.shared
             .runtime
-            .spawn_blocking(work)
+            .spawn_blocking(boxed_fn(work))
             .await
             .map_err(|_| Failure::Stopping)
     }
 
     fn spawn(&self, work: impl FnOnce(&Self) -> Input + Send + 'static) {
         let actions = self.clone();
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             let input = work(&actions);
             actions.notify_event_loop_blocking(input);
-        });
+        }));
     }
 
     /// Sends a message to the engine's event loop from a blocking thread.
@@ -349,7 +350,9 @@ impl Actions {
     pub(crate) fn start_log_forwarding(&self, container: &Arc<Container>, run: watch::Receiver<RunState>) {
         if LogTarget::for_container(container).is_some() {
             let log = self.paths(&container.id).log.into();
-            self.shared.runtime.spawn(forward_log(Arc::clone(container), log, run));
+            self.shared
+                .runtime
+                .spawn(boxed(forward_log(Arc::clone(container), log, run)));
         }
     }
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use berth_dns::{HostNameServers, ServiceNameResolver};
 use berth_exec::DnsSockets;
+use berth_tasks::boxed;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -78,7 +79,9 @@ impl Resolvers {
             servers: Arc::clone(&self.servers),
             round_robin: Arc::clone(&self.round_robin),
         };
-        self.runtime.spawn(serve::serve(resolver, sockets)).abort_handle()
+        self.runtime
+            .spawn(boxed(serve::serve(resolver, sockets)))
+            .abort_handle()
     }
 
     /// Starts a container's resolver. Unknown names are forwarded to its DNS servers or the host's.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations};
 use berth_plan::Network;
+use berth_tasks::boxed;
 use berth_wire::access::{KEYS_ADDRESS, KeyScope};
 use berth_wire::keys_labels::KEYS_LABEL;
 use berth_wire::registration::SelfRegisteredPort;
@@ -93,7 +94,7 @@ impl KeysSockets {
         let mut running = self.lock_running();
         let task = self
             .runtime
-            .spawn(async { tokio::join!(serving, reporting) })
+            .spawn(boxed(async { tokio::join!(serving, reporting) }))
             .abort_handle();
         if let Some(previous) = running.insert(container.id.clone(), ServedSocket { caller, ports, task }) {
             previous.task.abort();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use berth_exec::RelaySocket;
 use berth_relay::{Port, RelaySlots};
+use berth_tasks::boxed;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -56,7 +57,9 @@ impl PortProxies {
     /// Starts forwarding these sockets to ports of `target`.
     pub(crate) fn serve(&self, container: &str, target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>) {
         let (stop, stopped) = watch::channel(());
-        let task = self.runtime.spawn(serve(target, sockets, self.slots.clone(), stopped));
+        let task = self
+            .runtime
+            .spawn(boxed(serve(target, sockets, self.slots.clone(), stopped)));
         // Inserting drops the container's previous port proxy, if any, which stops it.
         self.lock_running()
             .insert(container.to_owned(), PortProxy { target, stop, task });
@@ -92,11 +95,11 @@ async fn serve(target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>, slots: RelayS
     let mut all = JoinSet::new();
     for (port, socket) in sockets {
         let (target, slots, stopped) = (SocketAddr::from((target, port)), slots.clone(), stopped.clone());
-        all.spawn(async move {
+        all.spawn(boxed(async move {
             if let Err(error) = proxy_socket(socket, target, &slots, stopped).await {
                 tracing::error!(%target, %error, "cannot relay IPv6 port");
             }
-        });
+        }));
     }
     drop(stopped);
     drop(all.join_all().await);

@@ -6,6 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_exec::RootfsMount;
+use berth_tasks::boxed;
 use tokio::runtime::Handle as Runtime;
 
 /// Delay before closing exited containers' rootfs mounts. Each close syncs the disk, so in a batch only the
@@ -50,10 +51,10 @@ impl RootfsMounts {
         }
         open_roots.is_close_scheduled = true;
         let shared = Arc::clone(&self.0);
-        runtime.spawn(async move {
+        runtime.spawn(boxed(async move {
             tokio::time::sleep(CLOSE_DELAY).await;
-            tokio::task::spawn_blocking(move || shared.close_exited());
-        });
+            berth_tasks::spawn_blocking(move || shared.close_exited());
+        }));
     }
 
     /// Closes a container's rootfs now. Required before remounting, since the same layers must not be mounted
@@ -173,6 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn rootfs_is_closed_shortly_after_exit() {
         let (layers, roots) = (Layers::new(), RootfsMounts::default());
         roots.keep_open("a", layers.root());
@@ -189,6 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn close_releases_rootfs_immediately() {
         let (layers, roots) = (Layers::new(), RootfsMounts::default());
         for has_exited in [false, true] {

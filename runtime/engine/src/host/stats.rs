@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use berth_exec::Usage;
 use berth_plan::Network;
 use berth_wire::docker::NetworkStats;
+use berth_wire::maps::CollectMap as _;
 
 use crate::model::clock;
 use crate::model::container::Container;
@@ -83,7 +84,7 @@ fn parse_net_dev(text: &str) -> BTreeMap<String, NetworkStats> {
         };
         Some((name.trim().to_owned(), stats)).filter(|(name, _)| name != "lo")
     };
-    text.lines().filter_map(interface).collect()
+    text.lines().filter_map(interface).collect_map()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_wire::maps::CollectMap as _;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
@@ -37,7 +38,7 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
                 Dependencies::for_container(container, all.iter().map(|other| &**other)),
             )
         })
-        .collect();
+        .collect_map();
     let due: BTreeSet<String> = ids.iter().cloned().collect();
     let (unblocked, waiting): (Vec<_>, Vec<_>) = ids
         .iter()
@@ -99,7 +100,7 @@ async fn wait_for_dependencies(handle: &Handle, dependencies: &Dependencies, due
         let all = all
             .iter()
             .map(|container| (container.id.as_str(), &**container))
-            .collect();
+            .collect_map();
         if dependencies.are_met(&all, due) {
             return;
         }

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 
+use berth_tasks::boxed;
 use berth_wire::network::{EngineNetwork, HostNetwork, LocalStatus, NetworkFuture, NetworkRejection};
 
 use crate::host::actions::cluster_network::failure_message;
@@ -28,7 +29,7 @@ impl NetworkHandle {
         let (actions, handle) = self.upgrade()?;
         let guard = Arc::clone(&actions.shared.cluster.apply_lock).lock_owned().await;
         // A task of its own, so that a cancelled caller cannot leave the host ahead of the event loop.
-        let task = actions.shared.runtime.clone().spawn(async move {
+        let task = actions.shared.runtime.clone().spawn(boxed(async move {
             let _guard = guard;
             let (shared, local) = (Arc::clone(&actions.shared), handle.bridge_networks().await?);
             let is_on = network.is_some();
@@ -44,7 +45,7 @@ impl NetworkHandle {
                 .run_blocking(move || shared.cluster.remove_retired(&shared))
                 .await?;
             result
-        });
+        }));
         task.await.map_err(|_| Failure::Stopping)?
     }
 

@@ -8,6 +8,7 @@ use berth_exec::{AdoptedContainer, BridgeConfig, HostConfig, KeeperEvent, Launch
 use berth_images::{ImageError, ImageStore, UnpackThrottle};
 use berth_plan::{HostFeatures, IdMap};
 use berth_registry::Registries;
+use berth_tasks::boxed;
 use berth_wire::network::{Cidr, EngineNetwork};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -101,7 +102,7 @@ impl Engine {
         let weak = inputs.downgrade();
         let runtime = tokio::runtime::Handle::current();
         let settings = config.clone();
-        let prepared = tokio::task::spawn_blocking(move || {
+        let prepared = berth_tasks::spawn_blocking(move || {
             let mut prepared = prepare_engine(&settings, runtime, weak)?;
             prepared.event_loop.sync_cluster_network(true);
             // Publish the registrations before anything subscribes: an initially empty list would remove the
@@ -119,8 +120,8 @@ impl Engine {
         prepared.actions.delete_leftover_volumes();
         prepared.actions.enable_layer_gc();
         prepared.actions.spawn_deadline_forwarder();
-        tokio::spawn(force_remove_containers(handle.clone(), prepared.to_remove));
-        tokio::spawn(boot::start_all(handle.clone(), prepared.due, config.gate));
+        berth_tasks::spawn(force_remove_containers(handle.clone(), prepared.to_remove));
+        berth_tasks::spawn(boot::start_all(handle.clone(), prepared.due, config.gate));
         let handle = EngineHandle::new(
             handle,
             prepared.actions,
@@ -128,9 +129,9 @@ impl Engine {
             (config.data_dir.into(), prepared.id.into()),
             Registries::new(config.registries),
         );
-        tokio::spawn(remove_outdated_builtins(handle.clone()));
+        berth_tasks::spawn(remove_outdated_builtins(handle.clone()));
         let mut background = JoinSet::new();
-        background.spawn(handle.clone().expire_copies());
+        background.spawn(boxed(handle.clone().expire_copies()));
         Ok(Self {
             handle,
             registrations: prepared.registrations,
@@ -227,8 +228,8 @@ impl ClosedEngine {
         let Engine { handle, event_loop, .. } = self.engine;
         let containers = handle.handle.list().await.unwrap_or_default();
         handle.handle.halt().await;
-        drop(tokio::task::spawn_blocking(move || event_loop.join()).await);
-        let result = tokio::task::spawn_blocking(move || handle.actions.shutdown(self.teardown, &containers)).await;
+        drop(berth_tasks::spawn_blocking(move || event_loop.join()).await);
+        let result = berth_tasks::spawn_blocking(move || handle.actions.shutdown(self.teardown, &containers)).await;
         result.map_err(|_| EngineError::Stopped)?.map_err(EngineError::Host)
     }
 }

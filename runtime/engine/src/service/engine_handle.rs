@@ -16,13 +16,13 @@ mod push;
 mod volumes;
 mod wait;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use berth_plan::HostFeatures;
 use berth_registry::Registries;
 use berth_relay::RelaySlots;
+use berth_wire::maps::CollectMap as _;
 use tokio::sync::{RwLock, mpsc};
 
 use crate::host::actions::Actions;
@@ -161,8 +161,7 @@ impl EngineHandle {
         let attributes = attributes
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-        self.events
-            .publish(kind, action, id, attributes.collect::<BTreeMap<_, _>>());
+        self.events.publish(kind, action, id, attributes.collect_map());
     }
 
     /// Emits a `prune` event.

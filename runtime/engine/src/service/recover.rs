@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use berth_exec::AdoptedContainer;
+use berth_wire::maps::CollectMap as _;
 
 use crate::host::actions::Actions;
 use crate::model::build::BUILD_CONTAINER_LABEL;
@@ -41,7 +42,7 @@ pub(crate) fn recover(
     let mut adopted: BTreeMap<String, AdoptedContainer> = adopted
         .into_iter()
         .map(|adopted| (adopted.id.clone(), adopted))
-        .collect();
+        .collect_map();
     let mut recovered = RecoveredEngineState::default();
     let mut removed = actions.shared.directories.pending_delete_ids();
     let is_keeper_new = actions.shared.launcher.has_new_keeper();

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use berth_plan::CgroupLayout;
+use berth_wire::maps::CollectMap as _;
 
 /// Memory limits of at least this many bytes mean "unlimited". cgroup v1 rounds its unlimited value to the
 /// page size, so it cannot be matched exactly.
@@ -170,7 +171,7 @@ fn parse_pairs(text: &str) -> BTreeMap<String, u64> {
         let (name, value) = line.split_once(' ')?;
         Some((name.to_owned(), parse_number(value)?))
     };
-    text.lines().filter_map(pair).collect()
+    text.lines().filter_map(pair).collect_map()
 }
 
 fn parse_device_number(text: &str) -> Option<(u64, u64)> {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::maps::CollectMap as _;
+
 use super::container_netns::configure_port;
 use super::error::NetworkError;
 use super::route::{self, Link, LinkAddress};
@@ -32,7 +34,7 @@ impl LinkSnapshot {
         let failed = || NetworkError::kernel("listing the interfaces of the host");
         let mut host = Socket::open(Family::Route).map_err(failed())?;
         let ports = route::bridge_ports(&mut host).map_err(failed())?;
-        let mut links: BTreeMap<_, _> = ports.into_iter().map(|link| (link.name.clone(), link)).collect();
+        let mut links: BTreeMap<_, _> = ports.into_iter().map(|link| (link.name.clone(), link)).collect_map();
         for name in names {
             if !links.contains_key(*name)
                 && let Some(link) = route::link_by_name(&mut host, name).map_err(failed())?

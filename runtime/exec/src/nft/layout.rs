@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use berth_wire::maps::CollectMap as _;
+
 use super::NetworkConfig;
 use super::cluster::{self, ClusterState, NAME_PREFIX};
 use super::rules::{self, Chain};
@@ -116,7 +118,10 @@ impl Layout {
             let name = set.name();
             let found: Elements = match transaction::list_elements(socket, table, &name) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-                found => found?.into_iter().map(|element| (element.key, element.data)).collect(),
+                found => found?
+                    .into_iter()
+                    .map(|element| (element.key, element.data))
+                    .collect_map(),
             };
             let has_extra = *set != Set::UdpUsers && name.starts_with(NAME_PREFIX) && found.len() > elements.len();
             if has_extra || difference(elements, &found).next().is_some() {

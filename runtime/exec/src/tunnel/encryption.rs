@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{Backend, HostNetwork, host_mac};
 use rustix::fs::{Mode, OFlags};
 
@@ -194,7 +195,7 @@ impl Encryption {
             let (key, endpoint) = (key::from_hex(peer.public_key.as_bytes())?, peer.endpoint);
             seen.insert(key).then_some((*number, PeerConfig { key, endpoint }))
         });
-        peers.collect()
+        peers.collect_map()
     }
 
     /// Stops the process and frees the UDP port.

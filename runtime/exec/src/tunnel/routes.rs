@@ -5,6 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use berth_netlink::message::read_u32;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{Cidr, HostNetwork, MARK_BASE, changed_keys};
 use libc::{
     RT_SCOPE_LINK, RT_SCOPE_NOWHERE, RT_SCOPE_UNIVERSE, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_PREFSRC, RTA_PRIORITY,
@@ -56,7 +57,7 @@ pub(super) fn reconcile(socket: &mut Socket, device: u32, network: &HostNetwork)
         .flat_map(|&number| peer_routes(device, network, number));
     let addresses = network.routes.keys().chain(network.virtual_addresses.keys());
     let addresses = addresses.filter_map(|&address| Some((single(address), address_target(device, network, address)?)));
-    set(socket, &subnets.chain(peers).chain(addresses).collect())
+    set(socket, &subnets.chain(peers).chain(addresses).collect_map())
 }
 
 fn peer_routes(device: u32, network: &HostNetwork, number: u8) -> [(Destination, Target); 3] {
@@ -128,7 +129,7 @@ fn address_target(device: u32, network: &HostNetwork, address: Ipv4Addr) -> Opti
 fn set(socket: &mut Socket, wanted: &BTreeMap<Destination, Target>) -> io::Result<bool> {
     let header = [AF_INET, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let replies = socket.dump(|| Message::new(RTM_GETROUTE, 0).fixed_header(&header))?;
-    let found = replies.iter().filter_map(|reply| read(&reply.payload)).collect();
+    let found = replies.iter().filter_map(|reply| read(&reply.payload)).collect_map();
     let changed = differing_keys(&found, wanted).into_iter();
     send_all(
         socket,

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io;
 
 use berth_archive::digest;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::oci::MAX_LAYERS;
 use berth_wire::reference::Reference;
 use serde_json::{Map, Value, json};
@@ -39,7 +40,7 @@ pub(super) fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImag
     }
     let parents: BTreeSet<&str> = metadata.values().filter_map(parent_layer_id).collect();
     let leaves = metadata.keys().filter(|id| !parents.contains(id.as_str()));
-    let mut wanted: BTreeMap<String, Vec<Reference>> = leaves.map(|id| (id.clone(), Vec::new())).collect();
+    let mut wanted: BTreeMap<String, Vec<Reference>> = leaves.map(|id| (id.clone(), Vec::new())).collect_map();
     let names = members
         .read_document(REPOSITORIES_FILE)?
         .filter(|_| !metadata.is_empty());

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use berth_archive::digest;
+use berth_wire::maps::CollectMap as _;
 use rustix::fs::statvfs;
 
 use super::pending_images::directory_size;
@@ -108,10 +109,7 @@ impl ImageStore {
             let layer_sizes = layer_sizes
                 .into_iter()
                 .filter_map(|layer| Some((layer.clone(), state.layers.get(layer)?.size)));
-            (
-                state.steps.clone(),
-                layer_sizes.collect::<std::collections::BTreeMap<_, _>>(),
-            )
+            (state.steps.clone(), layer_sizes.collect_map())
         };
         let mut entries = Vec::new();
         for (key, layers) in steps {

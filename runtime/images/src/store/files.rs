@@ -6,6 +6,7 @@ use std::io::{self, Read as _, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::reference::{Reference, is_hexadecimal};
 use serde::{Deserialize, Serialize};
 
@@ -114,7 +115,10 @@ pub(super) fn read_size(layer: &Path) -> Option<u64> {
 pub(super) fn encode_names(names: &BTreeMap<Reference, String>) -> Vec<u8> {
     let names = NamesFile {
         version: NAMES_VERSION,
-        names: names.iter().map(|(name, id)| (name.to_string(), id.clone())).collect(),
+        names: names
+            .iter()
+            .map(|(name, id)| (name.to_string(), id.clone()))
+            .collect_map(),
     };
     serde_json::to_vec(&names).expect("a map of strings can be written")
 }

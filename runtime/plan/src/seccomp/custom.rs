@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::maps::CollectMap as _;
 use serde::Deserialize;
 
 use super::allows_syscall;
@@ -99,7 +100,7 @@ pub(super) fn parse(text: &str) -> Result<Profile, PlanError> {
     if text.len() > MAX_PROFILE_BYTES {
         return Err(invalid_profile("it has more than 1048576 bytes"));
     }
-    let profile: Profile = serde_json::from_str(text).map_err(|error| invalid_profile(error.to_string()))?;
+    let profile: Profile = berth_wire::json::from_str(text).map_err(|error| invalid_profile(error.to_string()))?;
     if profile.listener_path.as_ref().is_some_and(|path| !path.is_empty()) {
         return Err(invalid_profile("a listener is not supported"));
     }
@@ -192,7 +193,7 @@ impl Profile {
         Ok(rules
             .into_iter()
             .map(|(number, rules)| (number, action(rules)))
-            .collect())
+            .collect_map())
     }
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use berth_wire::maps::CollectMap as _;
+
 use crate::host_features::Architecture;
 
 /// The syscall table of one ABI.
@@ -81,7 +83,7 @@ impl SyscallTable {
             audit,
             names,
             profile_arches,
-            numbers: text.lines().filter_map(line).collect(),
+            numbers: text.lines().filter_map(line).collect_map(),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::{MoveRow, Strategy};
+use berth_wire::maps::CollectMap as _;
 
 use crate::containers::group::{ColocationGroup, colocation_groups};
 use crate::containers::host_selection::{HostCheck, PlacementQuery};
@@ -23,7 +24,7 @@ pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
         .accounts
         .iter()
         .map(|account| (account.host.id.as_str(), account.count))
-        .collect();
+        .collect_map();
     let mut movable: BTreeMap<&str, Vec<ColocationGroup<'_>>> = BTreeMap::new();
     for group in colocation_groups(state.containers.iter()) {
         if reason_to_stay(state, &group).is_none() {

@@ -79,7 +79,7 @@ struct Entry<V> {
 fn parse_entry<V: DeserializeOwned>(name: &str, text: Option<&str>, index: u64) -> Option<Stored<Entry<V>>> {
     let value = Arc::new(Entry {
         hash: hash(name, text?),
-        parsed: serde_json::from_str(text?).ok().map(Arc::new),
+        parsed: berth_wire::json::from_str(text?).ok().map(Arc::new),
     });
     Some(Stored { index, value })
 }

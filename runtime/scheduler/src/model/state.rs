@@ -339,7 +339,7 @@ pub struct State {
 
 /// Parses a document. One that cannot be parsed, such as a newer Berth version's format, is treated as missing.
 pub(crate) fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
-    let value = Arc::new(serde_json::from_str(value?).ok()?);
+    let value = Arc::new(berth_wire::json::from_str(value?).ok()?);
     Some(Stored { index, value })
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{
     ClaimRequest, HostNetwork, LocalAttachment, NetworkRejection, Overlay, SharedMap, changed_keys,
 };
@@ -262,7 +263,11 @@ pub fn reconcile_claims(
         .moved
         .keys()
         .flat_map(|id| state.network.claims_of(id));
-    let claims: BTreeMap<_, _> = state.network.claims_on(|other| other == host).chain(moved).collect();
+    let claims: BTreeMap<_, _> = state
+        .network
+        .claims_on(|other| other == host)
+        .chain(moved)
+        .collect_map();
     let claims = claims
         .into_iter()
         .filter(|(_, claim)| !pending.contains(&claim.container));

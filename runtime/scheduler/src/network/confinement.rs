@@ -44,7 +44,7 @@ fn open_ports(state: &State, container: &str) -> Option<Ports> {
             .map(|port| (port.target, port.protocol)),
     );
     let options = spec.template.container_spec.labels.get(OPTIONS_LABEL);
-    if let Some(options) = options.and_then(|text| serde_json::from_str::<HostConfig>(text).ok()) {
+    if let Some(options) = options.and_then(|text| berth_wire::json::from_str::<HostConfig>(text).ok()) {
         let keys = options.port_bindings.keys();
         ports.extend(keys.filter_map(|key| parse_port_key(key).or_else(|| Some((key.parse().ok()?, Transport::Tcp)))));
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_wire::cluster::HostDocument;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{HostNetwork, Liveness, NetworkSetting, Overlay, Peer, SharedMap, changed_keys};
 use imbl::OrdMap;
 
@@ -77,7 +78,7 @@ impl Hosts {
     pub(super) fn new(state: &State, own: &str) -> Self {
         let numbers: BTreeMap<&str, u8> = usable_tunnels(state)
             .map(|(number, tunnel)| (tunnel.host.as_str(), number))
-            .collect();
+            .collect_map();
         let describe = |id: &String| Host {
             number: numbers.get(id.as_str()).copied(),
             name: state.host_name(id).to_owned(),

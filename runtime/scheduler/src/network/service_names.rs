@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use berth_wire::labels::NEIGHBOURS_LABEL;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::owner::{NameOwner, ambiguity_warning, project_of};
 use berth_wire::network::{Overlay, SharedMap};
 
@@ -180,7 +181,7 @@ impl Attached<'_> {
         let slots: BTreeMap<_, _> = tasks
             .into_iter()
             .map(|(one, address)| (slot_name(state, self.service, one.task), (one, address)))
-            .collect();
+            .collect_map();
         for (name, (one, address)) in slots {
             let alias = pattern.map(|pattern| expand_alias(state, pattern, one.task));
             let alias = alias.filter(|alias| first.is_some() || !self.names.contains(alias.as_str()));

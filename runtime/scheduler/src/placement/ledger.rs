@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, Reserved};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::port_key;
 
 use crate::model::services::{Port, Task, TaskRef, TaskSpec};
@@ -124,7 +125,7 @@ impl<'a> HostUsage<'a> {
             is_disk_full: disk.is_some_and(|disk| disk.free < MIN_FREE_DISK_BYTES),
             memory: local.map_or(0, |local| local.memory),
             nano_cpus: local.map_or(0, |local| local.nano_cpus),
-            ports: ports.map(|port| (Cow::Borrowed(port.as_str()), 1)).collect(),
+            ports: ports.map(|port| (Cow::Borrowed(port.as_str()), 1)).collect_map(),
             containers: Vec::new(),
             count: running.count(),
             replicas: BTreeMap::new(),
@@ -357,5 +358,5 @@ pub fn reservations_by_host(state: &State) -> BTreeMap<&str, (u64, u64)> {
     let accounts = ResourceLedger::from_state(state).accounts.into_iter();
     accounts
         .map(|account| (account.host.id.as_str(), (account.memory, account.nano_cpus)))
-        .collect()
+        .collect_map()
 }

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::Availability;
+use berth_wire::maps::CollectMap as _;
 
 use crate::model::{Container, RunState, State};
 use crate::network::{TunnelDocument, usable_tunnels};
@@ -72,7 +73,7 @@ impl<'a> Topology<'a> {
         let mut topology = Self {
             tunnels: working
                 .map(|(number, tunnel)| (tunnel.host.as_str(), (number, tunnel)))
-                .collect(),
+                .collect_map(),
             ..Self::default()
         };
         for claim in state.network.claims.values() {

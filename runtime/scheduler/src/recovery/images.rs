@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::maps::CollectMap as _;
+
 use crate::model::{Image, State};
 use crate::services::Revision;
 use crate::services::ownership::needed_revisions;
@@ -38,7 +40,7 @@ fn uses(state: &State) -> Vec<(&Image, &str)> {
 pub fn needed_images(state: &State) -> BTreeMap<String, String> {
     let all = uses(state).into_iter();
     all.map(|(image, user)| (image.id.clone(), format!("{} of {user}", image.name)))
-        .collect()
+        .collect_map()
 }
 
 /// The names that hosts report, each with the ID of its image.
@@ -56,5 +58,8 @@ pub fn image_names(state: &State) -> BTreeMap<String, String> {
     let tagged = BTreeMap::from_iter(uses.iter().map(|(image, _)| (&image.id, image.tagged)));
     let mut names = Vec::from_iter(reported_names(state).filter(|(_, id)| tagged.contains_key(id)));
     names.sort_by_key(|(_, id)| tagged[id]);
-    names.into_iter().map(|(name, id)| (name.clone(), id.clone())).collect()
+    names
+        .into_iter()
+        .map(|(name, id)| (name.clone(), id.clone()))
+        .collect_map()
 }

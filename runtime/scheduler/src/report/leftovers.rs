@@ -6,6 +6,7 @@ use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::labels::COMPOSE_HOSTS_LABEL;
 use berth_wire::leftovers::Leftovers;
+use berth_wire::maps::CollectMap as _;
 
 use crate::model::{Container, ReschedulePolicy, State};
 use crate::services::binds::data_on;
@@ -32,7 +33,7 @@ pub fn leftovers(state: &State, host: &str, volumes: &[String], containers: Opti
     let mounts: BTreeMap<&String, &[MountPoint]> = listed
         .chain(present)
         .map(|one| (&one.id, one.mounts.as_slice()))
-        .collect();
+        .collect_map();
     for one in state.services.tasks_where(|task| !task.is_retired()) {
         let task: &Task = one.task;
         let Some(service) = state.services.all.get(&task.service) else {

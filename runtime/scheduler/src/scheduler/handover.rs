@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::reasons::{MoveNote, Stay, Wait};
 
 use super::moves::{MAX_MOVES_PER_TRANSACTION, Relocation};
@@ -33,7 +34,7 @@ impl<'a> SchedulingRound<'a, '_> {
         }
         let recent = group.members.iter().filter(|member| member.placement.index > since);
         let plans = recent.filter_map(|member| member.container.plan.as_ref());
-        let failed: BTreeMap<&'a String, &'a String> = plans.flat_map(|plan| &plan.value.failed).collect();
+        let failed: BTreeMap<&'a String, &'a String> = plans.flat_map(|plan| &plan.value.failed).collect_map();
         let mut filters = vec![HostCheck::NoneOf("another host".to_owned(), vec![source])];
         filters.extend(
             order.map(|order| HostCheck::OneOf("the host that was asked for".to_owned(), vec![&order.value.to])),
@@ -66,7 +67,7 @@ impl<'a> SchedulingRound<'a, '_> {
             let failed: BTreeMap<String, String> = failed
                 .into_iter()
                 .map(|(host, error)| (host.clone(), error.clone()))
-                .collect();
+                .collect_map();
             let relocation = if state.supports_handover() {
                 Relocation::Handover(&failed)
             } else {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use berth_wire::causes::exit_suffix;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::{Condition, Transaction};
 
 use super::constraints::SlotId;
@@ -129,7 +130,7 @@ pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalTasks, now: i64)
         .iter()
         .filter(|(_, task)| task.record.starts_first && task.run_state() == Some(RunState::Created))
         .map(|(id, task)| (id.clone(), task.clone()))
-        .collect();
+        .collect_map();
     let next_step = |id: &str| {
         let (all_local, local) = (local, local.get(id));
         match state.services.task(id).filter(|stored| !stored.task.host.is_empty()) {

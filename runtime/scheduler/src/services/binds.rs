@@ -10,6 +10,7 @@ use berth_wire::binds::{
 use berth_wire::cluster::HostDocument;
 use berth_wire::host_paths::holds_files;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 
 use super::constraints::meets_constraints;
@@ -150,7 +151,7 @@ fn hosts_of(state: &State, service: &Service) -> BTreeMap<String, String> {
             .map_or(state.host_name(id), |host| host.name.as_str())
             .to_owned()
     };
-    ids.into_iter().map(|id| (id.to_owned(), name(id))).collect()
+    ids.into_iter().map(|id| (id.to_owned(), name(id))).collect_map()
 }
 
 fn find_host<'a>(state: &'a State, id: &str) -> Option<&'a HostDocument> {

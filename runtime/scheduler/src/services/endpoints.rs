@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 
 use super::{Port, Service, TaskRef, TaskSpec, TaskState};
@@ -47,7 +48,7 @@ fn wanted_balancer(
         entry.is_endpoint &= !excluded.contains(task.task.id.as_str());
         Some((task.task.id.clone(), entry))
     });
-    let parts: BTreeMap<_, _> = entries.collect();
+    let parts: BTreeMap<_, _> = entries.collect_map();
     let is_unused = spec.overlays.is_empty() && ports.is_empty() && parts.is_empty();
     let fields = Balancer {
         name: service.name.clone(),

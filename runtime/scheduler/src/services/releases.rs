@@ -10,6 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::clock;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::releases::{ReleaseList, ReleaseRow};
 use serde_json::Value;
 
@@ -60,7 +61,7 @@ pub fn list(state: &State, name: &str) -> ReleaseList {
             outcome: release.outcome,
             restores: release.restores,
             is_current: current == Some(release.number),
-            images: images.collect(),
+            images: images.collect_map(),
             changes: earlier.map(|earlier| differences(earlier, release)).unwrap_or_default(),
         });
     }
@@ -110,7 +111,7 @@ impl<'a> Stack<'a> {
         let mut stack = Self {
             state,
             name,
-            services: own.map(|service| (service.name.as_str(), service)).collect(),
+            services: own.map(|service| (service.name.as_str(), service)).collect_map(),
             history: history.map(|stored| History::clone(stored)).unwrap_or_default(),
         };
         // An older host leaves the releases when it removes the last service.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use berth_wire::docker::service::{Privileges, TaskTemplate};
 use berth_wire::docker::{CreateRequest, Empty, EndpointSettings, Mount, PortBinding};
 use berth_wire::labels::{ALIAS_LABEL, STACK_LABEL};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::network::port_key;
 use serde_json::{Value, json};
 
@@ -64,7 +65,7 @@ fn add_networks_and_ports(spec: &TaskSpec, request: &mut CreateRequest) {
     request.host_config.network_mode.clone_from(&spec.network_mode);
     // The service's names belong to its balancer, which leaves out tasks that start or drain.
     let endpoint = |id: &String| (id.clone(), Some(EndpointSettings::default()));
-    request.networking_config.endpoints_config = spec.overlays.keys().map(endpoint).collect();
+    request.networking_config.endpoints_config = spec.overlays.keys().map(endpoint).collect_map();
     for &(port, protocol) in &spec.ingress_targets {
         request.config.exposed_ports.insert(port_key(port, protocol), Empty);
     }

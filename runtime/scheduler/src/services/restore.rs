@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -91,7 +92,7 @@ pub fn services_to_save(state: &State, host: &str, local: &LocalTasks, saved: &S
     }
     used.into_iter()
         .filter_map(|(id, revisions)| Some((id.to_owned(), service_to_save(state, id, &revisions, saved.get(id))?)))
-        .collect()
+        .collect_map()
 }
 
 fn service_to_save(
@@ -139,7 +140,7 @@ fn select<T>(
         let document = stored.get(id).map(|stored| &stored.value).or_else(|| saved?.get(id))?;
         Some((id.to_owned(), Arc::clone(document)))
     };
-    ids.into_iter().filter_map(entry).collect()
+    ids.into_iter().filter_map(entry).collect_map()
 }
 
 /// The next transaction that writes back what the host's tasks need; `None` without the host's own lease. While there

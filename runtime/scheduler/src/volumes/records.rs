@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 
 use super::{MovePhase, SlotVolumes, VolumeCopy};
@@ -34,7 +35,7 @@ impl<'a> Records<'a> {
         let stored = state.slot_volumes.iter();
         let hosts = stored
             .map(|(host, record)| (host.clone(), Arc::clone(&record.value)))
-            .collect();
+            .collect_map();
         Self { state, hosts }
     }
 

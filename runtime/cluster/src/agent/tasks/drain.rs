@@ -8,6 +8,7 @@ use berth_discovery::announce::SHORT_ID_LEN;
 use berth_scheduler::RunState;
 use berth_scheduler::network::BalancerTask;
 use berth_scheduler::services::{Task, TaskRef, TaskReport};
+use berth_tasks::boxed;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -34,7 +35,7 @@ pub(crate) async fn drain_all(agent: &Arc<AgentState>) {
     let mut drains = JoinSet::new();
     for id in ids {
         let agent = Arc::clone(agent);
-        drains.spawn(async move { drain(&agent, &id).await });
+        drains.spawn(boxed(async move { drain(&agent, &id).await }));
     }
     drop(timeout(SHUTDOWN_TIMEOUT, drains.join_all()).await);
 }
@@ -119,7 +120,7 @@ fn leads_to(entry: &BalancerTask, host: &str, report: &TaskReport) -> bool {
 /// The TCP socket tables of a process's network namespace. One is missing without IPv6, and both after an exit.
 async fn read_sockets(pid: i64) -> String {
     let read = move |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
-    let tables = tokio::task::spawn_blocking(move || read("tcp") + &read("tcp6"));
+    let tables = berth_tasks::spawn_blocking(move || read("tcp") + &read("tcp6"));
     tables.await.unwrap_or_default()
 }
 

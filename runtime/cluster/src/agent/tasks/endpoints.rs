@@ -30,7 +30,7 @@ impl EndpointRecords {
     /// Without a readable file, the addresses of the running tasks are held again once they are observed.
     pub(super) fn open(dir: &ClusterDir) -> Self {
         let text = dir.read(&format!("{DOCUMENT}.json")).unwrap_or_default();
-        let saved: SharedMap<Ipv4Addr, String> = serde_json::from_str(&text).unwrap_or_default();
+        let saved: SharedMap<Ipv4Addr, String> = berth_wire::json::from_str(&text).unwrap_or_default();
         Self {
             dir: dir.clone(),
             current: watch::Sender::new(OwnEndpoints::new(saved.clone())),

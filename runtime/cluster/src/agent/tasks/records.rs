@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use berth_scheduler::services::Task;
 use berth_scheduler::services::agent::{LocalTask, LocalTasks};
 use berth_scheduler::services::restore::SavedServices;
+use berth_wire::maps::CollectMap as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,13 +24,13 @@ fn read_documents<T: DeserializeOwned>(dir: &ClusterDir) -> Result<BTreeMap<Stri
         let document = dir
             .read(name)
             .ok()
-            .and_then(|text| serde_json::from_str::<T>(&text).ok());
+            .and_then(|text| berth_wire::json::from_str::<T>(&text).ok());
         if document.is_none() {
             tracing::warn!(file = %dir.path(name).display(), "ignoring a damaged record");
         }
         Some((id.to_owned(), document?))
     };
-    Ok(dir.files()?.iter().filter_map(read).collect())
+    Ok(dir.files()?.iter().filter_map(read).collect_map())
 }
 
 /// Writes `ID.json`, or deletes it if there is no document.
@@ -39,7 +40,7 @@ pub(super) async fn write_document<T: Serialize + Send + 'static>(
     document: Option<T>,
 ) -> Result<(), ClusterError> {
     let (dir, name) = (dir.clone(), format!("{id}.json"));
-    let written = tokio::task::spawn_blocking(move || match document {
+    let written = berth_tasks::spawn_blocking(move || match document {
         Some(document) => dir.write(&name, &serde_json::to_string(&document).unwrap_or_default()),
         None => dir.remove_file(&name),
     });
@@ -63,7 +64,7 @@ impl TaskRecords {
             ..LocalTask::default()
         };
         let records = read_documents::<Task>(&dir)?.into_iter();
-        let all = Mutex::new(records.map(|(id, record)| (id, unobserved(record))).collect());
+        let all = Mutex::new(records.map(|(id, record)| (id, unobserved(record))).collect_map());
         Ok(Self { dir, all })
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::volumes::{MovePhase, VolumeMove};
+use berth_tasks::boxed;
 use berth_volumes::{Connection, Offer, Receiver, check_space};
 use tokio::runtime::Handle;
 
@@ -75,12 +76,12 @@ fn blocking_check(agent: Arc<AgentState>, moving: Arc<VolumeMove>) -> impl Fn() 
     let runtime = Handle::current();
     move || {
         let (agent, moving) = (Arc::clone(&agent), Arc::clone(&moving));
-        let check = runtime.spawn(async move {
+        let check = runtime.spawn(boxed(async move {
             tokio::select! {
                 checked = check_tasks(&agent, &moving) => checked,
                 () = agent.wait_for_end_of_move(&moving.id) => Err(io::Error::other("the move was aborted")),
             }
-        });
+        }));
         runtime.block_on(check)?
     }
 }

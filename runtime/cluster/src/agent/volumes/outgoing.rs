@@ -8,6 +8,7 @@ use std::time::Duration;
 use berth_discovery::announce::SHORT_ID_LEN;
 use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::mover::Transfer;
+use berth_tasks::boxed;
 use berth_volumes::{Connection, Control, Offer, Sender, VolumeSettings, pause};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -39,7 +40,9 @@ impl Outgoing {
             }),
         });
         let (mut task, shared) = (JoinSet::new(), Arc::clone(&source));
-        task.spawn(async move { shared.report(shared.transfer().await.map(|()| Transfer::Verified)) });
+        task.spawn(boxed(async move {
+            shared.report(shared.transfer().await.map(|()| Transfer::Verified))
+        }));
         Self { source, _task: task }
     }
 
@@ -122,7 +125,7 @@ impl Source {
             remapped_root: self.engine.remapped_root(),
             total_bytes,
         };
-        let mut passes = tokio::task::spawn_blocking(move || sender.copy_live(&offer).map(|()| sender));
+        let mut passes = berth_tasks::spawn_blocking(move || sender.copy_live(&offer).map(|()| sender));
         loop {
             let copied_bytes = control.read_bytes().min(total_bytes);
             self.report(Ok(Transfer::Copying {

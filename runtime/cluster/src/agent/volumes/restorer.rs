@@ -11,7 +11,9 @@ use berth_scheduler::volumes::restores::is_active;
 use berth_scheduler::volumes::restores::restorer::{
     Download, LocalRestores, RestoreStep, RunningUser, is_involved, plan_steps,
 };
+use berth_tasks::boxed;
 use berth_volumes::pause;
+use berth_wire::maps::CollectMap as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -105,7 +107,7 @@ impl Restorer {
         local.copies = volumes
             .into_iter()
             .map(|volume| (volume.name, volume.copy_id))
-            .collect();
+            .collect_map();
         local.resumed.retain(|id| state.restores.unfinished.contains_key(id));
         local.running.clear();
         if state.releases_due(&self.agent.identity.id).is_empty() {
@@ -144,7 +146,7 @@ impl Restorer {
                     restore: Arc::clone(&state.restores.all[id].value),
                     state: sender,
                 };
-                task.spawn(Box::pin(downloader.run()));
+                task.spawn(boxed(downloader.run()));
                 self.download = Some((id.to_owned(), receiver, task));
             }
             RestoreStep::Cancel => {
@@ -179,7 +181,7 @@ impl Restorer {
         let mut stops = JoinSet::new();
         for id in containers {
             let agent = Arc::clone(&self.agent);
-            stops.spawn(async move { agent.engines.local().stop(&id).await });
+            stops.spawn(boxed(async move { agent.engines.local().stop(&id).await }));
         }
         stops.join_all().await.into_iter().collect()
     }

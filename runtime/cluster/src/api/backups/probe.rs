@@ -11,6 +11,7 @@ use berth_scheduler::State;
 use berth_scheduler::volumes::backups::Setting;
 use berth_volumes::pause;
 use berth_volumes::restic::{Access, INSTALL_HINT, REQUIREMENT, Restic, ResticError};
+use berth_wire::maps::CollectMap as _;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -158,7 +159,7 @@ async fn ask_hosts(joined: &JoinedHost, state: &State, probe: &Probe) -> Results
             (host.name.clone(), result)
         });
     }
-    calls.join_all().await.into_iter().collect()
+    calls.join_all().await.into_iter().collect_map()
 }
 
 /// The ID that all hosts have read, or else a message that names the hosts.

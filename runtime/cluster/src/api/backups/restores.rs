@@ -11,6 +11,7 @@ use axum::routing::{delete, get, post};
 use berth_scheduler::State;
 use berth_scheduler::volumes::restores::plan::plan_restores;
 use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, restore_progress, start_restore};
+use berth_tasks::boxed;
 use berth_wire::restores::RestoreOrder;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -54,7 +55,7 @@ async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
         repository.snapshots_without_gap().await?
     };
     let (view, seed) = (joined.store.snapshot(), random_id()?);
-    let planned = tokio::task::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
+    let planned = berth_tasks::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
     let mut planned = planned.map_err(|error| ClusterError::internal("planning a restore", &error))??;
     planned.errors.extend(doubts);
     json_response(&planned)
@@ -66,7 +67,7 @@ async fn wait_for_losses(joined: &Arc<JoinedHost>) -> Vec<String> {
     let holders: BTreeSet<String> = view.backups.records.values().map(|one| one.host.clone()).collect();
     for host in holders {
         let (joined, name) = (Arc::clone(joined), view.host_name(&host).to_owned());
-        calls.spawn(async move {
+        calls.spawn(boxed(async move {
             let responds = async { joined.engines.for_host(&host).volumes().await.is_ok() };
             let is_lost = |view: &View| view.is_host_lost(&host).then_some(());
             let is_known = tokio::select! {
@@ -74,7 +75,7 @@ async fn wait_for_losses(joined: &Arc<JoinedHost>) -> Vec<String> {
                 lost = joined.store.wait_for_cached_state(LOSS_TIMEOUT, is_lost) => lost.is_some(),
             };
             (!is_known).then(|| format!("{name} does not respond, but is not yet lost: repeat the command later"))
-        });
+        }));
     }
     calls.join_all().await.into_iter().flatten().collect()
 }

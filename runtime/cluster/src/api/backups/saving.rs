@@ -11,6 +11,7 @@ use berth_scheduler::State;
 use berth_scheduler::volumes::backups::CLUSTER;
 use berth_scheduler::volumes::backups::policy::{change_policy, is_known_volume, report_policy};
 use berth_scheduler::volumes::backups::saver::unreached_volumes;
+use berth_tasks::boxed;
 use berth_wire::backups::{ManualBackup, PolicyChange, SaveState, SaveStatus, check_volume_name};
 use http::Method;
 use serde::Deserialize;
@@ -149,7 +150,9 @@ async fn require_volume(joined: &JoinedHost, name: &str) -> Result<(), ClusterEr
     }
     for host in view.hosts.keys() {
         let (engines, host, name) = (Arc::clone(&joined.engines), host.clone(), name.to_owned());
-        calls.spawn(async move { matches!(engines.for_host(&host).volume(&name).await, Ok(Some(_))) });
+        calls.spawn(boxed(async move {
+            matches!(engines.for_host(&host).volume(&name).await, Ok(Some(_)))
+        }));
     }
     if calls.join_all().await.contains(&true) {
         return Ok(());

@@ -7,6 +7,7 @@ use berth_scheduler::volumes::hash_further_volumes;
 use berth_scheduler::{HostMonitoring, StoredStatus};
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::ContainerSummary;
+use berth_wire::maps::CollectMap as _;
 
 use super::size::{MAX_SPLIT_BYTES, MAX_WHOLE_BYTES, trim_details, trim_row, trim_status};
 use crate::agent::AgentState;
@@ -69,7 +70,10 @@ impl Listing {
             let mut networks = engine.networks().await?;
             networks.retain(|network| is_user_network(&network.name) && network.driver != OVERLAY_DRIVER);
             networks.truncate(MAX_INVENTORY_ITEMS);
-            self.inventory.networks = networks.into_iter().map(|network| (network.id, network.name)).collect();
+            self.inventory.networks = networks
+                .into_iter()
+                .map(|network| (network.id, network.name))
+                .collect_map();
         }
         self.inventory.reserved = agent.reserved_resources();
         Ok(())

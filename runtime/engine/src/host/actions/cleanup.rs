@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use berth_exec::{ExecError, Launcher};
 use berth_plan::Plan;
+use berth_tasks::boxed_fn;
 
 use super::Actions;
 use crate::model::container::{Address, Container, NetworkState, Status};
@@ -74,13 +75,13 @@ impl Actions {
     pub(crate) fn rename_dir_for_deletion(&self, container: &Arc<Container>) {
         let (actions, id) = (self.clone(), container.id.clone());
         let has_run = container.run.started_at != 0;
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             let shared = &actions.shared;
             let rootfs_lock = shared.runtime.block_on(shared.views.lock_exclusive(&id));
             let done = actions.rename_dir_blocking(&id, has_run);
             actions.notify_event_loop_blocking(Input::Hidden { id, done });
             drop(rootfs_lock);
-        });
+        }));
     }
 
     fn rename_dir_blocking(&self, id: &str, has_run: bool) -> bool {
@@ -98,11 +99,11 @@ impl Actions {
     /// empty directory stays as a tombstone.
     pub(crate) fn delete_container_dir(&self, id: &str, recorded: bool) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             if let Err(error) = shared.directories.delete_renamed(&id, recorded) {
                 tracing::error!(container = id, %error, "the files of a removed container stay until the next start of the engine");
             }
-        });
+        }));
     }
 
     /// Reclaims a running container's ports and network resources after an engine restart.

@@ -6,6 +6,8 @@ use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_exec::keeper::time_since_boot;
+use berth_tasks::boxed;
+use berth_wire::maps::CollectMap as _;
 use tokio::sync::watch;
 
 use super::{Actions, SharedHostState};
@@ -53,7 +55,7 @@ impl Actions {
     pub(crate) fn spawn_deadline_forwarder(&self) {
         if let Some(gate) = &self.shared.gate {
             let following = forward_deadline_updates(Arc::downgrade(&self.shared), gate.watch_fencing_deadlines());
-            self.shared.runtime.spawn(following);
+            self.shared.runtime.spawn(boxed(following));
         }
     }
 }
@@ -69,7 +71,7 @@ async fn forward_deadline_updates(
         let Some(shared) = shared.upgrade() else { return };
         let current = deadlines.borrow_and_update().clone();
         let lifted = std::mem::replace(&mut before, current.clone()).into_keys();
-        let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
+        let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect_map();
         // Containers started since the last lease renewal are not in the previous map, so check separately
         // whether their kill deadlines were lifted.
         changes.extend(
@@ -78,7 +80,7 @@ async fn forward_deadline_updates(
                 .map(|id| (id, None)),
         );
         changes.extend(current.into_iter().map(|(id, deadline)| (id, Some(deadline))));
-        let update = tokio::task::spawn_blocking(move || {
+        let update = berth_tasks::spawn_blocking(move || {
             for (id, deadline) in changes {
                 if let Err(error) = shared.launcher.extend_deadline(&id, deadline) {
                     tracing::warn!(container = id, %error, "cannot extend the deadline in the keeper");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_images::ImageStore;
+use berth_wire::maps::CollectMap as _;
 
 use super::Actions;
 use crate::host::sizes::directory_size;
@@ -35,7 +36,7 @@ impl Actions {
     /// Image sizes in bytes, by image ID.
     pub(crate) async fn image_sizes(&self) -> Result<BTreeMap<String, u64>, Failure> {
         let images = self.with_image_store(ImageStore::list_existing).await?;
-        Ok(images.into_iter().map(|image| (image.id, image.size)).collect())
+        Ok(images.into_iter().map(|image| (image.id, image.size)).collect_map())
     }
 
     /// Bytes of the layers of all images, each counted once.

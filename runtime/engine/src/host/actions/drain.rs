@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -40,7 +41,7 @@ impl Actions {
                 .into_iter()
                 .map(|port| (port.address.port(), port.protocol)),
         );
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             let id = &container.id;
             let is_draining = |registration: &Arc<Registration>| {
                 registration.container_id == *id && registration.state == InstanceState::Draining
@@ -59,7 +60,7 @@ impl Actions {
             }
             let id = id.clone();
             send_to_event_loop(&inputs, Input::Drained { id, number }).await;
-        });
+        }));
     }
 }
 

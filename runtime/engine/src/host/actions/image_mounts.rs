@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use berth_exec::RootfsMount;
 use berth_plan::{GENERATED_ETC_FILES, ImageMount, MountSource};
 use berth_wire::failure::chain;
+use berth_wire::maps::CollectMap as _;
 
 use super::Actions;
 use crate::model::container::Container;
@@ -72,7 +73,7 @@ impl Actions {
             sources: BTreeMap::new(),
         };
         // Inner mounts come first, since their mount points are files or directories like their sources.
-        let by_target: BTreeMap<&Path, &ImageMount> = container.image_mounts().collect();
+        let by_target: BTreeMap<&Path, &ImageMount> = container.image_mounts().collect_map();
         for (target, image) in by_target.into_iter().rev() {
             let source = self.attach_image(container, target, image, &attached);
             let source = source.map_err(|error| LaunchFailure {

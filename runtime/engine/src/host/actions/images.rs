@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::thread;
 
 use berth_images::{Image, ImageError, ImageStore};
+use berth_tasks::boxed_fn;
+use berth_wire::maps::CollectMap as _;
 use rustix::process::setpriority_process;
 
 use super::Actions;
@@ -23,7 +25,7 @@ impl Actions {
             image.names.into_iter().map(move |name| (name, id.clone()))
         });
         Ok(ImageNames {
-            by_name: names.collect(),
+            by_name: names.collect_map(),
         })
     }
 
@@ -64,7 +66,7 @@ impl Actions {
                 shared
                     .runtime
                     .clone()
-                    .spawn_blocking(move || shared.images.collect_garbage());
+                    .spawn_blocking(boxed_fn(move || shared.images.collect_garbage()));
             }
         });
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_plan::{MountSource, UserMount};
+use berth_tasks::boxed;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,14 +29,14 @@ impl Actions {
     pub(crate) fn watch_for_kill_timeout(&self, container: &Arc<Container>, mut run: watch::Receiver<RunState>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
         let exits = run.borrow().exits;
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             let reason = tokio::select! {
                 _exited = run.wait_for(|run| run.exits != exits) => return,
                 reason = actions.stuck_reason(&container) => reason,
             };
             let id = container.id.clone();
             send_to_event_loop(&actions.shared.inputs, Input::Stuck { id, exits, reason }).await;
-        });
+        }));
     }
 
     /// Waits for the timeout, then returns why the container has not exited.

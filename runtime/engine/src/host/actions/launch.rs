@@ -9,6 +9,7 @@ use berth_dns::{resolv_conf, resolv_conf_with_server};
 use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, PendingNetwork, RootfsMount, UserRemap};
 use berth_images::{ContainerLayers, IdMapping, ImageError};
 use berth_plan::{Network, Plan, PlanError, PublishedPort, StartResources};
+use berth_tasks::boxed_fn;
 use berth_wire::failure::chain;
 
 use super::Actions;
@@ -32,7 +33,7 @@ impl Actions {
     /// Starts the container, then sends `Launched`. External access to its files is locked until then.
     pub(crate) fn launch(&self, container: &Arc<Container>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             let shared = &actions.shared;
             let rootfs_lock = shared.runtime.block_on(shared.views.lock_exclusive(&container.id));
             let (result, recorded) = match actions.launch_blocking(&actions.redirect_binds(&container)) {
@@ -53,7 +54,7 @@ impl Actions {
                 tracing::debug!(container = container.id, %error, "cannot back up the container record");
             }
             drop(rootfs_lock);
-        });
+        }));
     }
 
     fn launch_blocking(&self, container: &Container) -> Result<(LaunchedContainer, PersistedLaunch), LaunchFailure> {

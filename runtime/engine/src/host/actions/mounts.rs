@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_exec::RootfsMount;
 use berth_plan::{MountSource, Propagation, UserMount};
+use berth_tasks::boxed_fn;
 
 use super::Actions;
 use super::launch::failure_from_host_error;
@@ -135,10 +136,10 @@ impl Actions {
     /// Deletes the files of a removed volume in the background.
     pub(crate) fn erase_volume(&self, taken: RemovedVolume) {
         let shared = Arc::clone(&self.shared);
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             shared.volumes.sync();
             taken.erase()
-        });
+        }));
     }
 
     /// Deletes, in the background, the leftover files of volumes that a previous engine removed.
@@ -146,7 +147,7 @@ impl Actions {
         let shared = Arc::clone(&self.shared);
         self.shared
             .runtime
-            .spawn_blocking(move || shared.volumes.delete_leftovers());
+            .spawn_blocking(boxed_fn(move || shared.volumes.delete_leftovers()));
     }
 
     /// Populates an empty volume from the image's directory at the mount point, including its owner and mode.

@@ -7,6 +7,7 @@ use std::sync::mpsc::sync_channel;
 use berth_dns::{replace_name_servers, resolv_conf, resolv_conf_with_server};
 use berth_exec::{BridgeConfig, ExecError, NetworkConfig, RelaySocket};
 use berth_plan::{Endpoint, port_publishing_steps};
+use berth_tasks::boxed_fn;
 
 use super::Actions;
 use super::launch::choose_ports;
@@ -199,11 +200,11 @@ impl Actions {
     /// Rewrites a running container's `/etc/hosts`.
     pub(crate) fn write_hosts(&self, container: &Arc<Container>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             if let Err(error) = actions.write_hosts_blocking(&container) {
                 tracing::error!(container = container.id, %error, "cannot update the container's hosts file");
             }
-        });
+        }));
     }
 
     fn write_hosts_blocking(&self, container: &Container) -> Result<(), ExecError> {

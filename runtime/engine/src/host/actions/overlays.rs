@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use berth_exec::ExecError;
+use berth_tasks::{boxed, boxed_fn};
 use berth_wire::network::{Cidr, ClaimRequest};
 
 use super::launch::failure_from_host_error;
@@ -18,7 +19,7 @@ impl Actions {
     pub(crate) fn claim_addresses(&self, id: String, requests: Vec<ClaimRequest>, then: AfterClaim) {
         let (control, inputs) = (self.shared.cluster.control.clone(), self.shared.inputs.clone());
         let is_create = matches!(then, AfterClaim::Create { .. });
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             let claim_all = async {
                 let control = control.ok_or(Failure::Stopping)?;
                 let mut claimed = ClaimedAddresses::new();
@@ -35,7 +36,7 @@ impl Actions {
             };
             let result = claim_all.await;
             send_to_event_loop(&inputs, Input::Network(NetworkInput::Claimed { id, result, then })).await;
-        });
+        }));
     }
 
     /// Waits briefly until the store has a container's attachments. Without the store the caller proceeds.
@@ -61,27 +62,27 @@ impl Actions {
     /// Like `launch`, but first creates the bridges of `overlays` and waits for the names of earlier starts.
     pub(crate) fn launch_in_overlays(&self, container: Arc<Container>, overlays: Vec<Network>) {
         let actions = self.clone();
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             if let Err(error) = actions.ensure_overlay_bridges(&overlays) {
                 let (id, result) = (container.id.clone(), Err(failure_from_host_error(error)));
                 return actions.notify_event_loop_blocking(Input::Launched { id, result });
             }
-            tokio::spawn(async move {
+            berth_tasks::spawn(async move {
                 actions.settle_attachments(&container.id).await;
                 actions.launch(&container);
             });
-        });
+        }));
     }
 
     /// Removes an overlay's bridge, then notifies the event loop (`OverlayRemoved`).
     pub(crate) fn remove_overlay_bridge(&self, overlay: Network) {
         self.shared.cluster.bridges.retire(overlay.bridge);
         let (actions, id) = (self.clone(), overlay.id);
-        self.shared.runtime.spawn_blocking(move || {
+        self.shared.runtime.spawn_blocking(boxed_fn(move || {
             if actions.shared.cluster.remove_retired(&actions.shared) {
                 actions.notify_event_loop_blocking(Input::Network(NetworkInput::OverlayRemoved { id }));
             }
-        });
+        }));
     }
 
     /// Removes former blocks from the default bridge.
@@ -90,6 +91,6 @@ impl Actions {
         let shared = Arc::clone(&self.shared);
         self.shared
             .runtime
-            .spawn_blocking(move || shared.cluster.remove_retired(&shared));
+            .spawn_blocking(boxed_fn(move || shared.cluster.remove_retired(&shared)));
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_exec::AttachStreams;
+use berth_tasks::boxed;
 use bytes::BytesMut;
 use futures_util::future::join_all;
 
@@ -56,26 +57,26 @@ impl Actions {
     /// Starts a timer that tells the event loop to run the container's next health probe (`ProbeDue`).
     pub(crate) fn schedule_health_probe(&self, id: &str, number: u64, nanos: i64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             tokio::time::sleep(duration_from_nanos(nanos)).await;
             send_to_event_loop(&inputs, Input::ProbeDue { id, number }).await;
-        });
+        }));
     }
 
     /// Starts a timer that notifies the event loop (`DampingOver`) when a flapping container may return to
     /// service discovery.
     pub(crate) fn schedule_flap_damping_end(&self, id: &str, rest: Duration) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             tokio::time::sleep(rest).await;
             send_to_event_loop(&inputs, Input::DampingOver { id }).await;
-        });
+        }));
     }
 
     /// Runs a health check's probes concurrently, then sends `Probed` with the first failure, if any.
     pub(crate) fn probe(&self, id: &str, number: u64, timeout: i64, due: Vec<DueProbe>) {
         let (actions, id) = (self.clone(), id.to_owned());
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             let start = clock::now();
             let execs = due.iter().filter_map(DueProbe::exec_id).collect();
             let results = join_all(due.into_iter().map(|probe| actions.execute_probe(probe, timeout))).await;
@@ -97,7 +98,7 @@ impl Actions {
                 probed,
             };
             send_to_event_loop(&actions.shared.inputs, input).await;
-        });
+        }));
     }
 
     /// Whether a backup's freeze explains the failure of a probe that has just ended. A short freeze does not excuse a

@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -41,7 +42,7 @@ impl Actions {
         if is_registration_wait_over(&confirmed.borrow(), &container) {
             return drop(reply.send(Ok(Outcome::Done)));
         }
-        self.shared.runtime.spawn(async move {
+        self.shared.runtime.spawn(boxed(async move {
             let registered = async {
                 tokio::select! {
                     _ = confirmed.wait_for(|announced| is_registration_wait_over(announced, &container)) => {}
@@ -54,7 +55,7 @@ impl Actions {
                 announced.wait_timed_out.store(true, Ordering::Relaxed);
             }
             drop(reply.send(Ok(Outcome::Done)));
-        });
+        }));
     }
 }
 

@@ -11,6 +11,7 @@ use berth_dns::{
     nxdomain_for_local_ptr_query, read_message, truncate_forwarded, write_message,
 };
 use berth_exec::DnsSockets;
+use berth_tasks::boxed;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -203,12 +204,12 @@ async fn serve_udp(resolver: Resolver, socket: Arc<UdpSocket>) {
             continue;
         };
         let (resolver, socket, query) = (resolver.clone(), Arc::clone(&socket), buffer[..length].to_vec());
-        tasks.spawn(async move {
+        tasks.spawn(boxed(async move {
             if let Some(response) = resolver.resolve(from.ip(), &query, false).await {
                 send(&socket, &response, from).await;
             }
             drop(permit);
-        });
+        }));
     }
 }
 
@@ -236,13 +237,13 @@ async fn serve_tcp(resolver: Resolver, listener: TcpListener) {
                     continue;
                 };
                 let resolver = resolver.clone();
-                connections.spawn(async move {
+                connections.spawn(boxed(async move {
                     if let Err(error) = serve_connection(&resolver, from.ip(), stream).await {
                         tracing::debug!(%error, "DNS connection closed");
                     }
                     drop(quota);
                     drop(permit);
-                });
+                }));
             }
             Err(error) => back_off(&resolver, &error).await,
         }

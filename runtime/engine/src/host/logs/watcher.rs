@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use berth_tasks::boxed_fn;
 use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 use tokio::io::unix::AsyncFd;
@@ -75,7 +76,7 @@ impl Drop for LogWatcher {
     fn drop(&mut self) {
         let watch = self.watch.take().map(AsyncFd::into_inner);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn_blocking(move || drop(watch));
+            runtime.spawn_blocking(boxed_fn(move || drop(watch)));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use berth_plan::Network;
 use berth_wire::keys_labels::PROJECT_LABEL;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::registration::SelfRegisteredPort;
 
 use super::{Container, Status};
@@ -41,7 +42,7 @@ impl Container {
         let labels = self.config.labels.iter();
         let labels = labels.filter(|(name, _)| name.starts_with(SERVICE_VARIABLE_PREFIX));
         let mut settings: BTreeMap<String, String> =
-            labels.map(|(name, value)| (name.clone(), value.clone())).collect();
+            labels.map(|(name, value)| (name.clone(), value.clone())).collect_map();
         settings.extend(self.service_variables());
         let ports = self.ports().into_iter();
         let first = ports
@@ -203,6 +204,6 @@ impl Container {
             .filter(|variable| variable.starts_with(SERVICE_VARIABLE_PREFIX))
             .filter_map(|variable| variable.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect()
+            .collect_map()
     }
 }

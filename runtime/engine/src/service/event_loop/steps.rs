@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use berth_tasks::boxed;
 use tokio::sync::oneshot;
 
 use super::EventLoop;
@@ -144,11 +145,11 @@ impl EventLoop {
             volumes: false,
         };
         self.handle_lifecycle_request(id, removal, remover);
-        self.actions.shared.runtime.spawn(async move {
+        self.actions.shared.runtime.spawn(boxed(async move {
             // Wait for the container's removal, then report the start error whether or not the removal succeeded.
             drop(removed.await);
             drop(reply.send(Err(failure)));
-        });
+        }));
     }
 
     /// Feeds an input to a container's state machine and executes the effects.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use berth_wire::docker::ContainerSummary;
+use berth_wire::maps::CollectMap as _;
 use serde::{Deserialize, Serialize};
 
 use super::{Divided, Divisible, hash};
@@ -52,7 +53,7 @@ impl Divisible for SlotVolumes {
 impl SlotVolumes {
     pub(crate) fn divide(mut self) -> Divided<Self> {
         let volumes = take(&mut self.volumes).into_iter();
-        let parts = volumes.map(|part| (part_name("volume", &part.0), part)).collect();
+        let parts = volumes.map(|part| (part_name("volume", &part.0), part)).collect_map();
         Divided { fields: self, parts }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::{ContainerSummary, MountPoint};
+use berth_wire::maps::CollectMap as _;
 
 use crate::containers::group::{ColocationGroup, GroupMember};
 use crate::model::{ContainerState, Image, State};
@@ -74,7 +75,7 @@ impl<'a> VolumeSet<'a> {
             .members()
             .flat_map(|member| member.request.images().cloned())
             .chain(of_tasks.flatten().map(|(image, _)| image.clone()));
-        let by_id: BTreeMap<String, Image> = images.map(|image| (image.id.clone(), image)).collect();
+        let by_id: BTreeMap<String, Image> = images.map(|image| (image.id.clone(), image)).collect_map();
         by_id.into_values().collect()
     }
 
@@ -115,7 +116,7 @@ pub(super) fn volume_sets<'a>(state: &'a State, host: &'a str, groups: &[Colocat
     let mut partition = Partition {
         state,
         host,
-        listed: containers.map(|one| (one.id.as_str(), one)).collect(),
+        listed: containers.map(|one| (one.id.as_str(), one)).collect_map(),
         sets: Vec::new(),
         disposable: BTreeSet::new(),
         obstacles: Vec::new(),

@@ -26,7 +26,7 @@ impl Options {
         let Some(label) = container.labels.get(OPTIONS_LABEL) else {
             return Ok(Self::default());
         };
-        let mut fields: Map<String, Value> = serde_json::from_str(label)
+        let mut fields: Map<String, Value> = berth_wire::json::from_str(label)
             .map_err(|error| invalid(OPTIONS_LABEL, &format!("expected a JSON object: {error}")))?;
         fields.retain(|_, value| !value.is_null());
         for (name, value) in &fields {

@@ -7,6 +7,7 @@ use std::path::Path;
 use berth_wire::binds::{BindUse, PathKind, PathQueries, SurveyedHost};
 use berth_wire::cluster::HostDocument;
 use berth_wire::host_paths::docker_data_subpath;
+use berth_wire::maps::CollectMap as _;
 
 use super::{Stack, is_unproven};
 use crate::model::State;
@@ -39,7 +40,7 @@ pub fn paths_to_survey(state: &State, name: &str, number: u64) -> PathQueries {
             paths.extend(written.map(|bind| bind.source).filter(|path| earlier.contains(path)));
         }
     }
-    paths.into_iter().map(|path| (path, None)).collect()
+    paths.into_iter().map(|path| (path, None)).collect_map()
 }
 
 /// Those that a host mounts as they are written.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::binds::SurveyedHost;
 use berth_wire::cluster::Availability;
 use berth_wire::labels::DEPENDS_ON_LABEL;
+use berth_wire::maps::CollectMap as _;
 use berth_wire::releases::{RollbackPlan, RollbackService};
 use berth_wire::transaction::Transaction;
 use serde_json::Value;
@@ -111,7 +112,7 @@ pub fn unreported_images(state: &State, name: &str, number: u64, plan: &Rollback
     kept.flat_map(|kept| kept.revision.all_images())
         .filter(|(image, _)| !ready().any(|host| state.has_image(host, &image.id)))
         .map(|(image, _)| (image.id.clone(), image.clone()))
-        .collect()
+        .collect_map()
 }
 
 /// Returns the service whose generation is `version` to a release, or creates it. `new_id` is for what is created.

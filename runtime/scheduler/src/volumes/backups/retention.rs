@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::maps::CollectMap as _;
+
 use crate::model::backups::{
     BackupState, Contents, Keep, RepositoryEntry, Setting, Snapshot, complete_snapshots, short_snapshot_id,
 };
@@ -52,7 +54,10 @@ pub fn expired_snapshots(
     }
     // A running job may still store a receipt, or the cluster snapshot that needs an image.
     let is_settled = |time: i64| time < latest - DAY;
-    let by_id: BTreeMap<&str, &Contents> = complete.iter().map(|one| (one.id.as_str(), &one.contents)).collect();
+    let by_id: BTreeMap<&str, &Contents> = complete
+        .iter()
+        .map(|one| (one.id.as_str(), &one.contents))
+        .collect_map();
     let is_own = |entry: &RepositoryEntry| entry.cluster() == Some(setting.cluster.as_str());
     let (mut expired, rest): (Vec<&RepositoryEntry>, Vec<&RepositoryEntry>) = entries.iter().partition(|entry| {
         let is_unneeded = match by_id.get(entry.id.as_str()) {

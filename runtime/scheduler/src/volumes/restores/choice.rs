@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::clock::{NANOS_PER_SECOND, render};
+use berth_wire::maps::CollectMap as _;
 
 use crate::model::State;
 use crate::model::backups::{SavedVolume, Snapshot};
@@ -30,7 +31,7 @@ pub(super) fn holders<'a>(state: &'a State, name: &str) -> Vec<Holder<'a>> {
     let lost = state.hosts_that_lost(name);
     let hosts = state.hosts.keys().map(String::as_str);
     let listing = hosts.filter(|host| state.reports_volume(host, name) == Some(true));
-    let mut copies: BTreeMap<&str, &str> = listing.chain(lost.iter().copied()).map(|host| (host, "")).collect();
+    let mut copies: BTreeMap<&str, &str> = listing.chain(lost.iter().copied()).map(|host| (host, "")).collect_map();
     for (copy, record) in state.backups.records.iter().filter(|(_, record)| record.volume == name) {
         let host = record.value.host.as_str();
         // A record outlasts the removal of its volume by a moment.

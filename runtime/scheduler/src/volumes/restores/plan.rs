@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::maps::CollectMap as _;
 use berth_wire::restores::{RestoreOrder, RestorePlan};
 
 use super::choice::{History, Holder, Version, holders};
@@ -408,7 +409,7 @@ impl<'a> Planner<'a> {
                 saved_copy: if saved.name == *name { *copy } else { "" }.to_owned(),
                 replaced: replaced
                     .map(|holder| (holder.host.to_owned(), holder.copy.to_owned()))
-                    .collect(),
+                    .collect_map(),
             };
             restore.volumes.insert(name.clone(), volume);
         }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use berth_tasks::boxed;
 use berth_wire::network::{Cidr, HostNetwork};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle as Runtime;
@@ -102,12 +103,12 @@ impl StateFile {
     pub(super) fn save_soon(self: &Arc<Self>, state: SavedNetwork, runtime: &Runtime) {
         if lock(&self.unsaved).replace(state).is_none() {
             let file = Arc::downgrade(self);
-            runtime.spawn(async move {
+            runtime.spawn(boxed(async move {
                 tokio::time::sleep(SAVE_DELAY).await;
                 if let Some(file) = file.upgrade() {
-                    tokio::task::spawn_blocking(move || file.flush());
+                    berth_tasks::spawn_blocking(move || file.flush());
                 }
-            });
+            }));
         }
     }
 

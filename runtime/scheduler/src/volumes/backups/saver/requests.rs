@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use berth_wire::backups::{SaveState, SaveStatus};
+use berth_wire::maps::CollectMap as _;
 
 use super::Saver;
 use crate::model::State;
@@ -50,7 +51,7 @@ impl Saver {
         let own = self.entries.iter().filter(|(name, entry)| {
             names.contains(*name) || names.is_empty() && *name != CLUSTER && entry.record.exemption.is_none()
         });
-        let volumes = own.map(|(name, _)| (name.clone(), SaveState::Waiting)).collect();
+        let volumes = own.map(|(name, _)| (name.clone(), SaveState::Waiting)).collect_map();
         if self.requests.0.len() == MAX_REQUESTS {
             self.requests.0.pop_front();
         }
@@ -92,7 +93,7 @@ pub fn unreached_volumes(state: &State, host: &str, names: &BTreeSet<String>, er
         .records
         .values()
         .filter(|one| one.host == host && one.volume != CLUSTER);
-    let records: BTreeMap<&str, _> = records.map(|record| (record.volume.as_str(), record)).collect();
+    let records: BTreeMap<&str, _> = records.map(|record| (record.volume.as_str(), record)).collect_map();
     let listed = state
         .status
         .get(host)
