@@ -49,11 +49,10 @@ const PYTHON_ETCD: Package = package("python3-etcd", "/usr/lib/python3/dist-pack
 const XFS: Package = package("xfsprogs", "/sbin/mkfs.xfs");
 
 /// The tests of the first tier start these. They ship a system service, so [`crate::servers`] only unpacks them.
-pub(crate) const FIRST_TIER_SERVERS: &[Package] = &[DOCKER, package("openssh-server", "/usr/sbin/sshd")];
+pub(crate) const FIRST_TIER_SERVERS: &[Package] = &[DOCKER, ETCD, package("openssh-server", "/usr/sbin/sshd")];
 
 /// The same for the second tier.
 pub(crate) const SECOND_TIER_SERVERS: &[Package] = &[
-    ETCD,
     HAPROXY,
     PATRONI,
     POSTGRESQL,

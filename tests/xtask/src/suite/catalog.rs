@@ -114,14 +114,19 @@ impl Test {
     }
 }
 
-/// Builds and lists the tests of all crates, and of the suites that the selection needs. Every selection has the whole
-/// workspace, so that features are the same and build artifacts are reused.
+/// Builds and lists all tests of the workspace. Every selection builds the same binaries, so that build
+/// artifacts are reused.
 pub(super) fn build_and_list_tests(selection: &TestSelection, target: &Path) -> anyhow::Result<Vec<Test>> {
     let is_whole_run = !matches!(selection, TestSelection::Quick | TestSelection::Named { .. });
     let is_incremental =
         incremental::is_worthwhile(is_whole_run, &cargo::repository_root(), &target.join(CARGO_PROFILE));
-    let mut arguments = vec!["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE, "--tests"];
-    arguments.extend(selection.suites().into_iter().flat_map(|suite| ["--test", suite]));
+    // `--tests` would leave out the black-box suites, as `cargo test` does.
+    let targets = ["--lib", "--bins", "--test", "*"];
+    let arguments = [
+        &["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE][..],
+        &targets,
+    ]
+    .concat();
     let messages = cargo::run_build_with_lints(&arguments, is_incremental)?;
     let denies_warnings = !matches!(selection, TestSelection::Named { .. });
     // Cargo replays cached warnings, so this also covers crates that were not recompiled.

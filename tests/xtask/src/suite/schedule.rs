@@ -61,11 +61,6 @@ pub(super) fn is_in_section(section: &str, test: &Test) -> bool {
     line_in_section(section, test).is_some()
 }
 
-/// The name prefixes in `[section]` of the schedule.
-pub(super) fn prefixes_in_section(section: &str) -> impl Iterator<Item = &'static str> {
-    SCHEDULE_SECTIONS[section].iter().map(|(_, prefix)| *prefix)
-}
-
 /// Fails if a schedule rule matches no test, which indicates a renamed test.
 pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     let names: Vec<String> = tests.iter().map(Test::full_name).collect();

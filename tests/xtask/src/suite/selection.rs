@@ -46,18 +46,6 @@ impl TestSelection {
         !matches!(self, Self::Quick | Self::FirstTier)
     }
 
-    /// The black-box suites to build, as patterns for cargo's `--test`.
-    pub(super) fn suites(&self) -> Vec<&'static str> {
-        if self.has_second_tier() {
-            return vec!["*"];
-        }
-        let prefixes = FIRST_TIER_SECTIONS.into_iter().flat_map(schedule::prefixes_in_section);
-        let mut suites: Vec<&str> = prefixes.filter_map(|prefix| Some(prefix.split_once("::")?.0)).collect();
-        suites.sort_unstable();
-        suites.dedup();
-        suites
-    }
-
     /// Returns the required setup steps and the selected tests. Only the second tier has setup steps.
     pub(super) fn select(&self, all: Vec<Test>) -> anyhow::Result<(Vec<Test>, Vec<Test>)> {
         let (mut setup, mut tests): (Vec<Test>, Vec<Test>) = all.into_iter().partition(Test::is_setup);
@@ -119,10 +107,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_tier_has_all_crates_and_builds_only_its_own_suites() -> anyhow::Result<()> {
+    fn the_first_tier_has_the_tests_of_all_crates() -> anyhow::Result<()> {
         assert_eq!(select("")?, "berth-store");
-        let suites = TestSelection::FirstTier.suites();
-        assert!(suites.contains(&"swarm") && !suites.contains(&"faults"), "{suites:?}");
         Ok(())
     }
 }
