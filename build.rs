@@ -11,12 +11,18 @@ const EXPORT_FILE: &str = "runtime/daemon/version/commit.txt";
 /// Fixed, because git's own abbreviation differs between clones.
 const COMMIT_DIGITS: usize = 12;
 
+/// Many instances of generic code differ only in their types' names. lld can merge them, but GNU ld cannot.
+const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // The tests start the unoptimized binary thousands of times, and applying its 300,000 relocations is a quarter of
     // a short command's time. Optimized builds stay position-independent.
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
+    if env::var("PROFILE").is_ok_and(|profile| profile == "release") && links_with(FOLD_IDENTICAL_CODE) {
+        println!("cargo::rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
     }
     let commit = if env::var_os("DEP_BERTH_HOOKS_ENABLED").is_some() {
         // Otherwise each commit would rebuild all test programs.
@@ -34,6 +40,21 @@ fn main() {
         "cargo::rustc-env=BUILD_COMMIT={}",
         commit.as_deref().unwrap_or("unknown")
     );
+}
+
+/// Whether this build's linker accepts the argument.
+fn links_with(argument: &str) -> bool {
+    let try_link = || {
+        let source = Path::new(&env::var_os("OUT_DIR")?).join("probe.rs");
+        fs::write(&source, "fn main() {}").ok()?;
+        let mut rustc = Command::new(env::var_os("RUSTC")?);
+        rustc.arg(&source).arg("-o").arg(source.with_extension(""));
+        rustc.args(["--target", &env::var("TARGET").ok()?, &format!("-Clink-arg={argument}")]);
+        rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+        rustc.args(env::var("CARGO_ENCODED_RUSTFLAGS").ok()?.split_terminator('\x1f'));
+        rustc.output().ok()
+    };
+    try_link().is_some_and(|output| output.status.success())
 }
 
 fn abbreviate(hash: &str) -> Option<String> {
