@@ -1,7 +1,7 @@
 //! Build script: finds the commit that the binary names, and chooses how it is linked.
 #![allow(clippy::print_stdout, reason = "cargo reads it")]
 
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
@@ -14,6 +14,9 @@ const COMMIT_DIGITS: usize = 12;
 /// Many instances of generic code differ only in their types' names. lld can merge them, but GNU ld cannot.
 const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
 
+/// A release aborts on a panic, and has no symbols for a backtrace. Its unwind tables would be a seventh of the file.
+const DISCARD_UNWIND_TABLES: &str = "SECTIONS { /DISCARD/ : { *(.eh_frame) } } INSERT AFTER .text;";
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // The tests start the unoptimized binary thousands of times, and applying its 300,000 relocations is a quarter of
@@ -21,8 +24,8 @@ fn main() {
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
-    if env::var("PROFILE").is_ok_and(|profile| profile == "release") && links_with(FOLD_IDENTICAL_CODE) {
-        println!("cargo::rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
+    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+        shrink_binary();
     }
     let commit = if env::var_os("DEP_BERTH_HOOKS_ENABLED").is_some() {
         // Otherwise each commit would rebuild all test programs.
@@ -42,10 +45,25 @@ fn main() {
     );
 }
 
+/// Passes the linker those options for a smaller file that it accepts. Every host keeps a copy of the binary in memory.
+fn shrink_binary() {
+    let dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
+    let mut arguments = vec![FOLD_IDENTICAL_CODE.to_owned()];
+    // A build with debug information is for a debugger or a profiler, which need the tables.
+    if env::var("DEBUG").is_ok_and(|debug| debug == "false") {
+        let script = dir.join("discard.ld");
+        fs::write(&script, DISCARD_UNWIND_TABLES).expect("the output directory is writable");
+        arguments.push(format!("-Wl,--no-eh-frame-hdr,-T,{}", script.display()));
+    }
+    for argument in arguments.iter().filter(|argument| links_with(argument, &dir)) {
+        println!("cargo::rustc-link-arg-bins={argument}");
+    }
+}
+
 /// Whether this build's linker accepts the argument.
-fn links_with(argument: &str) -> bool {
+fn links_with(argument: &str, dir: &Path) -> bool {
     let try_link = || {
-        let source = Path::new(&env::var_os("OUT_DIR")?).join("probe.rs");
+        let source = dir.join("probe.rs");
         fs::write(&source, "fn main() {}").ok()?;
         let mut rustc = Command::new(env::var_os("RUSTC")?);
         rustc.arg(&source).arg("-o").arg(source.with_extension(""));
