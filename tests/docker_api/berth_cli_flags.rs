@@ -3,6 +3,7 @@
 //! `cases/run_flags.txt` has one test case per line, each a flag or pair of flags. `DIR` stands for the
 //! directory of input files and `~` for a space. Both clients must reject a line that starts with `!`.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use berth_harness::{CommandOutput, run};
@@ -36,8 +37,22 @@ fn strip_defaults(value: Value) -> Value {
     }
 }
 
+/// Writes capabilities as Docker 28's client and Berth's do. The client of the tests sends them as typed.
+fn normalize_capabilities(host_config: &mut Value) {
+    let normalize = |name: &Value| match name.as_str().unwrap().to_uppercase() {
+        name if name == "ALL" || name.starts_with("CAP_") => name,
+        name => format!("CAP_{name}"),
+    };
+    for field in ["CapAdd", "CapDrop"] {
+        if let Some(names) = host_config[field].as_array_mut() {
+            let sorted: BTreeSet<String> = names.iter().map(normalize).collect();
+            *names = sorted.into_iter().map(Value::from).collect();
+        }
+    }
+}
+
 /// Returns a container's normalized inspect JSON with its ID masked, and removes the container.
-fn inspect_and_remove(bench: &TestBench, id: &str) -> String {
+fn inspect_and_remove(bench: &TestBench, id: &str, use_berth: bool) -> String {
     let api = RawApiClient::new(bench);
     let mut found = api
         .expect_status("GET", &format!("/containers/{id}/json"), "", 200)
@@ -46,6 +61,9 @@ fn inspect_and_remove(bench: &TestBench, id: &str) -> String {
     // Sort the environment variables, because the Docker CLI sometimes reorders them.
     if let Some(variables) = found["Config"]["Env"].as_array_mut() {
         variables.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
+    }
+    if !use_berth {
+        normalize_capabilities(&mut found["HostConfig"]);
     }
     let text = serde_json::to_string_pretty(&strip_defaults(found)).unwrap();
     text.replace(id, "ID").replace(&id[..12], "ID")
@@ -97,7 +115,7 @@ fn berth_and_docker_create_identical_containers() {
         let results = [false, true].map(|use_berth| {
             let finished = create_container(&bench, use_berth, &args);
             match finished.code {
-                0 => inspect_and_remove(&bench, finished.stdout.trim()),
+                0 => inspect_and_remove(&bench, finished.stdout.trim(), use_berth),
                 _ => format!("refused: {}", finished.stderr),
             }
         });
