@@ -1,8 +1,8 @@
 //! Restart policies: an exited container is restarted unless a user stopped it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use berth_harness::until;
+use berth_harness::{request_unix, until};
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
@@ -18,6 +18,23 @@ fn wait_for_state(bench: &TestBench, name: &str, expected: &str) {
     until(&format!("{name} to be {expected}"), TIMEOUT, || {
         (container_state(bench, name) == expected).then_some(())
     });
+}
+
+/// A drain would call the host empty. The list is read without a pause, since a cleanup takes milliseconds.
+#[test]
+fn crash_loop_is_never_listed_as_exited() {
+    let bench = TestBench::new();
+    bench
+        .docker
+        .ok(&["run", "-d", "--name=loop", "--restart=always", "app", "false"]);
+    let restarts = || bench.docker.inspect("loop", "/RestartCount").parse::<u64>().unwrap();
+    let (wanted, started) = (restarts() + 2, Instant::now());
+    while restarts() < wanted {
+        assert!(started.elapsed() < TIMEOUT, "too few restarts");
+        let list = request_unix(&bench.engine.socket(), "GET", "/containers/json?all=1", &[], b"");
+        assert_ne!(list.unwrap().json()[0]["State"], "exited");
+    }
+    bench.finish();
 }
 
 #[test]

@@ -283,6 +283,11 @@ impl Lifecycle {
         wanted && self.pending_removals.is_empty()
     }
 
+    /// Whether the process has exited, and the restart policy will start it again after the cleanup.
+    pub(crate) fn is_cleaning_before_restart(&self) -> bool {
+        self.phase == Phase::Cleaning && self.restarts.should_restart() && self.pending_removals.is_empty()
+    }
+
     /// Whether the client request identified by `ticket` is a removal that is still pending.
     pub(crate) fn is_pending_removal(&self, ticket: Ticket) -> bool {
         self.pending_removals.contains(&ticket)

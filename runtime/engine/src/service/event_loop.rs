@@ -119,6 +119,15 @@ pub(crate) struct ContainerEntry {
 }
 
 impl ContainerEntry {
+    /// The container as lists show it. Its record says `exited` until the cleanup is over, even if a restart follows.
+    fn listed(&self) -> Arc<Container> {
+        let mut container = Arc::clone(&self.container);
+        if self.lifecycle.is_cleaning_before_restart() {
+            Arc::make_mut(&mut container).run.status = Status::Restarting;
+        }
+        container
+    }
+
     /// Builds a container's in-memory state from its stored record.
     pub(crate) fn new(container: Container) -> Self {
         let running = container.run.status == Status::Running;
@@ -296,11 +305,7 @@ impl EventLoop {
             }
             Command::Find { reference, reply } => drop(reply.send(self.find_container(&reference))),
             Command::List { reply } => {
-                let mut all: Vec<_> = self
-                    .containers
-                    .values()
-                    .map(|entry| Arc::clone(&entry.container))
-                    .collect();
+                let mut all: Vec<_> = self.containers.values().map(ContainerEntry::listed).collect();
                 all.sort_by(|one, other| other.created.cmp(&one.created).then_with(|| one.id.cmp(&other.id)));
                 drop(reply.send(Ok(all)));
             }
