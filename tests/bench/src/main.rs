@@ -44,7 +44,7 @@ use std::process::ExitCode;
 use containers::BenchSelection;
 use stats::configured_rounds;
 
-const USAGE: &str = "usage: berth-bench [release [PART..]|store|watches|v3|cluster|cluster-run|network|services|\
+const USAGE: &str = "usage: berth-bench [release [PART..]|store|watches|v3|cluster|cluster-run|network [tunnel]|services|\
  projects [copies]|backups [pause|transfer|changes]|\
  kills|soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|port]|growth [PART]|--plot FOLDER] \
  (default: store, including watches, and containers)";
@@ -65,6 +65,7 @@ fn main() -> ExitCode {
         ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
         ["network"] => network::run(),
+        ["network", "tunnel"] => older::compare_tunnel(),
         ["services"] => services::run(),
         ["projects"] => projects::run_copies().and_then(|()| projects::run()),
         ["projects", "copies"] => projects::run_copies(),

@@ -32,8 +32,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let mut hosts = start_three_hosts(&Berth::new(crate::berth_program()?));
     let show = |rows: Vec<Row>| print_table(&["work", "Berth", "compared with", "its figure", "ratio"], &rows);
     show(compare_starts(&hosts)?);
-    let on_host = |index| start_endpoint(&hosts.path(index, "berth.sock"), &format!("end{index}"), OVERLAY);
-    let pair = [on_host(0)?, on_host(1)?];
+    let pair = start_pair(&hosts, "end")?;
     show(compare_throughput(&hosts, &pair)?);
     let mut rows = names::measure(&hosts)?;
     let (lost, sent) = count_lost_packets(&pair, || {
@@ -57,10 +56,6 @@ pub(crate) fn report() -> anyhow::Result<()> {
     let hosts = start_three_hosts(&Berth::new(crate::berth_program()?));
     wait_until_healthy(&hosts);
     create_overlay(&hosts.path(0, "berth.sock"))?;
-    let start_pair = |name: &str| {
-        let on_host = |index| start_endpoint(&hosts.path(index, "berth.sock"), &format!("{name}{index}"), OVERLAY);
-        anyhow::Ok([on_host(0)?, on_host(1)?])
-    };
     let compare = |mode: &str, peer: &str, pairs: [&[Endpoint; 2]; 2]| {
         let work = format!("one TCP stream, {mode}");
         row::compare(&work, peer, Unit::Rate(" Mbit/s"), |side| {
@@ -71,12 +66,18 @@ pub(crate) fn report() -> anyhow::Result<()> {
     compare(
         &encrypted_mode(&hosts)?,
         "wireguard-go",
-        [&start_pair("end")?, &routed.wireguard],
+        [&start_pair(&hosts, "end")?, &routed.wireguard],
     )?;
     set_mode(&hosts, "plain");
-    let plain = start_pair("plain")?;
+    let plain = start_pair(&hosts, "plain")?;
     compare("`plain`", "direct routes", [&plain, &routed.containers])?;
     compare("`plain`", "Swarm", [&plain, &Swarm::start()?.containers])
+}
+
+/// Starts a container in the overlay on each of the first two hosts.
+pub(crate) fn start_pair(hosts: &Hosts, name: &str) -> anyhow::Result<[Endpoint; 2]> {
+    let on_host = |index| start_endpoint(&hosts.path(index, "berth.sock"), &format!("{name}{index}"), OVERLAY);
+    Ok([on_host(0)?, on_host(1)?])
 }
 
 /// Names the WireGuard that the hosts use.
@@ -122,7 +123,7 @@ fn set_mode(hosts: &Hosts, mode: &str) {
     wait_until_healthy(hosts);
 }
 
-fn create_overlay(socket: &Path) -> anyhow::Result<()> {
+pub(crate) fn create_overlay(socket: &Path) -> anyhow::Result<()> {
     let body = json!({ "Name": OVERLAY, "Driver": "overlay", "Attachable": true });
     api_request(socket, "POST", "/networks/create", &body).map(drop)
 }

@@ -1,4 +1,5 @@
-//! Compares `berth dev` with an older build of it, both with default settings: container starts and the client port.
+//! Compares `berth dev` with an older build of it, both with default settings: container starts, the client port and
+//! the tunnel.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use serde_json::json;
 use crate::cluster_run::api_request;
 use crate::containers::{Daemon, PAUSE_BETWEEN_STARTS, measure_interleaved};
 use crate::load::{create_benchmark_key, measurement_seconds, run_wrk};
-use crate::network::STORE;
+use crate::network::traffic::measure_throughput;
+use crate::network::{STORE, create_overlay, start_pair, wait_until_healthy};
 use crate::stats::{compare_in_turns, print_table};
 use crate::v3::{SingleMember, measure_put_requests, measure_range_requests};
 
@@ -18,17 +20,21 @@ const OLDER_BINARY_ENV: &str = "BERTH_BENCH_OLDER";
 /// As many as the v3 load uses.
 const CONNECTION_COUNT: u32 = 64;
 
+/// The build to compare with, if one is named.
+pub(crate) fn older_build() -> anyhow::Result<Option<Berth>> {
+    let path = std::env::var_os(OLDER_BINARY_ENV).map(std::fs::canonicalize);
+    Ok(path.transpose().context(OLDER_BINARY_ENV)?.map(Berth::new))
+}
+
 /// Starts `count` hosts of this build and as many of the older one, unless there is none.
 fn start_both_builds(work: &str, count: u8) -> anyhow::Result<Option<[Hosts; 2]>> {
-    let Some(older) = std::env::var_os(OLDER_BINARY_ENV) else {
+    let Some(older) = older_build()? else {
         println!("\nskipped: {work} beside an older build, without {OLDER_BINARY_ENV}=PATH");
         return Ok(None);
     };
-    let older = std::fs::canonicalize(older).context(OLDER_BINARY_ENV)?;
-    println!("\n# {work} beside {}", older.display());
-    Ok(Some(
-        [crate::berth_program()?, older].map(|program| Hosts::start(&Berth::new(program), count)),
-    ))
+    println!("\n# {work} beside {}", older.run(&["--version"]).ok());
+    let builds = [Berth::new(crate::berth_program()?), older];
+    Ok(Some(builds.map(|berth| Hosts::start(&berth, count))))
 }
 
 pub(crate) fn compare_starts() -> anyhow::Result<()> {
@@ -112,5 +118,21 @@ pub(crate) fn compare_client_port() -> anyhow::Result<()> {
         measurement_seconds()
     );
     print_table(&[&title, "this build", "older build", "ratio"], &rows);
+    Ok(())
+}
+
+pub(crate) fn compare_tunnel() -> anyhow::Result<()> {
+    let Some(builds) = start_both_builds("the tunnel", 2)? else {
+        return Ok(());
+    };
+    let mut pairs = Vec::new();
+    for hosts in &builds {
+        hosts.join_all();
+        wait_until_healthy(hosts);
+        create_overlay(&hosts.path(0, "berth.sock"))?;
+        pairs.push(start_pair(hosts, "end")?);
+    }
+    let row = compare_in_turns("one TCP stream, encrypted", |side| measure_throughput(&pairs[side]))?;
+    print_table(&["Mbit/s", "this build", "older build", "ratio"], &[row]);
     Ok(())
 }

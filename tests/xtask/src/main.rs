@@ -17,7 +17,10 @@ mod servers;
 mod suite;
 
 use std::env;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
+
+use anyhow::Context as _;
 
 use crate::package::ReleaseArtifacts;
 use crate::suite::TestSelection;
@@ -119,7 +122,11 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
         .is_none()
         .then(ReleaseArtifacts::given_or_built)
         .transpose()?;
-    let mut command = Command::new(portable::build_benchmarks(package::PROFILE)?);
+    // Either shares the crates of the build that it is likely to measure.
+    let mut command = Command::new(match artifacts {
+        Some(_) => portable::build_benchmarks(package::PROFILE)?,
+        None => build_release_benchmarks()?,
+    });
     command
         .args(arguments)
         .env("BERTH_PEERS", baselines::ensure_unpacked()?);
@@ -128,6 +135,13 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
     }
     let servers = servers::unpack(&cargo::repository_root().join("target"), true)?;
     suite::sandbox::with_server_packages_mounted(&servers, || package::run_checked(&mut command))
+}
+
+fn build_release_benchmarks() -> anyhow::Result<PathBuf> {
+    let arguments = ["build", "--release", "-pberth", "-pberth-bench", "--bin=berth-bench"];
+    let built = cargo::run_build(&arguments)?;
+    let program = built.iter().find_map(|message| message["executable"].as_str());
+    Ok(program.context("cargo built no program")?.into())
 }
 
 fn build_docs() -> anyhow::Result<()> {

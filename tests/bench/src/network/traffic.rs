@@ -74,7 +74,7 @@ pub(super) fn connect([from, to]: &[Endpoint; 2]) -> anyhow::Result<(TcpStream, 
 }
 
 /// The Mbit/s that arrive over one TCP connection.
-pub(super) fn measure_throughput(pair: &[Endpoint; 2]) -> anyhow::Result<f64> {
+pub(crate) fn measure_throughput(pair: &[Endpoint; 2]) -> anyhow::Result<f64> {
     let (mut sender, mut receiver) = connect(pair)?;
     sender.set_write_timeout(Some(TIMEOUT))?;
     receiver.set_read_timeout(Some(TIMEOUT))?;

@@ -1,4 +1,4 @@
-//! The rows that compare the store with etcd.
+//! The rows that compare the store with etcd, or with an older build.
 
 use std::net::SocketAddr;
 
@@ -9,63 +9,92 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::cluster::{measure_downtime, wait_until_stable};
 use crate::fanout::measure_watch_fanout;
 use crate::load::{create_benchmark_key, run_wrk};
+use crate::older::older_build;
 use crate::row::{self, MEBIBYTES, MILLISECONDS, PER_SECOND, Unit};
 use crate::stats::{drop_page_cache, mapped_executable_files};
 use crate::v3::{self, SingleMember, WorkloadFn};
 
 const CONNECTION_COUNT: u32 = 64;
 
-/// Fresh clusters of Berth, which is side 0, and of etcd, on one disk.
+enum Store {
+    Berth(Cluster),
+    Etcd(EtcdCluster),
+}
+
+impl Store {
+    fn berth(berth: &Berth, scratch: &Scratch, members: usize) -> Self {
+        let cluster = Cluster::start(berth, scratch, members, &[]);
+        cluster.wait_all_healthy();
+        Self::Berth(cluster)
+    }
+
+    fn clients(&self) -> Vec<SocketAddr> {
+        match self {
+            Self::Berth(cluster) => cluster.clients(),
+            Self::Etcd(cluster) => (0..cluster.pids().len()).map(|index| cluster.client(index)).collect(),
+        }
+    }
+
+    fn restart(&mut self, index: usize) {
+        match self {
+            Self::Berth(cluster) => {
+                cluster.kill(index);
+                cluster.restart(index);
+            }
+            Self::Etcd(cluster) => {
+                cluster.kill(index);
+                cluster.restart(index);
+            }
+        }
+    }
+}
+
+/// Fresh clusters of Berth, which is side 0, and of its peer, on one disk.
 struct Stores {
-    ours: Cluster,
-    theirs: EtcdCluster,
-    scratch: Scratch,
+    sides: [Store; 2],
+    scratches: [Scratch; 2],
 }
 
 impl Stores {
     fn start(members: usize) -> anyhow::Result<Self> {
-        let scratch = Scratch::new();
-        let ours = Cluster::start(&Berth::new(crate::berth_program()?), &scratch, members, &[]);
-        let theirs = EtcdCluster::start(&scratch, members);
-        ours.wait_all_healthy();
-        let stores = Self { ours, theirs, scratch };
+        let scratches = [Scratch::new(), Scratch::new()];
+        let ours = Store::berth(&Berth::new(crate::berth_program()?), &scratches[0], members);
+        let theirs = older_build()?.map_or_else(
+            || Store::Etcd(EtcdCluster::start(&scratches[1], members)),
+            |older| Store::berth(&older, &scratches[1], members),
+        );
+        let sides = [ours, theirs];
+        let stores = Self { sides, scratches };
         (0..2).try_for_each(|side| create_benchmark_key(stores.leader(side).address))?;
         Ok(stores)
     }
 
-    fn clients(&self, side: usize) -> Vec<SocketAddr> {
-        let members = 0..self.ours.members().len();
-        members
-            .map(|index| [self.ours.client(index), self.theirs.client(index)][side])
-            .collect()
+    fn peer(&self) -> &'static str {
+        match self.sides[1] {
+            Store::Berth(_) => "older build",
+            Store::Etcd(_) => "etcd",
+        }
     }
 
     fn leader(&self, side: usize) -> Leader {
-        let (index, processes) = if side == 0 {
-            (self.ours.leader(), self.ours.pids())
-        } else {
-            (self.theirs.leader(), self.theirs.pids())
+        let (index, processes) = match &self.sides[side] {
+            Store::Berth(cluster) => (cluster.leader(), cluster.pids()),
+            Store::Etcd(cluster) => (cluster.leader(), cluster.pids()),
         };
         Leader {
             index,
-            address: self.clients(side)[index],
+            address: self.sides[side].clients()[index],
             process: processes[index],
         }
     }
 
     /// Milliseconds without an acknowledged write after the leader gets `signal`. Then restarts that member.
     fn lose_leader(&mut self, side: usize, signal: Signal) -> anyhow::Result<f64> {
-        let (Leader { index, process, .. }, clients) = (self.leader(side), self.clients(side));
+        let (Leader { index, process, .. }, clients) = (self.leader(side), self.sides[side].clients());
         let process = Pid::from_raw(process.try_into()?).context("the leader has no process")?;
         let send = || kill_process(process, signal).expect("the leader runs");
         let downtime = measure_downtime(v3::try_put_key, &clients, index, send)?;
-        if side == 0 {
-            self.ours.kill(index);
-            self.ours.restart(index);
-        } else {
-            self.theirs.kill(index);
-            self.theirs.restart(index);
-        }
+        self.sides[side].restart(index);
         wait_until_stable(v3::try_put_key, &clients, index)?;
         Ok(downtime.as_secs_f64() * 1e3)
     }
@@ -79,13 +108,13 @@ struct Leader {
 
 fn compare_v2(work: &str, members: usize, operation: (&str, &str), connections: u32) -> anyhow::Result<()> {
     let stores = Stores::start(members)?;
-    row::compare(work, "etcd", PER_SECOND, |side| {
+    row::compare(work, stores.peer(), PER_SECOND, |side| {
         Ok(run_wrk(
             stores.leader(side).address,
             &[],
             operation,
             connections,
-            stores.scratch.path(),
+            stores.scratches[side].path(),
         )?
         .per_second)
     })
@@ -93,7 +122,7 @@ fn compare_v2(work: &str, members: usize, operation: (&str, &str), connections: 
 
 fn compare_v3(work: &str, members: usize, unit: Unit, workload: WorkloadFn) -> anyhow::Result<()> {
     let stores = Stores::start(members)?;
-    row::compare(work, "etcd", unit, |side| {
+    row::compare(work, stores.peer(), unit, |side| {
         let leader = stores.leader(side);
         Ok(workload(&SingleMember::running_at(leader.address, leader.process))?[0])
     })
@@ -127,7 +156,7 @@ pub(super) fn report_reads() -> anyhow::Result<()> {
 pub(super) fn report_watches() -> anyhow::Result<()> {
     compare_v3("v3 events to 1,000 watchers", 1, PER_SECOND, v3::measure_watch_events)?;
     let stores = Stores::start(1)?;
-    row::compare("v2 events to 1,000 watchers", "etcd", PER_SECOND, |side| {
+    row::compare("v2 events to 1,000 watchers", stores.peer(), PER_SECOND, |side| {
         let leader = stores.leader(side);
         Ok(measure_watch_fanout(leader.address, leader.process, 1_000, 16)?.per_second)
     })
@@ -147,7 +176,9 @@ pub(super) fn report_leader_loss() -> anyhow::Result<()> {
     let mut stores = Stores::start(3)?;
     for (event, signal) in [("is killed", Signal::KILL), ("freezes", Signal::STOP)] {
         let work = format!("write downtime after the leader {event}");
-        row::compare(&work, "etcd", MILLISECONDS, |side| stores.lose_leader(side, signal))?;
+        row::compare(&work, stores.peer(), MILLISECONDS, |side| {
+            stores.lose_leader(side, signal)
+        })?;
     }
     Ok(())
 }
