@@ -268,8 +268,9 @@ impl Keeper {
             return;
         };
         if let Phase::Starting { .. } = container.phase {
-            // The process has exited, so it has sent all its setup status messages. Do not wait for EOF: the
-            // intermediate process that forked it may still hold the pipe open.
+            // Only now has it sent all its messages: the read above may have switched to a forked process, which
+            // has run and exited since. Do not wait for EOF: the process that forked it may still hold the pipe open.
+            self.read_setup_status(id);
             self.finish_start(id);
         }
         let Some(container) = self.containers.get_mut(id) else {
