@@ -24,6 +24,8 @@ pub enum FileSystem {
     Ext4,
     /// Has reflinks, and needs at least 300 MiB.
     Xfs,
+    /// Has reflinks, and files without copy-on-write.
+    Btrfs,
 }
 
 /// A mounted disk. Dropping it unmounts and removes it.
@@ -59,6 +61,7 @@ impl Disk {
         file.set_len(mebibytes << 20).unwrap();
         match kind {
             FileSystem::Ext4 => run_ok("mkfs.ext4", &["-q", "-F", "-m", "0", path_str(&image)]),
+            FileSystem::Btrfs => run_ok("mkfs.btrfs", &["-q", path_str(&image)]),
             FileSystem::Xfs => run_ok("mkfs.xfs", &["-q", "-m", "reflink=1", path_str(&image)]),
         }
         std::fs::create_dir_all(&mount_point).unwrap();

@@ -8,7 +8,9 @@ use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
-use rustix::fs::{FallocateFlags, Mode, OFlags, copy_file_range, fallocate, ioctl_ficlone};
+use rustix::fs::{
+    FallocateFlags, IFlags, Mode, OFlags, copy_file_range, fallocate, ioctl_ficlone, ioctl_getflags, ioctl_setflags,
+};
 use rustix::io::Errno;
 
 use super::space::check_spare;
@@ -63,6 +65,17 @@ pub(super) struct FilePair<'a> {
 }
 
 impl FilePair<'_> {
+    /// Lets an empty target take reflinks. Btrfs makes them only if both files have `chattr +C`, or neither has.
+    pub(super) fn allow_reflinks(&self) {
+        let nocow = |file: &File| ioctl_getflags(file).map(|flags| flags & IFlags::NOCOW);
+        if let Ok(wanted) = nocow(&self.source)
+            && nocow(&self.target) != Ok(wanted)
+        {
+            // Btrfs refuses the flag while the file has one for compression. After a failure, the data is copied.
+            let _ = ioctl_setflags(&self.target, IFlags::empty()).and_then(|()| ioctl_setflags(&self.target, wanted));
+        }
+    }
+
     /// Fills an empty target within the kernel, which makes reflinks where it can.
     pub(super) fn copy(&self, size: u64) -> io::Result<()> {
         self.target.set_len(size)?;

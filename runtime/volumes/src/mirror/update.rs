@@ -288,6 +288,9 @@ impl Pass<'_> {
             let path = self.path_of(entry.name);
             self.tree.busy_clones.push(path);
         }
+        if is_copied && has_reflinks {
+            pair.allow_reflinks();
+        }
         let written = if is_copied {
             pair.copy(stamp.size).map(|()| stamp.size > 0)
         } else {
