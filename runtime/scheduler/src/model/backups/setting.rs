@@ -70,7 +70,7 @@ pub struct Maintenance {
     pub part: u32,
     /// Why the last run did not finish.
     pub error: Option<String>,
-    /// What a check has found. It stays until the same share passes.
+    /// What a check or a restore has found. It stays until the same share passes.
     pub damage: Option<String>,
     /// The short IDs of the records' last snapshots that the repository lacked.
     pub missing: BTreeSet<String>,

@@ -108,6 +108,12 @@ impl Maintenance {
         self.damage = damage;
     }
 
+    /// Records damage that a restore has found, and makes the check of its share due. Without a share, data is
+    /// missing, which every check finds.
+    pub fn note_damage(&mut self, damage: String, part: Option<u32>, now: i64) {
+        (self.damage, self.part, self.due) = (Some(damage), part.unwrap_or(self.part), now);
+    }
+
     /// A snapshot is a problem when it is first missed. That of a lost volume must not prevent pruning for good.
     pub fn note_missing(&mut self, missing: BTreeSet<String>) {
         self.newly_missing = missing.difference(&self.missing).next().cloned();
