@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::volumes::backups::{self, BackupState, Maintenance, RepositoryEntry, Setting, Snapshot};
+use berth_scheduler::volumes::backups::{self, BackupState, Contents, Maintenance, RepositoryEntry, Setting, Snapshot};
 use berth_volumes::pause;
-use berth_volumes::restic::{Access, Backup, Entry, Progress, Restic, ResticError, Source};
+use berth_volumes::restic::{Access, Backup, BackupKind, Entry, Progress, Restic, ResticError, Source};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -71,31 +71,34 @@ impl Repository {
         Ok(snapshots)
     }
 
-    /// Stores a snapshot and its receipt. Returns it with its ID, cluster and size.
+    /// Stores a snapshot and its receipt. Returns it with its ID, cluster and size, and a warning about what it lacks.
     pub(crate) async fn save(
         &self,
         mut snapshot: Snapshot,
         parent: Option<String>,
         sources: Vec<(String, Source)>,
         progress: &Arc<Progress>,
-    ) -> Result<Snapshot, ClusterError> {
+    ) -> Result<(Snapshot, Option<String>), ClusterError> {
         if !self.setting.is_saving {
             return Err(backups_off_error());
         }
         snapshot.cluster.clone_from(&self.setting.cluster);
         snapshot.epoch = self.setting.epoch;
+        let is_live = matches!(snapshot.contents, Contents::Volumes(_)) && snapshot.pause_ms.is_none();
         let backup = Backup {
+            kind: if is_live { BackupKind::Live } else { BackupKind::Still },
             sources,
             tags: snapshot.tags(),
             host: snapshot.host_name.clone(),
             time: format_time(snapshot.time),
             parent,
         };
-        let summary = self.restic.back_up(backup, progress).await?;
+        let (summary, warning) = self.restic.back_up(backup, progress).await?;
         (snapshot.id, snapshot.bytes) = (summary.snapshot_id, summary.total_bytes_processed);
         pause::wait_at("backup-stored").await;
         // Its file is empty, so `restic repair` never changes it: with its snapshot, that would pass for a copy.
         let receipt = Backup {
+            kind: BackupKind::Receipt,
             // `restic forget --keep-last` groups by path, so it spares a receipt with a path of its own.
             sources: vec![(format!(".receipt-{}", snapshot.short_id()), Source::Text(String::new()))],
             tags: snapshot.receipt_tags(),
@@ -105,7 +108,7 @@ impl Repository {
             parent: None,
         };
         self.restic.back_up(receipt, &Arc::default()).await?;
-        Ok(snapshot)
+        Ok((snapshot, warning))
     }
 
     /// Deletes this cluster's expired snapshots, unless any snapshot or receipt is unreadable or newly missing.

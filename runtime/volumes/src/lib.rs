@@ -41,5 +41,7 @@ pub use receiver::Receiver;
 pub use sender::Sender;
 pub use staging::check_space;
 
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+
 #[cfg(test)]
 mod tests;

@@ -3,9 +3,13 @@
 //! Each call derives the key again, which takes half a second. Dropping a call's future ends restic.
 
 mod error;
+mod holders;
 mod launcher;
+mod locks;
 mod output;
 mod process;
+mod short_root;
+mod trouble;
 mod watchdog;
 
 use std::path::{Path, PathBuf};
@@ -17,11 +21,13 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 pub use berth_wire::backups::repository::Access;
+use error::Failure;
 pub use error::{INSTALL_HINT, REQUIREMENT, ResticError};
-use launcher::Launch;
+use launcher::{Launch, Role};
 pub use launcher::{SUBCOMMAND, Source, launch};
 use output::Output;
 pub use output::{Progress, Summary};
+use watchdog::{OPENING_TIMEOUT, WORKING_TIMEOUT};
 
 /// Older versions fill holes, damage link targets, or lack exit codes.
 const MIN_VERSION: (u32, u32) = (0, 18);
@@ -30,6 +36,9 @@ const BACKUP_LOCK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Outlasts the 30 minutes after which the lock of a dead host is stale. Then maintenance fails.
 const MAINTENANCE_LOCK_TIMEOUT: Duration = Duration::from_secs(35 * 60);
 const MAX_LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
+/// A call that loses its ssh session more often fails, since it may never finish.
+const MAX_RECONNECTS: u32 = 5;
 /// Keeps a command line within the kernel's limit. More snapshots take more calls.
 const MAX_IDS_PER_CALL: usize = 10_000;
 
@@ -59,9 +68,22 @@ pub struct Entry {
     pub summary: Summary,
 }
 
+/// What a snapshot is taken of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupKind {
+    /// Files that nothing changes meanwhile.
+    Still,
+    /// Files in use. One that is gone at its turn is no error.
+    Live,
+    /// The confirmation of an upload, which would be lost without it.
+    Receipt,
+}
+
 /// What to store as one snapshot.
 #[derive(Debug)]
 pub struct Backup {
+    /// What it is taken of.
+    pub kind: BackupKind,
     /// By relative path in the snapshot.
     pub sources: Vec<(String, Source)>,
     /// None may contain a comma.
@@ -143,11 +165,15 @@ impl Restic {
         }
     }
 
-    /// Stores a snapshot.
+    /// Stores a snapshot. A warning names the entries whose paths are too long for it.
     ///
     /// # Errors
-    /// Unless restic has saved everything. It may then have stored an incomplete snapshot.
-    pub async fn back_up(&self, backup: Backup, progress: &Arc<Progress>) -> Result<Summary, ResticError> {
+    /// Unless restic has saved everything else. It may then have stored an incomplete snapshot.
+    pub async fn back_up(
+        &self,
+        backup: Backup,
+        progress: &Arc<Progress>,
+    ) -> Result<(Summary, Option<String>), ResticError> {
         let paths = backup.sources.iter().map(|(path, _)| path);
         let mut names: Vec<&str> = paths.filter_map(|path| path.split('/').next()).collect();
         names.sort_unstable();
@@ -162,44 +188,60 @@ impl Restic {
             &backup.time,
         ];
         arguments.extend(backup.parent.iter().flat_map(|id| ["--parent", id.as_str()]));
-        if backup
-            .sources
-            .iter()
-            .all(|(_, source)| matches!(source, Source::Text(_)))
-        {
+        if backup.kind == BackupKind::Receipt {
             // Skips the search for a parent.
             arguments.push("--force");
         }
         arguments.extend(tags.chain(["--"]).chain(names));
         let mut launch = self.prepare(&arguments);
         launch.sources = backup.sources;
-        let summary = self.run_with_lock(launch, BACKUP_LOCK_TIMEOUT, progress).await?.summary;
-        if summary.snapshot_id.is_empty() {
+        launch.is_live = backup.kind == BackupKind::Live;
+        launch.is_working = backup.kind == BackupKind::Receipt;
+        let output = self.run_with_lock(launch, BACKUP_LOCK_TIMEOUT, progress).await?;
+        if output.summary.snapshot_id.is_empty() {
             return Err(ResticError::Failed("it has reported no snapshot".to_owned()));
         }
-        Ok(summary)
+        let warning = output.too_long.map(|(count, path)| {
+            format!(
+                "the snapshot has all but the paths that are longer than 4,095 bytes: {count}, of which one begins \
+                 with {path:?}"
+            )
+        });
+        Ok((output.summary, warning))
     }
 
-    /// Writes the contents of a snapshot's `folder` into `target`, and verifies them. Unless it is empty, `only` has
-    /// the wanted paths below `folder`.
+    /// Writes the entries `only` of a snapshot's root, or all if there are none, into `target`, and verifies them.
     ///
     /// # Errors
-    /// If anything is unreadable or cannot be written. `target` may then hold a part.
+    /// [`ResticError::Damaged`], or if anything else is unreadable or cannot be written. `target` may then hold a part.
     pub async fn restore(
         &self,
         id: &str,
-        folder: &str,
         only: &[String],
         target: &Path,
         progress: &Arc<Progress>,
     ) -> Result<(), ResticError> {
-        let target = format!("--target={}", std::path::absolute(target)?.display());
-        let mut launch = self.prepare(&["restore", "--no-lock", "--sparse", "--verify", &target]);
-        launch
-            .arguments
-            .extend(only.iter().map(|path| format!("--include=/{path}")));
-        launch.arguments.extend(["--".to_owned(), format!("{id}:/{folder}")]);
-        self.run(launch, progress).await.map(drop)
+        let target = std::path::absolute(target)?;
+        let prepare = |folder: &str, target: &Path, only: &[String]| {
+            let target = format!("--target={}", target.display());
+            let mut launch = self.prepare(&["restore", "--no-lock", "--sparse", "--verify", &target]);
+            launch
+                .arguments
+                .extend(only.iter().map(|path| format!("--include=/{path}")));
+            launch.arguments.extend(["--".to_owned(), format!("{id}:/{folder}")]);
+            launch
+        };
+        match self.run(prepare("", &target, only), progress).await {
+            Err(Failure::TooLong(_)) if !only.is_empty() => {}
+            result => return self.confirm_damage(result).await.map(drop),
+        }
+        // restic keeps the files that are complete.
+        for name in only {
+            let mut launch = prepare(name, Path::new(short_root::TARGET), &[]);
+            (launch.short_target, launch.is_working) = (Some(target.join(name)), true);
+            self.confirm_damage(self.run(launch, progress).await).await?;
+        }
+        Ok(())
     }
 
     /// Reads a small file of a snapshot.
@@ -208,7 +250,17 @@ impl Restic {
     /// If it is missing or unreadable.
     pub async fn read(&self, id: &str, path: &str) -> Result<Vec<u8>, ResticError> {
         let path = format!("/{path}");
-        Ok(self.query(&["dump", "--no-lock", "--", id, &path]).await?.data)
+        let launch = self.prepare(&["dump", "--no-lock", "--", id, &path]);
+        let result = self.run(launch, &Arc::default()).await;
+        Ok(self.confirm_damage(result).await?.data)
+    }
+
+    /// Data also seems to be missing if the whole repository is, as after the loss of its mount.
+    async fn confirm_damage(&self, result: Result<Output, Failure>) -> Result<Output, ResticError> {
+        if matches!(result, Err(Failure::Final(ResticError::Damaged(_)))) {
+            self.id().await?;
+        }
+        Ok(result?)
     }
 
     /// Checks the structure, and reads the data's share number `part`, from 1 to `parts`.
@@ -245,26 +297,33 @@ impl Restic {
     }
 
     fn prepare(&self, arguments: &[&str]) -> Launch {
+        let is_reader = arguments.contains(&"--no-lock");
         Launch {
             parent: std::process::id(),
             access: self.access.clone(),
             directory: self.directory.clone(),
             arguments: arguments.iter().map(|&argument| argument.to_owned()).collect(),
             sources: Vec::new(),
+            short_target: None,
+            role: if is_reader { Role::Reader } else { Role::Holder },
             is_background: false,
+            is_live: false,
+            is_working: false,
         }
     }
 
     async fn query(&self, arguments: &[&str]) -> Result<Output, ResticError> {
-        self.run(self.prepare(arguments), &Arc::default()).await
+        Ok(self.run(self.prepare(arguments), &Arc::default()).await?)
     }
 
-    async fn maintain(&self, launch: Launch) -> Result<Output, ResticError> {
+    async fn maintain(&self, mut launch: Launch) -> Result<Output, ResticError> {
+        // It reports no progress.
+        launch.is_working = true;
         self.run_with_lock(launch, MAINTENANCE_LOCK_TIMEOUT, &Arc::default())
             .await
     }
 
-    /// Repeats a call while the repository is locked. `unlock` removes only the locks of dead processes.
+    /// Repeats a call while the repository is locked.
     async fn run_with_lock(
         &self,
         mut launch: Launch,
@@ -272,22 +331,42 @@ impl Restic {
         progress: &Arc<Progress>,
     ) -> Result<Output, ResticError> {
         launch.is_background = true;
-        let started = Instant::now();
+        let (mut first_conflict, mut locks) = (None::<Instant>, locks::Watch::default());
         loop {
-            match self.run(launch.clone(), progress).await {
-                Err(ResticError::Locked(_)) if started.elapsed() < limit => progress.wait_for_lock(),
+            let waited = first_conflict.map_or(Duration::ZERO, |time| time.elapsed());
+            match self.run(launch.clone(), progress).await.map_err(ResticError::from) {
+                Err(ResticError::Locked(_)) if waited < limit => progress.wait_for_lock(),
                 result => return result,
             }
-            sleep((started.elapsed() / 2).min(MAX_LOCK_RETRY_INTERVAL)).await;
-            self.query(&["unlock"]).await?;
+            first_conflict.get_or_insert_with(Instant::now);
+            sleep((waited / 2).min(MAX_LOCK_RETRY_INTERVAL)).await;
+            locks.remove_dead(self).await?;
         }
     }
 
-    /// Checks the version each time, since the program can be replaced.
-    async fn run(&self, launch: Launch, progress: &Arc<Progress>) -> Result<Output, ResticError> {
+    /// Checks the version each time, since the program can be replaced. Repeats the call while an sftp server is away,
+    /// as restic itself does for the others.
+    async fn run(&self, launch: Launch, progress: &Arc<Progress>) -> Result<Output, Failure> {
         let version = process::run(self.prepare(&["version"]), Arc::default()).await?;
-        check_version(&String::from_utf8_lossy(&version.data))?;
-        process::run(launch, Arc::clone(progress)).await
+        check_version(&String::from_utf8_lossy(&version.data)).map_err(Failure::Final)?;
+        let timeout = if launch.is_working {
+            WORKING_TIMEOUT
+        } else {
+            OPENING_TIMEOUT
+        };
+        let (mut deadline, mut reconnects, mut launch) = (Instant::now() + timeout, 0, launch);
+        loop {
+            let is_last_try = Instant::now() >= deadline;
+            match process::run(launch.clone(), Arc::clone(progress)).await {
+                Err(Failure::Dropped(_)) if reconnects < MAX_RECONNECTS => {
+                    (deadline, launch.is_working) = (Instant::now() + WORKING_TIMEOUT, true);
+                    reconnects += 1;
+                }
+                Err(Failure::Unconnected(_)) if !is_last_try => {}
+                result => return result,
+            }
+            sleep(RECONNECT_INTERVAL).await;
+        }
     }
 }
 

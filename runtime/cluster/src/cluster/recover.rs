@@ -203,10 +203,7 @@ impl Preparation<'_> {
         let snapshot = choose_snapshot(&self.snapshots, self.request.snapshot.as_deref())?;
         let (files, dir) = (self.scratch.subdir("snapshot"), self.scratch.subdir("cluster"));
         let progress = cluster.begin_step(&format!("downloading snapshot {}", snapshot.short_id()));
-        let downloaded = self
-            .restic
-            .restore(&snapshot.id, "", &[], &files.path(""), &progress)
-            .await;
+        let downloaded = self.restic.restore(&snapshot.id, &[], &files.path(""), &progress).await;
         downloaded.map_err(|error| self.suggest_earlier(snapshot, error.into()))?;
         wait_at("recover-downloaded").await;
         let backup = cluster

@@ -10,10 +10,9 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::BOOT_ID_PATH;
 use crate::stamp::Stamp;
 use crate::walk::Inode;
-
-const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Record {

@@ -31,12 +31,49 @@ pub enum ResticError {
     /// restic made no progress, and was ended.
     #[error("the repository is unreachable, full or unreadable, or rejects the credentials: {0}")]
     Unavailable(String),
-    /// A check has found errors.
+    /// A check or a restore has found errors.
     #[error("the repository is damaged: {0}; restic check --read-data shows how to repair it")]
     Damaged(String),
     /// Any other failure.
     #[error("restic failed: {0}")]
     Failed(String),
+}
+
+impl ResticError {
+    /// The share of [`super::Restic::check`], from 0, that has the data which a restore has found damaged.
+    #[must_use]
+    pub fn damaged_part(&self, parts: u32) -> Option<u32> {
+        let Self::Damaged(cause) = self else { return None };
+        super::trouble::pack_prefix(cause).map(|prefix| u32::from(prefix) % parts)
+    }
+}
+
+/// How one process of restic has failed. Another can help with all but the last.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// Its ssh session has ended.
+    Dropped(String),
+    /// ssh has not reached the server.
+    Unconnected(String),
+    /// A restore could not write this path.
+    TooLong(String),
+    Final(ResticError),
+}
+
+impl From<Failure> for ResticError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Dropped(cause) | Failure::Unconnected(cause) => Self::Unavailable(cause),
+            Failure::TooLong(path) => Self::Failed(format!("the path that begins with {path:?} is too long")),
+            Failure::Final(error) => error,
+        }
+    }
+}
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        Self::Final(error.into())
+    }
 }
 
 impl From<InvalidAccess> for ResticError {

@@ -14,6 +14,9 @@ use nix::sys::signal::Signal;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change, mount_remount};
 use serde::{Deserialize, Serialize};
 
+use super::holders::Holders;
+use super::short_root;
+
 /// The first argument with which the binary must call [`launch`].
 pub const SUBCOMMAND: &str = "__restic";
 /// The exit code if restic is not installed, as in a shell.
@@ -38,6 +41,15 @@ impl std::fmt::Debug for Source {
     }
 }
 
+/// What a call does with the repository's locks.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Role {
+    Reader,
+    Holder,
+    /// Removes the expired ones, and those that bear this name unless it is in use again.
+    Remover(Option<String>),
+}
+
 /// One call. It is passed on standard input, which other users cannot see.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Launch {
@@ -46,7 +58,14 @@ pub(super) struct Launch {
     pub(super) directory: PathBuf,
     pub(super) arguments: Vec<String>,
     pub(super) sources: Vec<(String, Source)>,
+    /// A directory to provide at [`short_root::TARGET`].
+    pub(super) short_target: Option<PathBuf>,
+    pub(super) role: Role,
     pub(super) is_background: bool,
+    /// Whether the sources change while they are read.
+    pub(super) is_live: bool,
+    /// Whether it gets the longer timeout before it has reported progress.
+    pub(super) is_working: bool,
 }
 
 /// Becomes restic. The process must have one thread.
@@ -61,15 +80,20 @@ fn execute() -> io::Result<Infallible> {
     // Without a terminal, neither restic nor ssh can prompt.
     nix::unistd::setsid()?;
     let launch: Launch = serde_json::from_reader(io::stdin().lock())?;
-    if parent_id() != launch.parent {
+    // A remover sees no parent. It holds no lock, so it may as well finish.
+    if parent_id() != launch.parent && !matches!(launch.role, Role::Remover(_)) {
         return Err(io::Error::other("berth has exited"));
     }
     let mut command = Command::new("restic");
     let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     command.env_clear().env("PATH", path).arg(launch.subcommand());
     if launch.subcommand() != "version" {
+        launch.assume_name()?;
         launch.mount_sources()?;
         launch.configure(&mut command)?;
+    }
+    if let Some(target) = &launch.short_target {
+        short_root::enter(&launch.directory.join("run/root"), target)?;
     }
     if launch.is_background {
         rustix::process::nice(BACKGROUND_NICENESS)?;
@@ -86,6 +110,19 @@ fn execute() -> io::Result<Infallible> {
 impl Launch {
     pub(super) fn subcommand(&self) -> &str {
         self.arguments.first().map_or("", String::as_str)
+    }
+
+    fn assume_name(&self) -> io::Result<()> {
+        match &self.role {
+            Role::Reader => {}
+            Role::Holder | Role::Remover(None) => Holders::open(&self.directory)?.assume_free_name()?,
+            Role::Remover(Some(name)) => {
+                if !Holders::open(&self.directory)?.assume(name)? {
+                    exit(0);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Enters a private tmpfs with the sources. Its path is constant, since restic finds the previous snapshot by it.
@@ -170,7 +207,7 @@ fn add_source(target: &Path, source: &Source) -> io::Result<()> {
     )?)
 }
 
-fn create_directory(path: &Path) -> io::Result<()> {
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 

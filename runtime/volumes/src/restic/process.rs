@@ -8,12 +8,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::sched::{CloneFlags, unshare};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::sync::oneshot;
 
-use super::error::ResticError;
-use super::launcher::{Launch, NOT_INSTALLED, SUBCOMMAND};
-use super::output::{Output, Progress};
+use super::error::{Failure, ResticError};
+use super::launcher::{Launch, NOT_INSTALLED, Role, SUBCOMMAND};
+use super::output::{Output, Progress, Request};
 use super::watchdog::Watchdog;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -25,7 +26,7 @@ const MAX_OUTPUT_BYTES: usize = 256 << 20;
 /// With more unread lines, restic waits.
 const MAX_QUEUED_LINES: usize = 64;
 
-type Outcome = Result<Output, ResticError>;
+type Outcome = Result<Output, Failure>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stream {
@@ -59,14 +60,18 @@ struct Process {
 impl Process {
     fn start(launch: &Launch) -> io::Result<Self> {
         let (sender, lines) = sync_channel(MAX_QUEUED_LINES);
-        let child = Command::new("/proc/self/exe")
+        let mut command = Command::new("/proc/self/exe");
+        command
             .arg0("berth")
             .arg(SUBCOMMAND)
             .stdin(Stdio::piped())
             .stdout(forward(Stream::Stdout, sender.clone())?)
-            .stderr(forward(Stream::Stderr, sender)?)
-            .spawn()?;
-        let may_hold_lock = !launch.arguments.iter().any(|argument| argument == "--no-lock");
+            .stderr(forward(Stream::Stderr, sender)?);
+        if matches!(launch.role, Role::Remover(_)) {
+            // Its signals then reach no other process. From here on, this thread can start no other.
+            unshare(CloneFlags::CLONE_NEWPID)?;
+        }
+        let (child, may_hold_lock) = (command.spawn()?, launch.role == Role::Holder);
         let mut process = Self {
             child,
             lines,
@@ -80,8 +85,7 @@ impl Process {
 
     fn supervise(&mut self, launch: &Launch, progress: &Progress, caller: &oneshot::Sender<Outcome>) -> Outcome {
         let (mut output, mut watchdog, mut observed) = (Output::default(), Watchdog::default(), Instant::now());
-        // These report no progress.
-        if matches!(launch.subcommand(), "check" | "forget" | "prune") {
+        if launch.is_working {
             watchdog.start_work();
         }
         while !caller.is_closed() && output.data.len() < MAX_OUTPUT_BYTES {
@@ -95,11 +99,11 @@ impl Process {
                 if watchdog.is_stuck(self.child.id(), WATCHDOG_INTERVAL) {
                     let cause = output.cause(|text| launch.access.redact(text));
                     let silence = || format!("{} does not respond", launch.access.location);
-                    return Err(ResticError::Unavailable(cause.unwrap_or_else(silence)));
+                    return Err(Failure::Final(ResticError::Unavailable(cause.unwrap_or_else(silence))));
                 }
             }
         }
-        Err(ResticError::Failed("its output is too large".to_owned()))
+        Err(io::Error::other("its output is too large").into())
     }
 
     fn is_running(&mut self) -> bool {
@@ -148,8 +152,10 @@ fn take_line((stream, line): Line, output: &mut Output, watchdog: &mut Watchdog,
         output.data.extend(line);
     } else if !line.trim_ascii().is_empty() {
         let text = String::from_utf8_lossy(line.trim_ascii());
-        if let Some(request) = output.add_warning(&text) {
-            watchdog.note_failure(request);
+        match output.add_warning(&text) {
+            Some(Request::Retried(request)) => watchdog.note_retry(request),
+            Some(Request::Ended(request)) => watchdog.note_end(request),
+            None => {}
         }
     }
 }
@@ -158,13 +164,21 @@ fn take_line((stream, line): Line, output: &mut Output, watchdog: &mut Watchdog,
 fn conclude(status: ExitStatus, output: Output, launch: &Launch) -> Outcome {
     let cause = output.cause(|text| launch.access.redact(text));
     let cause = cause.unwrap_or_else(|| format!("it ended with {status}"));
-    Err(match status.code() {
+    let is_restore = matches!(launch.subcommand(), "restore" | "dump");
+    Err(Failure::Final(match status.code() {
         Some(0) => return Ok(output),
-        Some(1) if output.has_found_damage() => ResticError::Damaged(cause),
+        Some(3) if output.has_saved_the_rest(launch.is_live) => return Ok(output),
+        Some(1) if output.lost_session.is_some() => return Err(Failure::Dropped(cause)),
+        Some(1) if output.has_missed_server() => return Err(Failure::Unconnected(cause)),
+        Some(1) if output.has_failed_check() || (is_restore && output.has_met_damage()) => ResticError::Damaged(cause),
+        Some(1) if is_restore => match output.too_long {
+            Some((_, path)) => return Err(Failure::TooLong(path)),
+            None => ResticError::Failed(cause),
+        },
         Some(10) => ResticError::Missing(launch.access.location.trim_end_matches('/').to_owned()),
         Some(11) => ResticError::Locked(cause),
         Some(12) => ResticError::WrongKey,
         Some(NOT_INSTALLED) => ResticError::Version(None),
         _ => ResticError::Failed(cause),
-    })
+    }))
 }

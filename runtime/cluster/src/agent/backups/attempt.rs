@@ -24,6 +24,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Every host keeps every record, so a longer error is cut there. The log has all of it.
 const MAX_ERROR_CHARS: usize = 600;
 
+/// A snapshot, and a warning about what it lacks.
+type Saved = (Snapshot, Option<String>);
+
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) job: SaveJob,
@@ -102,7 +105,7 @@ impl Attempt {
         let (snapshot, warning) = if self.job.has(CLUSTER) {
             super::cluster::save(agent, &repository, &self.upload).await?
         } else {
-            (self.save_volumes(agent, &repository).await?, None)
+            self.save_volumes(agent, &repository).await?
         };
         let is_damaged = agent.store.snapshot().backups.is_damaged();
         let doubt =
@@ -121,7 +124,7 @@ impl Attempt {
         self: &Arc<Self>,
         agent: &AgentState,
         repository: &Repository,
-    ) -> Result<Snapshot, ClusterError> {
+    ) -> Result<Saved, ClusterError> {
         pause::wait_at("backup-begun").await;
         let engine = agent.local_engine().await;
         let draft = Snapshot {
@@ -131,12 +134,12 @@ impl Attempt {
             contents: Contents::Volumes(self.job.volumes.clone()),
             ..Snapshot::default()
         };
-        let snapshot = match self.job.max_pause_ms.map(|limit| Duration::from_millis(limit.into())) {
+        let saved = match self.job.max_pause_ms.map(|limit| Duration::from_millis(limit.into())) {
             Some(limit) => self.save_mirrors(&engine, repository, draft, limit).await?,
             None => self.save_live(&*engine, repository, draft).await?,
         };
         pause::wait_at("backup-saved").await;
-        Ok(snapshot)
+        Ok(saved)
     }
 
     /// Fails if one of the copies is gone.
@@ -153,7 +156,7 @@ impl Attempt {
         engine: &dyn LocalEngine,
         repository: &Repository,
         draft: Snapshot,
-    ) -> Result<Snapshot, ClusterError> {
+    ) -> Result<Saved, ClusterError> {
         let mut sources = Vec::new();
         for volume in self.settings(engine)? {
             let name = &volume.name;
@@ -170,7 +173,7 @@ impl Attempt {
         repository: &Repository,
         mut draft: Snapshot,
         limit: Duration,
-    ) -> Result<Snapshot, ClusterError> {
+    ) -> Result<Saved, ClusterError> {
         if self.job.is_retry {
             repository.probe(&self.upload).await?;
         }

@@ -108,7 +108,7 @@ impl ClusterSaver<'_> {
             contents,
             ..Snapshot::default()
         };
-        self.repository.save(snapshot, None, sources, self.progress).await
+        Ok(self.repository.save(snapshot, None, sources, self.progress).await?.0)
     }
 
     async fn export_store(&self, path: &Path) -> io::Result<()> {

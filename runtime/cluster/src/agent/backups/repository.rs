@@ -18,6 +18,8 @@ use crate::repository::{Repository, backups_off_error, open_access};
 /// The clock can jump, so it is read this often.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A write conflicts only with the end of a maintenance or a change of the setting.
+const MAX_DAMAGE_WRITES: u32 = 3;
 
 impl AgentState {
     /// The repository of the current setting, even if that is only for restores. This does not run restic.
@@ -28,6 +30,26 @@ impl AgentState {
         let access = open_access(&self.secret_keys, &setting.sealed).await?;
         let restic = Restic::new(access, self.identity.dir.data_dir())?;
         Ok(Repository { restic, setting })
+    }
+
+    /// If a restore has found damage, shows it in the status, unless other damage is known. The next check judges it.
+    pub(crate) async fn report_damage(&self, repository: &Repository, error: &ResticError) {
+        if !matches!(error, ResticError::Damaged(_)) {
+            return;
+        }
+        for _ in 0..MAX_DAMAGE_WRITES {
+            self.store.catch_up().await;
+            let backups = self.store.snapshot().backups.clone();
+            let is_current = backups
+                .setting
+                .is_some_and(|one| one.repository == repository.setting.repository);
+            let Some(before) = backups.maintenance.filter(|one| is_current && one.damage.is_none()) else {
+                return;
+            };
+            let mut after = Maintenance::clone(&before);
+            after.note_damage(error.to_string(), error.damaged_part(Maintenance::PARTS), now());
+            self.store.write(&store_maintenance(&before, &after)).await;
+        }
     }
 }
 

@@ -47,10 +47,14 @@ async fn download(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     );
     let space = File::open(dir.path("")).and_then(|disk| check_space(&disk, snapshot.bytes));
     space.map_err(|error| ClusterError::internal("downloading it", &error))?;
-    repository
+    if let Err(error) = repository
         .restic
-        .restore(&snapshot.id, "", &files, &dir.path(""), &Arc::default())
-        .await?;
+        .restore(&snapshot.id, &files, &dir.path(""), &Arc::default())
+        .await
+    {
+        agent.report_damage(&repository, &error).await;
+        return Err(error.into());
+    }
     let loaded = agent.local_engine().await.load_image(dir.path(&files[0])).await;
     loaded.map_err(|error| ClusterError::internal("loading it", &error))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::restores::restorer::Download;
 use berth_scheduler::volumes::restores::{RestoredVolume, VolumeRestore, container_images, is_active};
-use berth_volumes::restic::{Progress, Restic};
+use berth_volumes::restic::{Progress, ResticError};
 use berth_volumes::{VolumeSettings, check_space, pause};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,6 +20,7 @@ use super::dry_run::check_tasks;
 use super::run_blocking;
 use crate::agent::{AgentState, images};
 use crate::local_engine::LocalEngine;
+use crate::repository::Repository;
 
 /// How often the progress is reported and the space is checked. Each report is a write that every host receives.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 /// From this size on, another run of restic is worth finding out beforehand that the owners would be wrong.
 const LARGE_DOWNLOAD_BYTES: u64 = 4 << 30;
-/// restic's exit code does not distinguish a damaged snapshot from other failures.
+/// Not all damage can be told from other failures.
 const CHECK_ADVICE: &str = "repeat the restore, or try another --snapshot; restic check --read-data finds damage";
 
 /// One download. Dropping its future ends restic.
@@ -53,7 +54,7 @@ impl Downloader {
 
     async fn download(&self) -> io::Result<()> {
         pause::wait_at("restore-begun").await;
-        let restic = self.agent.repository().await.map_err(io::Error::other)?.restic;
+        let repository = self.agent.repository().await.map_err(io::Error::other)?;
         // No volume's name begins with a dot.
         let directory = self.engine.restores_dir().join(&self.restore.id).join(".download");
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
@@ -69,17 +70,16 @@ impl Downloader {
         if self.restore.total_bytes >= LARGE_DOWNLOAD_BYTES
             && let Some((name, volume)) = self.restore.volumes.first_key_value()
         {
-            let text = restic
+            let text = repository
+                .restic
                 .read(&volume.snapshot, &format!("{}/volume.json", volume.saved_name))
                 .await;
-            new_settings(
-                &text.map_err(io::Error::other)?,
-                name,
-                volume,
-                self.engine.remapped_root(),
-            )?;
+            match text {
+                Ok(text) => new_settings(&text, name, volume, self.engine.remapped_root())?,
+                Err(error) => return Err(self.fail(&repository, &error).await),
+            };
         }
-        self.fetch(&restic, &directory, &disk).await?;
+        self.fetch(&repository, &directory, &disk).await?;
         pause::wait_at("restore-downloaded").await;
         let (engine, restore) = (Arc::clone(&self.engine), Arc::clone(&self.restore));
         run_blocking(move || {
@@ -114,7 +114,7 @@ impl Downloader {
         check_space(disk, restore.total_bytes)
     }
 
-    async fn fetch(&self, restic: &Restic, directory: &Path, disk: &File) -> io::Result<()> {
+    async fn fetch(&self, repository: &Repository, directory: &Path, disk: &File) -> io::Result<()> {
         let (mut snapshots, mut earlier) = (BTreeMap::<String, Vec<String>>::new(), 0);
         for volume in self.restore.volumes.values() {
             snapshots
@@ -124,11 +124,12 @@ impl Downloader {
         }
         for (id, names) in snapshots {
             let (progress, target) = (Arc::new(Progress::default()), directory.join(&id));
-            let mut running = Box::pin(restic.restore(&id, "", &names, &target, &progress));
+            let mut running = Box::pin(repository.restic.restore(&id, &names, &target, &progress));
             loop {
-                if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut running).await {
-                    result.map_err(|error| io::Error::other(format!("{error}; {CHECK_ADVICE}")))?;
-                    break;
+                match timeout(PROGRESS_INTERVAL, &mut running).await {
+                    Ok(Ok(())) => break,
+                    Ok(Err(error)) => return Err(self.fail(repository, &error).await),
+                    Err(_) => {}
                 }
                 check_space(disk, 0)?;
                 self.state.send_replace(Download::Running(earlier + progress.bytes().0));
@@ -136,6 +137,17 @@ impl Downloader {
             earlier += progress.bytes().0;
         }
         Ok(())
+    }
+
+    async fn fail(&self, repository: &Repository, error: &ResticError) -> io::Error {
+        self.agent.report_damage(repository, error).await;
+        let is_damaged = matches!(error, ResticError::Damaged(_));
+        let advice = if is_damaged {
+            "another --snapshot may be intact"
+        } else {
+            CHECK_ADVICE
+        };
+        io::Error::other(format!("{error}; {advice}"))
     }
 
     /// A container that reaches a volume by its path would keep writing to the old copy.

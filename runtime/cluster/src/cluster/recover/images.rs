@@ -46,7 +46,7 @@ impl Preparation<'_> {
             let progress = self.cluster.begin_step("downloading images");
             let downloaded = self
                 .restic
-                .restore(&snapshot.id, "", &files, &dir.path(""), &progress)
+                .restore(&snapshot.id, &files, &dir.path(""), &progress)
                 .await;
             let download_error = downloaded.err().map(ClusterError::from);
             // Damage may spare some archives, and the engine verifies the digests of each.
