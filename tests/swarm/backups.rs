@@ -2,7 +2,10 @@
 
 mod databases;
 mod faults;
+mod files;
 mod freezes;
+mod locks;
+mod outages;
 mod recover;
 mod repository;
 mod restores;

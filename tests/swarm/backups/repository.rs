@@ -8,7 +8,7 @@ use berth_harness::{CommandOutput, Repository, need_root, until};
 use super::{BACKUP_TIMEOUT, Site};
 use crate::start_cluster;
 
-/// Before the first check, kills a restic that has its lock. Only a lock of the same host is stale at once.
+/// Before the first check, kills a restic that has its lock.
 const LEAVE_STALE_LOCK: &str = r#"
 if [ $1 = check ] && [ ! -e $0.killed ]; then
     $RESTIC backup --stdin-from-command -- sh -c "echo $* > $0.killed; kill -9 \$PPID"

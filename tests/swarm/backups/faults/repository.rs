@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use berth_harness::{Repository, run};
+use berth_harness::{Repository, run, until};
 use nix::sys::signal::Signal;
 
 use super::testbed::{SET, Testbed};
@@ -53,7 +53,13 @@ pub(super) fn check_full_missing_and_damaged(bed: &mut Testbed) {
     super::assert_saved(site, &site.back_up("data"), version);
 
     run_in_repository(site, DAMAGE);
+    let status = || site.berth("--output json volume snapshots").stdout;
+    assert!(!status().contains("the repository is damaged"));
     expect_error(&restore, "restic check --read-data");
+    assert!(status().contains("the repository is damaged"), "{}", status());
+    until("the check of that data", BACKUP_TIMEOUT, || {
+        status().contains("repository contains errors").then_some(())
+    });
 }
 
 /// Takes minutes, since it waits for the real deadlines.
