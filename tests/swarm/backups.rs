@@ -7,6 +7,7 @@ mod freezes;
 mod locks;
 mod outages;
 mod recover;
+mod released;
 mod repository;
 mod restores;
 mod saving;
