@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use super::testbed::{SET, Testbed};
 use crate::backups::{BACKUP_TIMEOUT, Site, begin_case};
 use crate::start_cluster;
-use crate::volumes::volume_names;
+use crate::volumes::{volume_names, volume_path};
 
 /// Puts the packs on a file system that has no room for another version.
 const FILL: &str = "mv data ../packs; mkdir data; mount -t tmpfs tmpfs data; cp -a ../packs/. data
@@ -53,10 +53,25 @@ pub(super) fn check_full_missing_and_damaged(bed: &mut Testbed) {
     super::assert_saved(site, &site.back_up("data"), version);
 
     run_in_repository(site, DAMAGE);
+    expect_error(&restore, "restic check --read-data");
+}
+
+#[test]
+fn damage_that_a_restore_finds_is_shown_at_once_and_checked_next() {
+    let site = Site::start(1);
+    site.berth("volume policy data --mode live --force").ok();
+    site.docker_on(0, "volume create data").ok();
+    let rows = volume_path(&site.hosts, 0, "data").join("rows");
+    run_in_repository(&site, &format!("head -c 1M /dev/urandom > {}", rows.display()));
+    site.back_up("data");
+    run_in_repository(&site, DAMAGE);
+
     let status = || site.berth("--output json volume snapshots").stdout;
     assert!(!status().contains("the repository is damaged"));
-    expect_error(&restore, "restic check --read-data");
+    site.berth("volume restore data --as trial --yes")
+        .assert_fails("the repository is damaged");
     assert!(status().contains("the repository is damaged"), "{}", status());
+    // The check of any other share would pass, and clear the status.
     until("the check of that data", BACKUP_TIMEOUT, || {
         status().contains("repository contains errors").then_some(())
     });
