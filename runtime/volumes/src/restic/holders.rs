@@ -2,7 +2,7 @@
 //!
 //! restic takes a lock for dead if it bears the machine's host name and a signal to its process number fails. Neither
 //! is unique. So each process gets a host name of its own, that of a *slot*: a file which it keeps locked until it
-//! ends. Whoever can lock that file knows that nobody has its name.
+//! ends. If that file can be locked, no running process has the name.
 
 use std::fs::{self, File};
 use std::io;

@@ -30,7 +30,7 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 /// From this size on, another run of restic is worth finding out beforehand that the owners would be wrong.
 const LARGE_DOWNLOAD_BYTES: u64 = 4 << 30;
-/// Not all damage can be told from other failures.
+/// Some damage is indistinguishable from other failures.
 const CHECK_ADVICE: &str = "repeat the restore, or try another --snapshot; restic check --read-data finds damage";
 
 /// One download. Dropping its future ends restic.
