@@ -48,6 +48,8 @@ fn unlocking_spares_a_namesakes_lock_and_the_heir_of_a_process_number() {
         Some(site.repository.directory().join("locks").join(id))
     });
 
+    // An interrupted upload can leave an empty lock.
+    fs::write(lock.with_file_name("a".repeat(64)), "").unwrap();
     site.wrap_restic(0, &format!("NUMBER={}{LEAVE_LOCK}", heir.id()));
     site.berth("cluster set --backup-keep 1h,1d,1w").ok();
     wait_for("unlock");

@@ -27,7 +27,7 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 
 /// A lock as restic prints it.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Stored {
     time: String,
     hostname: String,
@@ -80,11 +80,13 @@ impl Watch {
         self.0.retain(|id, _| ids.contains(id.as_str()));
         let is_known = self.0.len() == ids.len();
         for id in ids {
-            // Its holder may have removed it since.
-            if !self.0.contains_key(id)
-                && let Ok(output) = restic.query(&["cat", "--no-lock", "--", "lock", id]).await
-            {
-                self.0.insert(id.to_owned(), (parse(&output)?, Instant::now()));
+            if !self.0.contains_key(id) {
+                let lock = match restic.query(&["cat", "--no-lock", "--", "lock", id]).await {
+                    // It is gone, or was cut short by a crash. `restic unlock` ignores it too.
+                    Err(ResticError::Failed(_)) => Stored::default(),
+                    output => parse(&output?)?,
+                };
+                self.0.insert(id.to_owned(), (lock, Instant::now()));
             }
         }
         Ok(is_known)
