@@ -61,9 +61,9 @@ pub fn path_state(path: &Path) -> PathState {
     PathState {
         kind,
         identity: format!("{}:{}:{}", boot.trim(), metadata.dev(), metadata.ino()),
-        digest: String::new(),
         is_remote,
         resembles_data: kind == PathKind::File && (metadata.mode() & 0o044 == 0 || is_binary(path).unwrap_or(true)),
+        ..PathState::default()
     }
 }
 

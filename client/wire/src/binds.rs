@@ -62,6 +62,9 @@ pub struct PathState {
     pub is_remote: bool,
     /// Whether it is a binary or private file, as databases and key stores are.
     pub resembles_data: bool,
+    /// The mount point under which the host has noted it, if nothing is mounted there now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unmounted: Option<String>,
 }
 
 /// The request of `/berth/paths`. A path with an identity gets a digest, unless it has that identity.

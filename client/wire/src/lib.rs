@@ -15,6 +15,8 @@ pub mod build_context;
 pub mod causes;
 pub mod clock;
 pub mod cluster;
+#[doc(hidden)]
+pub mod data;
 pub mod docker;
 pub mod duration;
 pub mod etcd;

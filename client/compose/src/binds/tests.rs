@@ -88,6 +88,7 @@ impl World {
             digest: if with_digest { content.clone() } else { String::new() },
             is_remote: content == "nfs",
             resembles_data: content == "binary",
+            ..PathState::default()
         }
     }
 
