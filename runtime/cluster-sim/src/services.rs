@@ -5,6 +5,7 @@ mod bugs;
 mod client_wait;
 mod clients;
 mod daemon;
+mod data;
 mod engine;
 mod final_checks;
 mod invariants;
@@ -43,14 +44,23 @@ pub enum Workload {
     Volumes,
     /// The same, with backups, retention and restores of those volumes.
     Backups,
+    /// Databases on volumes and binds, with faults of disks and machines and all orders about data.
+    Data,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 5] = [Self::Updates, Self::Jobs, Self::Rebalance, Self::Volumes, Self::Backups];
+    pub const ALL: [Self; 6] = [
+        Self::Updates,
+        Self::Jobs,
+        Self::Rebalance,
+        Self::Volumes,
+        Self::Backups,
+        Self::Data,
+    ];
 
     fn moves_volumes(self) -> bool {
-        matches!(self, Self::Volumes | Self::Backups)
+        matches!(self, Self::Volumes | Self::Backups | Self::Data)
     }
 }
 
@@ -71,15 +81,19 @@ pub struct ServiceOptions {
 #[must_use]
 pub fn run_services(options: ServiceOptions) -> Outcome {
     let mut world = World::new(options);
-    world.run_until(RECOVERY_END_MS);
-    world.record(world.check_clients_ended());
-    world.record(world.check_survivors());
-    world.record(world.check_schedules());
-    world.remove_restless_services();
-    world.run_until(REST_START_MS);
-    world.check_final_state();
-    world.is_at_rest = true;
-    world.run_until(REST_END_MS);
+    if options.workload == Workload::Data {
+        world.run_data();
+    } else {
+        world.run_until(RECOVERY_END_MS);
+        world.record(world.check_clients_ended());
+        world.record(world.check_survivors());
+        world.record(world.check_schedules());
+        world.remove_restless_services();
+        world.run_until(REST_START_MS);
+        world.check_final_state();
+        world.is_at_rest = true;
+        world.run_until(REST_END_MS);
+    }
     Outcome {
         violation: world.violation,
         counts: world.counts,

@@ -7,6 +7,7 @@ use berth_scheduler::services::agent::{TaskStep, plan_steps, registration_fence}
 use berth_scheduler::services::restore::{services_to_save, write_back};
 use berth_scheduler::{Agent, Scheduler, State, keys};
 use berth_wire::cluster::HostStatus;
+use berth_wire::data::Standing;
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 use serde_json::json;
 
@@ -131,7 +132,7 @@ impl World {
         self.hosts[host].daemon.finish_calls(self.now);
         self.finish_steps(host, self.now);
         self.run_scheduler(host);
-        if self.workload == Workload::Backups {
+        if matches!(self.workload, Workload::Backups | Workload::Data) {
             self.run_saver(host);
             self.run_restorer(host);
         }
@@ -149,7 +150,8 @@ impl World {
     }
 
     pub(super) fn reaches_store(&self, host: usize) -> bool {
-        self.now >= self.quorum_at.max(self.hosts[host].partitioned_until)
+        let host = &self.hosts[host];
+        self.now >= self.quorum_at.max(host.partitioned_until) && host.machine.standing == Standing::Member
     }
 
     fn keep_lease(&mut self, host: usize) {

@@ -84,7 +84,7 @@ pub(super) fn end_container(task: &mut LocalTask, exit_code: i64) {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Engine {
     pub(super) tasks: LocalTasks,
     pub(super) placed: PlacedContainers,
@@ -130,6 +130,19 @@ impl Engine {
         }
     }
 
+    pub(super) fn power_off(&mut self) {
+        for task in self.tasks.values_mut() {
+            end_container(task, EXIT_KILLED);
+        }
+        self.placed.power_off();
+    }
+
+    pub(super) fn forget_tasks(&mut self) {
+        for id in std::mem::take(&mut self.tasks).keys() {
+            self.disk.mounts.remove(id);
+        }
+    }
+
     /// Whether the task or placed container with this ID runs.
     pub(super) fn has_process(&self, id: &str) -> bool {
         self.tasks.get(id).is_some_and(is_running) || self.placed.has_process(id)
@@ -137,19 +150,6 @@ impl Engine {
 
     pub(super) fn task_mut(&mut self, id: &str) -> &mut LocalTask {
         self.tasks.get_mut(id).expect("a record, which precedes every step")
-    }
-
-    fn create(&mut self, id: &str, revision: &Revision) -> Result<(), String> {
-        let slot = self.tasks[id].record.slot_name();
-        let names = revision
-            .spec
-            .volumes
-            .iter()
-            .map(|name| name.replace("{{.Task.Slot}}", &slot));
-        self.disk
-            .attach(id, names.map(|name| (format!("/{name}"), name)).collect())?;
-        self.task_mut(id).container = Some(Observed::default());
-        Ok(())
     }
 
     pub(super) fn start(&mut self, id: &str, behavior: Behavior, now: u64) {
@@ -208,7 +208,7 @@ impl World {
             TaskStep::Write(_) => unreachable!("writes go to the store"),
             TaskStep::Create => {
                 if let Some(revision) = self.prepare(host, id)
-                    && let Err(error) = self.hosts[host].engine.create(id, &revision)
+                    && let Err(error) = self.create_task(host, id, &revision)
                 {
                     self.fail_task(host, id, error);
                 }
@@ -231,6 +231,21 @@ impl World {
                 machine.engine.disk.mounts.remove(id);
             }
         }
+    }
+
+    fn create_task(&mut self, host: usize, id: &str, revision: &Revision) -> Result<(), String> {
+        let slot = self.hosts[host].engine.tasks[id].record.slot_name();
+        let mounts = revision.spec.template.container_spec.mounts.iter();
+        let binds = mounts.filter(|mount| mount.kind == "bind").map(|mount| &mount.source);
+        let names = revision
+            .spec
+            .volumes
+            .iter()
+            .chain(binds)
+            .map(|name| name.replace("{{.Task.Slot}}", &slot));
+        self.attach_volumes(host, id, names.map(|name| (format!("/{name}"), name)).collect())?;
+        self.hosts[host].engine.task_mut(id).container = Some(Observed::default());
+        Ok(())
     }
 
     /// Gets a task's image and files, and returns its revision.

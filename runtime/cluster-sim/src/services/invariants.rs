@@ -195,7 +195,9 @@ fn check_deploy(state: &State, command: &Command) -> CheckResult {
 
 impl World {
     fn is_in_force(&self, invariant: u8) -> bool {
-        if self.may_have_stranded_data() {
+        if self.workload == Workload::Data {
+            invariant > 20
+        } else if self.may_have_stranded_data() {
             matches!(invariant, 11 | 13) || invariant >= 16 && !self.is_restored()
         } else {
             !self.is_restored() || matches!(invariant, 7 | 9 | 10)
@@ -232,6 +234,9 @@ impl World {
 
     pub(super) fn check_write(&mut self, request: &Request, before: &State) {
         let after = Rc::clone(&self.keyspace.head);
+        if self.workload == Workload::Data {
+            return self.note_restores(before, &after);
+        }
         self.check_moves(request, before, &after);
         self.check_restores(before, &after);
         match &request.origin {

@@ -38,6 +38,7 @@ pub(super) enum Scenario {
 impl Scenario {
     pub(super) fn from_seed(seed: u64, workload: Workload) -> Self {
         match seed % 8 {
+            _ if workload == Workload::Data => Self::Timely,
             0 | 4 => Self::Timely,
             2 | 6 => Self::Restore,
             3 if workload == Workload::Updates => Self::Harmless,
@@ -141,13 +142,10 @@ impl World {
         self.log("daemon restarts", format_args!("h{host} until {end}"));
     }
 
-    fn power_off(&mut self, host: usize, down_until: u64) {
+    pub(super) fn power_off(&mut self, host: usize, down_until: u64) {
         self.kill_daemon(host, down_until);
         let engine = &mut self.hosts[host].engine;
-        for task in engine.tasks.values_mut() {
-            end_container(task, EXIT_KILLED);
-        }
-        engine.placed.power_off();
+        engine.power_off();
         if self.bug == Some(ServiceBug::VolatileMark) {
             engine.disk.volumes.values_mut().for_each(|volume| volume.mark = None);
         }

@@ -42,7 +42,11 @@ impl World {
         let machine = &mut self.hosts[host];
         let task = machine.engine.task_mut(&id);
         task.was_interrupted = false;
-        let behavior = Behavior::of(&self.history.revisions[&task.record.revision]);
+        let behavior = self
+            .history
+            .revisions
+            .get(&task.record.revision)
+            .map_or(Behavior::Works, |one| Behavior::of(one));
         machine.engine.start(&id, behavior, self.now);
         machine.daemon.is_notified = true;
         self.log("restarts without quorum", &id);

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use berth_scheduler::services::restore::SavedServices;
-use berth_scheduler::{Agent, Feature, keys};
+use berth_scheduler::{Agent, FORMER_IDS_ATTRIBUTE, Feature, keys};
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::transaction::Write;
 use fastrand::Rng;
@@ -13,11 +13,14 @@ use serde_json::json;
 
 use super::bugs::ServiceBug;
 use super::daemon::Daemon;
+use super::data::Machine;
+use super::data::ledger::Ledger;
 use super::engine::Engine;
 use super::invariants::History;
 use super::nemesis::Scenario;
 use super::requests::Request;
 use super::volumes::backups::Repository;
+use super::volumes::load::IMAGE_ID;
 use super::{ServiceOptions, Workload};
 use crate::invariants::Violation;
 use crate::keyspace::Keyspace;
@@ -44,6 +47,7 @@ pub(super) struct Host {
     pub(super) watch_stalled_until: u64,
     /// How far its scheduler's wall clock is ahead, in nanoseconds.
     pub(super) clock_skew: i64,
+    pub(super) machine: Machine,
 }
 
 impl Host {
@@ -77,6 +81,7 @@ pub(super) struct World {
     pub(super) in_flight: BTreeMap<(u64, u64), Rc<Request>>,
     pub(super) repository: Repository,
     pub(super) history: History,
+    pub(super) ledger: Ledger,
     /// Once this is set, any request violates an invariant.
     pub(super) is_at_rest: bool,
     pub(super) violation: Option<Violation>,
@@ -103,58 +108,86 @@ impl World {
             in_flight: BTreeMap::new(),
             repository: Repository::default(),
             history: History::default(),
+            ledger: Ledger::new(),
             is_at_rest: false,
             violation: None,
             counts: BTreeMap::new(),
             trace: options.is_traced.then(Vec::new),
             serial: 0,
         };
-        (0..host_count).for_each(|number| world.add_host(number));
+        let host_count = if world.workload == Workload::Data {
+            3
+        } else {
+            host_count
+        };
+        for number in 0..host_count {
+            world.add_machine(&format!("h{number}"));
+            world.join(number, None);
+        }
         match world.workload {
             Workload::Updates | Workload::Jobs => {}
             Workload::Rebalance => world.set_spare_hosts(Availability::Pause),
             Workload::Volumes => world.set_up_volumes(),
             Workload::Backups => world.set_up_backups(),
+            Workload::Data => world.set_up_data(),
         }
         world
     }
 
-    fn add_host(&mut self, number: usize) {
-        let id = format!("h{number}");
-        let attributes = [
-            Feature::Handover,
-            Feature::Services,
-            Feature::ServicesV2,
-            Feature::SplitDocuments,
-            Feature::Backups,
-        ]
-        .map(Feature::advertisement);
-        let document = HostDocument {
-            id: id.clone(),
-            name: id.clone(),
-            cpus: 4,
-            memory: self.rng.u64(2..=4) * GIB,
-            is_member: number < 3,
-            labels: [("disk".to_owned(), ["ssd", "hdd"][number % 2].to_owned())].into(),
-            facts: attributes.into(),
-            takes_containers: true,
-            ..HostDocument::default()
-        };
-        self.write_now(Write::set(
-            keys::document_key("hosts", &id),
-            json!(document).to_string(),
-        ));
-        let daemon = Daemon::new(&id, self.next_serial());
+    /// Adds a machine that is switched on and in no cluster. Returns its index.
+    pub(super) fn add_machine(&mut self, name: &str) -> usize {
+        let id = format!("h{}", self.hosts.len());
+        let (daemon, mut machine) = (Daemon::new(&id, self.next_serial()), Machine::default());
+        let mut engine = Engine::default();
+        name.clone_into(&mut machine.name);
+        if self.workload.moves_volumes() {
+            engine.placed.local.images.insert(IMAGE_ID.to_owned());
+        }
         self.hosts.push(Host {
             id,
             daemon,
-            engine: Engine::default(),
+            engine,
             saved: SavedServices::new(),
             down_until: 0,
             partitioned_until: 0,
             watch_stalled_until: 0,
             clock_skew: 0,
+            machine,
         });
+        self.hosts.len() - 1
+    }
+
+    pub(super) fn host_document(&mut self, number: usize, former_id: Option<String>) -> HostDocument {
+        let features = match self.workload {
+            Workload::Data => &Feature::ALL[..],
+            Workload::Updates | Workload::Jobs | Workload::Rebalance | Workload::Volumes | Workload::Backups => &[
+                Feature::Handover,
+                Feature::Services,
+                Feature::ServicesV2,
+                Feature::SplitDocuments,
+                Feature::Backups,
+            ],
+        };
+        let attributes = features.iter().map(|feature| feature.advertisement());
+        HostDocument {
+            id: self.hosts[number].id.clone(),
+            name: self.hosts[number].machine.name.clone(),
+            cpus: 4,
+            memory: self.rng.u64(2..=4) * GIB,
+            is_member: number < 3 || self.workload == Workload::Data,
+            labels: [("disk".to_owned(), ["ssd", "hdd"][number % 2].to_owned())].into(),
+            facts: attributes
+                .chain(former_id.map(|id| (FORMER_IDS_ATTRIBUTE.to_owned(), id)))
+                .collect(),
+            takes_containers: true,
+            ..HostDocument::default()
+        }
+    }
+
+    pub(super) fn join(&mut self, host: usize, former_id: Option<String>) {
+        let document = self.host_document(host, former_id);
+        let key = keys::document_key("hosts", &document.id);
+        self.write_now(Write::set(key, json!(document).to_string()));
     }
 
     pub(super) fn run_until(&mut self, end: u64) {
@@ -172,7 +205,7 @@ impl World {
                     self.run_daemon(host);
                 }
             }
-            if self.now < FAULTS_END_MS {
+            if self.now < FAULTS_END_MS && self.workload != Workload::Data {
                 self.generate_load();
                 self.inject_faults();
             }
@@ -182,6 +215,7 @@ impl World {
                 Workload::Rebalance => self.rebalance(),
                 Workload::Volumes => self.use_volumes(),
                 Workload::Backups => self.use_backups(),
+                Workload::Data => self.use_data(),
             }
         }
     }

@@ -18,11 +18,12 @@ use serde_json::json;
 
 use super::disk::Disk;
 use super::load::VOLUMES;
-use crate::services::RECOVERY_END_MS;
+use crate::keyspace::Keyspace;
 use crate::services::bugs::ServiceBug;
 use crate::services::nemesis::Scenario;
 use crate::services::requests::Origin;
 use crate::services::world::{FAULTS_END_MS, Host, World};
+use crate::services::{RECOVERY_END_MS, Workload};
 use crate::world::host_index;
 
 const REPOSITORY_ID: &str = "repository";
@@ -31,13 +32,15 @@ const CLUSTER_ID: &str = "own";
 const RESTORES_END_MS: u64 = FAULTS_END_MS + 20_000;
 
 /// The writes in each volume of a snapshot.
-pub(super) type Files = BTreeMap<String, Vec<u64>>;
+pub(in crate::services) type Files = BTreeMap<String, Vec<u64>>;
 
 #[derive(Debug, Default)]
 pub(in crate::services) struct Repository {
     entries: Vec<RepositoryEntry>,
     /// By snapshot ID.
-    pub(super) files: BTreeMap<String, Files>,
+    pub(in crate::services) files: BTreeMap<String, Files>,
+    /// The store in each snapshot of the cluster, with its time.
+    pub(in crate::services) stores: BTreeMap<String, (u64, Keyspace)>,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +51,7 @@ pub(in crate::services) struct SaverLoop {
 }
 
 /// Keeps only the newest snapshot of each copy.
-fn setting() -> Setting {
+pub(in crate::services) fn setting() -> Setting {
     Setting {
         repository: REPOSITORY_ID.to_owned(),
         cluster: CLUSTER_ID.to_owned(),
@@ -81,14 +84,18 @@ fn local_copies(disk: &Disk) -> Vec<LocalCopy> {
 }
 
 impl World {
-    pub(super) fn unix_time(&self) -> i64 {
+    pub(in crate::services) fn unix_time(&self) -> i64 {
         self.wall_clock() / NANOS_PER_SECOND
     }
 
     pub(in crate::services) fn set_up_backups(&mut self) {
         self.set_up_volumes();
+        self.switch_backups_on(&VOLUMES);
+    }
+
+    pub(in crate::services) fn switch_backups_on(&mut self, volumes: &[&str]) {
         self.write_now(Write::set(key("setting"), json!(setting()).to_string()));
-        for name in VOLUMES {
+        for name in volumes {
             self.write_now(Write::set(
                 key(&format!("policies/{name}")),
                 json!({ "every_secs": 10 }).to_string(),
@@ -106,10 +113,15 @@ impl World {
             own.saver.finish(&job, &self.finish_upload(snapshot, files));
         }
         let machine = &self.hosts[host];
-        for transaction in own
+        own.saver.expected.clone_from(&machine.engine.disk.expected);
+        let transactions = own
             .saver
-            .observe(&view, machine.agent(), local_copies(&machine.engine.disk), time)
-        {
+            .observe(&view, machine.agent(), local_copies(&machine.engine.disk), time);
+        if self.workload == Workload::Data {
+            let expected = own.saver.volumes_to_expect(&view, machine.agent());
+            self.hosts[host].engine.disk.expected = expected;
+        }
+        for transaction in transactions {
             self.send(host, Origin::Saver, transaction);
         }
         if now < RECOVERY_END_MS
@@ -170,6 +182,10 @@ impl World {
             format_args!("{} {} {:?}", snapshot.id, snapshot.host, snapshot.contents),
         );
         self.repository.files.insert(snapshot.id.clone(), files);
+        if self.workload == Workload::Data && matches!(snapshot.contents, Contents::Cluster { .. }) {
+            let store = (self.now, self.keyspace.clone());
+            self.repository.stores.insert(snapshot.id.clone(), store);
+        }
         Ok(BackupSuccess {
             snapshot: snapshot.id,
             repository: REPOSITORY_ID.to_owned(),
@@ -178,12 +194,18 @@ impl World {
         })
     }
 
-    fn snapshots(&self) -> Vec<Snapshot> {
+    pub(in crate::services) fn snapshots(&self) -> Vec<Snapshot> {
+        let mut snapshots = self.all_snapshots();
+        snapshots.retain(|one| one.cluster == CLUSTER_ID);
+        snapshots
+    }
+
+    fn all_snapshots(&self) -> Vec<Snapshot> {
         complete_snapshots(&self.repository.entries, self.unix_time())
     }
 
     fn apply_retention(&mut self) {
-        let (before, mut listed) = (self.snapshots(), self.repository.entries.clone());
+        let (before, mut listed) = (self.all_snapshots(), self.repository.entries.clone());
         if self.bug == Some(ServiceBug::Retention) {
             let tags = listed.iter_mut().flat_map(|entry| &mut entry.tags);
             tags.filter(|tag| tag.starts_with("copy="))
@@ -196,7 +218,7 @@ impl World {
         }
         self.record(super::restore_checks::check_retention(
             &before,
-            &self.snapshots(),
+            &self.all_snapshots(),
             CLUSTER_ID,
         ));
     }
@@ -245,8 +267,7 @@ impl World {
     }
 
     fn order_restore(&mut self, host: usize, order: &RestoreOrder) {
-        let (view, mut snapshots) = (Rc::clone(&self.hosts[host].daemon.view), self.snapshots());
-        snapshots.retain(|one| one.cluster == CLUSTER_ID);
+        let (view, snapshots) = (Rc::clone(&self.hosts[host].daemon.view), self.snapshots());
         let plan = match plan_restores(&view, &snapshots, order, &format!("{:08x}", self.next_serial())) {
             Ok(plan) => plan,
             Err(error) => return self.log("restores refused", error.message),

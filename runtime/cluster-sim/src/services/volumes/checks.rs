@@ -8,6 +8,7 @@ use berth_scheduler::{Container, ContainerState, RunState, State};
 
 use super::disk::{Mounts, Volume};
 use crate::invariants::{CheckResult, check_invariant};
+use crate::services::Workload;
 use crate::services::requests::{Origin, Request};
 use crate::services::world::World;
 use crate::world::host_index;
@@ -80,8 +81,18 @@ impl World {
             .is_some_and(|dataset| self.history.volumes.datasets[dataset] == volume.writes)
     }
 
+    pub(in crate::services) fn attach_volumes(&mut self, host: usize, id: &str, mounts: Mounts) -> Result<(), String> {
+        if self.workload == Workload::Data {
+            return self.attach_sources(host, id, mounts);
+        }
+        self.hosts[host].engine.disk.attach(id, mounts)
+    }
+
     /// The engine's check before each start. If that passes, invariant 12 must hold.
     pub(in crate::services) fn acquire_volumes(&mut self, host: usize, id: &str) -> Result<(), String> {
+        if self.workload == Workload::Data {
+            return self.prepare_mounts(host, id);
+        }
         self.hosts[host].engine.disk.acquire(id)?;
         if self.workload.moves_volumes() {
             let disk = &self.hosts[host].engine.disk;
@@ -114,6 +125,9 @@ impl World {
 
     /// An outgoing copy counts as usable, since a restore would unlock it.
     pub(in crate::services) fn check_copies(&self) -> CheckResult {
+        if self.workload == Workload::Data {
+            return Ok(());
+        }
         let (mut owners, mut complete) = (BTreeMap::new(), BTreeSet::new());
         for host in &self.hosts {
             for (name, volume) in &host.engine.disk.volumes {

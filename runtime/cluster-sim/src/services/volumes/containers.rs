@@ -10,6 +10,7 @@ use berth_scheduler::{
 };
 
 use super::disk::{Mounts, long_id};
+use crate::services::Workload;
 use crate::services::engine::STEP_FAILURE_PERCENT;
 use crate::services::requests::Origin;
 use crate::services::world::World;
@@ -26,7 +27,7 @@ pub(in crate::services) struct ContainerStep {
 }
 
 /// The placed containers of an engine.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(in crate::services) struct PlacedContainers {
     pub(in crate::services) local: LocalState,
     /// Those that the restart policy has yet to start after a reboot.
@@ -229,9 +230,13 @@ impl World {
             staged: container.is_handing_over().then_some(placement.index),
             stopped_for: None,
         };
-        let engine = &mut self.hosts[host].engine;
-        engine.disk.attach(id, mounts)?;
-        engine.placed.local.instances.insert(id.to_owned(), instance);
+        self.attach_volumes(host, id, mounts)?;
+        self.hosts[host]
+            .engine
+            .placed
+            .local
+            .instances
+            .insert(id.to_owned(), instance);
         Ok(())
     }
 
@@ -262,7 +267,11 @@ impl World {
             let machine = &self.hosts[host];
             let instance = &machine.engine.placed.local.instances[&id];
             let is_bound = instance.request.requirements.bound.is_some();
-            if is_bound || may_run_on_host(&machine.daemon.view, machine.agent(), &id, instance.generation) {
+            if self.workload == Workload::Data {
+                // The policy retries a start that has failed.
+                let is_due = self.has_waited_for_peer(host) && self.happens_every(200);
+                self.hosts[host].daemon.is_notified |= is_due && self.start_container(host, &id).is_ok();
+            } else if is_bound || may_run_on_host(&machine.daemon.view, machine.agent(), &id, instance.generation) {
                 self.hosts[host].engine.placed.stop(&id);
                 self.hosts[host].daemon.is_notified = true;
                 let result = self.start_container(host, &id);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_scheduler::volumes::mover::Mark;
 use berth_scheduler::volumes::{old_copy_name, original_name};
+use berth_wire::data::is_bind;
 
 /// The names of a container's volumes, by mount point.
 pub(in crate::services) type Mounts = BTreeMap<String, String>;
@@ -27,8 +28,9 @@ impl Volume {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(in crate::services) struct Disk {
+    /// By name. The directories of binds are here too, by path.
     pub(in crate::services) volumes: BTreeMap<String, Volume>,
     /// The downloaded volumes of each restore.
     pub(in crate::services) staged: BTreeMap<String, BTreeMap<String, Volume>>,
@@ -36,6 +38,13 @@ pub(in crate::services) struct Disk {
     pub(in crate::services) mounts: BTreeMap<String, Mounts>,
     /// Before this time, the disk has no space for a copy.
     pub(in crate::services) full_until: u64,
+    /// The sources that are on a disk of their own.
+    pub(in crate::services) separate: BTreeSet<String>,
+    /// Those whose disk is mounted only at `late_until`.
+    pub(in crate::services) unmounted: BTreeMap<String, Volume>,
+    pub(in crate::services) late_until: u64,
+    /// The saver's list of the volumes that have a snapshot.
+    pub(in crate::services) expected: BTreeSet<String>,
 }
 
 /// An ID for a container, or the name of an anonymous volume.
@@ -53,7 +62,7 @@ impl Disk {
         let listed = self
             .volumes
             .iter()
-            .filter(|(name, volume)| !volume.is_incoming() && !is_anonymous(name));
+            .filter(|(name, volume)| !volume.is_incoming() && !is_anonymous(name) && !is_bind(name));
         listed.map(|(name, _)| name.clone()).collect()
     }
 
@@ -106,8 +115,16 @@ impl Disk {
         self.volumes.get_mut(name).expect("an observed volume").mark = mark;
     }
 
+    /// Removes a volume on purpose.
+    pub(in crate::services) fn remove(&mut self, name: &str) -> Option<Volume> {
+        self.separate.remove(name);
+        self.unmounted.remove(name);
+        self.expected.remove(name);
+        self.volumes.remove(name)
+    }
+
     pub(in crate::services) fn set_aside(&mut self, name: &str) {
-        let mut volume = self.volumes.remove(name).expect("an observed volume");
+        let mut volume = self.remove(name).expect("an observed volume");
         let mark = volume.mark.take().expect("a marked volume");
         self.volumes.insert(old_copy_name(name, &mark.move_id), volume);
     }

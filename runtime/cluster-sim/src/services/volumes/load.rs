@@ -23,7 +23,7 @@ use crate::world::host_index;
 /// All exist from the start, so that an empty one is always wrong. `db-N` belongs to a slot of `db`, `logs` to
 /// containers, and `files` to both containers and all replicas of `worker`.
 pub(super) const VOLUMES: [&str; 7] = ["db-1", "db-2", "db-3", "db-4", "db-5", "logs", "files"];
-const IMAGE_ID: &str = "sha256:app";
+pub(in crate::services) const IMAGE_ID: &str = "sha256:app";
 /// Clients create no further containers while the cluster has this many.
 const MAX_CONTAINERS: usize = 5;
 /// When the drains begin. Until then, clients create containers faster.
@@ -57,7 +57,6 @@ impl World {
             self.create_volume(host, name);
         }
         for host in 0..self.hosts.len() {
-            self.hosts[host].engine.placed.local.images.insert(IMAGE_ID.to_owned());
             self.write_status(host);
         }
     }
@@ -105,7 +104,7 @@ impl World {
     }
 
     /// Mostly activates the hosts that nothing is leaving, so that there are targets and volumes move back.
-    fn drain_or_activate(&mut self, host: usize) {
+    pub(in crate::services) fn drain_or_activate(&mut self, host: usize) {
         let view = Rc::clone(&self.hosts[host].daemon.view);
         let is_idle =
             |id: &&String| view.availability(id) != Availability::Active && !view.volume_moves.contains_key(*id);
@@ -204,7 +203,7 @@ impl World {
     }
 
     /// The second half of `docker run`.
-    fn start_created_containers(&mut self) {
+    pub(in crate::services) fn start_created_containers(&mut self) {
         let state = Rc::clone(&self.keyspace.head);
         for (id, container) in &state.containers {
             if self.history.volumes.containers.get(id) == Some(&Expectation::Requested)

@@ -1,0 +1,252 @@
+//! What each user is owed, and the checks of starts, writes and restores against that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_scheduler::State;
+use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
+use berth_wire::data::{Standing, is_bind};
+
+use super::users::{GLOBAL, PLAIN, USERS, User};
+use crate::invariants::check_invariant;
+use crate::services::world::World;
+
+/// A host may begin a start this long after an order that it has yet to see.
+const VIEW_LAG_MS: u64 = 500;
+
+/// What the users of one source are owed.
+#[derive(Debug, Default)]
+pub(in crate::services) struct Owed {
+    /// The copy whose writes count; empty if nothing is owed.
+    pub(super) copy: String,
+    pub(super) writes: Vec<u64>,
+    /// Whether a limit has left Berth without evidence. The next start settles what is owed.
+    pub(super) is_unclear: bool,
+    /// The copies that an order has replaced, with its time.
+    pub(super) replaced: BTreeMap<String, u64>,
+    /// The copies that an operator has put in place, and which may therefore be used.
+    pub(super) offered: BTreeSet<String>,
+    /// The last time at which `copy` changed without a trace in the repository; `u64::MAX` during a restore.
+    pub(super) untraced_at: u64,
+    /// The value of `untraced_at` once that restore has reported success.
+    untraced_before: u64,
+}
+
+impl Owed {
+    pub(super) fn replace(&mut self, copy: &str, writes: &[u64], now: u64) {
+        let old = std::mem::replace(&mut self.copy, copy.to_owned());
+        self.replaced.insert(old, now);
+        (self.writes, self.is_unclear) = (writes.to_vec(), false);
+    }
+
+    pub(super) fn give_up(&mut self, now: u64) {
+        *self = Self {
+            untraced_at: now,
+            ..Self::default()
+        };
+    }
+
+    pub(super) fn lose_track(&mut self, now: u64) {
+        self.give_up(now);
+        self.is_unclear = true;
+    }
+}
+
+/// By source.
+pub(in crate::services) type Ledger = BTreeMap<String, Owed>;
+
+impl World {
+    pub(super) fn owed(&mut self, source: &str) -> &mut Owed {
+        self.ledger.entry(source.to_owned()).or_default()
+    }
+
+    /// The member that is switched on, and has all that is owed of a source.
+    pub(super) fn intact_host(&self, source: &str) -> Option<usize> {
+        let owed = self.ledger.get(source)?;
+        self.hosts.iter().position(|host| {
+            let volume = host.engine.disk.volumes.get(source);
+            self.now >= host.down_until
+                && host.machine.standing == Standing::Member
+                && volume.is_some_and(|one| one.copy == owed.copy && one.writes.starts_with(&owed.writes))
+        })
+    }
+
+    /// The premise of invariant 24.
+    pub(super) fn must_run(&self, user: &User) -> bool {
+        let Some(owed) = self.ledger.get(user.source) else {
+            return true;
+        };
+        let fits = |host: usize| self.fits(user, host) && !self.hosts[host].is_gone();
+        let state = &self.keyspace.head;
+        // An order may still be under way that needs a host which is gone.
+        let is_all_there = state.hosts.keys().all(|host| state.is_host_ready(host));
+        !owed.is_unclear
+            && (owed.copy.is_empty() && is_all_there && (0..self.hosts.len()).any(fits)
+                || self.intact_host(user.source).is_some_and(fits))
+    }
+
+    /// The limit of the manual under which a user may start on this host without what it is owed.
+    fn limit(&self, host: usize, source: &str) -> Option<&'static str> {
+        let (owed, state) = (&self.ledger[source], &self.keyspace.head);
+        let (volume, is_lost) = (
+            &self.hosts[host].engine.disk.volumes[source],
+            self.intact_host(source).is_none(),
+        );
+        let record = state.backups.records.get(&owed.copy);
+        let is_saved_elsewhere = record.is_some_and(|one| one.last.is_some() && one.host != self.hosts[host].id);
+        if owed.is_unclear {
+            Some("limits: no evidence")
+        } else if volume.copy == owed.copy {
+            None
+        } else if source == GLOBAL.source && !(is_lost && is_saved_elsewhere && volume.writes.is_empty()) {
+            Some("limits: a global task has the disk of its host")
+        } else if source == PLAIN.source && is_lost && !volume.writes.is_empty() {
+            Some("limits: files in place of lost ones")
+        } else {
+            None
+        }
+    }
+
+    /// Invariant 21.
+    pub(super) fn check_data_start(&mut self, host: usize, id: &str, source: &str) {
+        if USERS.iter().all(|user| user.source != source || !user.is_owed) {
+            return;
+        }
+        let (now, machine) = (self.now, &self.hosts[host]);
+        let (volume, disk) = (machine.engine.disk.volumes[source].clone(), &machine.engine.disk);
+        let is_excused = now < machine.machine.excused_until && !disk.unmounted.contains_key(source);
+        let owed = self.owed(source);
+        let has_all = volume.writes.starts_with(&owed.writes);
+        let is_right = match owed.replaced.get(&volume.copy) {
+            Some(time) if now < time + VIEW_LAG_MS || has_all && is_bind(source) => return,
+            Some(_) => false,
+            None => has_all || owed.offered.contains(&volume.copy),
+        };
+        let is_same = volume.copy == owed.copy;
+        if is_excused && !(is_right && is_same) {
+            return self.log("limits: a boot without a peer", format_args!("h{host} {source}"));
+        }
+        match self.limit(host, source).filter(|_| !is_right) {
+            Some(limit) => self.log(limit, format_args!("h{host} {source}")),
+            None if is_right => {}
+            None => {
+                let owed = &self.ledger[source];
+                let (has, expected) = (volume.writes.len(), owed.writes.len());
+                let (id, copies) = (&id[..8], (&volume.copy, &owed.copy));
+                let text = format!("{id} starts on h{host} with {has} of {expected} writes of {source}: {copies:?}");
+                return self.record(Err((21, text)));
+            }
+        }
+        let owed = self.owed(source);
+        if !is_same || !has_all {
+            owed.untraced_at = now;
+        }
+        owed.replaced.remove(&volume.copy);
+        (owed.copy, owed.writes, owed.is_unclear) = (volume.copy, volume.writes, false);
+    }
+
+    /// Lets each running container write, and checks invariant 22.
+    pub(super) fn write_to_sources(&mut self) {
+        for user in USERS {
+            let (serial, mut writers) = (self.next_serial(), Vec::new());
+            for host in 0..self.hosts.len() {
+                let (state, machine) = (&self.keyspace.head, &mut self.hosts[host]);
+                let listed = state.status.get(&machine.id).map(|status| &status.inventory.volumes);
+                let is_known = is_bind(user.source) || listed.is_some_and(|names| names.contains(user.source));
+                let is_used = machine.engine.uses(user.source);
+                let Some(volume) = machine.engine.disk.volumes.get_mut(user.source) else {
+                    continue;
+                };
+                // No client relies on a new volume before the cluster has heard of it.
+                if !is_used || volume.writes.is_empty() && !is_known {
+                    continue;
+                }
+                let owed = self.ledger.get_mut(user.source);
+                if let Some(owed) = owed.filter(|owed| owed.copy == volume.copy && owed.writes == volume.writes) {
+                    owed.writes.push(serial);
+                }
+                volume.writes.push(serial);
+                writers.extend((self.now >= machine.machine.excused_until).then_some(host));
+            }
+            self.record(check_invariant(writers.len() < 2 || !user.is_owed, 22, || {
+                format!("the hosts {writers:?} write {}", user.source)
+            }));
+        }
+    }
+
+    /// Invariant 23, for a restore in which the operator has chosen no snapshot.
+    pub(super) fn check_default(&mut self, restore: &VolumeRestore) {
+        for (name, volume) in &restore.volumes {
+            let Some(owed) = self.ledger.get(name) else { continue };
+            let saved = self.repository.files.values().filter_map(|files| files.get(name));
+            let best = saved.filter(|one| owed.writes.starts_with(one)).map(Vec::len).max();
+            let chosen = &self.repository.files[&volume.snapshot][name];
+            // The operator may mean an unused namesake on another host.
+            let replaces = |host: &String| {
+                let disk = &self.hosts[crate::world::host_index(host)].engine.disk;
+                let other = disk.volumes.get(name).filter(|one| one.copy != owed.copy);
+                other.is_none_or(|other| owed.replaced.contains_key(&other.copy))
+            };
+            if best.unwrap_or(0) == 0 || !volume.replaced.keys().any(replaces) {
+                continue;
+            }
+            let is_branch = !owed.writes.starts_with(chosen) && !chosen.starts_with(&owed.writes);
+            let result = check_invariant(Some(chosen.len()) >= best && !is_branch, 23, || {
+                let has = chosen.len();
+                format!("the default for {name} has {has} writes, and {best:?} of those owed are saved: {volume:?}")
+            });
+            self.record(result);
+        }
+    }
+
+    /// A restore changes what is owed at its commit.
+    pub(in crate::services) fn note_restores(&mut self, before: &State, after: &State) {
+        for (id, old) in &before.restores.unfinished {
+            let Some(new) = after.restores.all.get(id).filter(|new| new.phase != old.phase) else {
+                continue;
+            };
+            for (name, volume) in &new.volumes {
+                let now = self.now;
+                match new.phase {
+                    RestorePhase::Committed => self.note_restored(new, name),
+                    RestorePhase::Done => {
+                        let owed = self.owed(name);
+                        if owed.copy == volume.copy && owed.untraced_at == u64::MAX {
+                            owed.untraced_at = owed.untraced_before;
+                        }
+                        self.log("restores", id);
+                    }
+                    RestorePhase::Failed if old.is_committed() => self.owed(name).lose_track(now),
+                    RestorePhase::Downloading
+                    | RestorePhase::Downloaded
+                    | RestorePhase::Arrived
+                    | RestorePhase::Followed
+                    | RestorePhase::Failed => {}
+                }
+            }
+        }
+    }
+
+    fn note_restored(&mut self, restore: &VolumeRestore, name: &str) {
+        let (volume, now) = (&restore.volumes[name], self.now);
+        let writes = self.repository.files[&volume.snapshot][name].clone();
+        let copy = self.owed(name).copy.clone();
+        let is_owed_on = |host: &String| {
+            let disk = &self.hosts[crate::world::host_index(host)].engine.disk;
+            let found = disk.volumes.get(name).or(disk.unmounted.get(name));
+            found.is_some_and(|one| one.copy == copy)
+        };
+        let is_replaced = restore.unreleased.iter().any(is_owed_on) || volume.replaced.values().any(|id| *id == copy);
+        let is_recorded = volume.replaced.values().any(|id| *id == copy);
+        let is_lost = self.intact_host(name).is_none();
+        let owed = self.owed(name);
+        if is_replaced {
+            owed.replace(&volume.copy, &writes, now);
+            owed.untraced_before = if is_recorded { owed.untraced_at } else { now };
+            owed.untraced_at = u64::MAX;
+        } else if is_lost {
+            owed.lose_track(now);
+        } else {
+            owed.offered.insert(volume.copy.clone());
+        }
+    }
+}
