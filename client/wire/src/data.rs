@@ -102,20 +102,26 @@ impl Cause {
         format!("{subject}{source} {state}")
     }
 
-    /// The message of a container that waits: [`Self::describe`], and the ways out.
+    /// The message of a container that waits.
     #[must_use]
     pub fn explain(&self, source: &str) -> String {
+        format!("{WAITS}{}", self.advise(source))
+    }
+
+    /// [`Self::describe`], and the ways out.
+    #[must_use]
+    pub fn advise(&self, source: &str) -> String {
         let abandon = format!("berth volume abandon {}", shell_word(source));
         let advice = match self {
             Self::DiskMissing(_) => format!("mount it, or start empty with {abandon}"),
             Self::Elsewhere(_) => format!("bring it here, or start empty with {abandon}"),
-            Self::Superseded(_) => "run its users there".to_owned(),
+            Self::Superseded(_) => format!("run its users there, or keep it with {abandon}"),
             Self::Reverted => format!("run berth volume restore {source}, or keep it with {abandon}"),
             Self::LeftBehind(_) => format!("copy it back, or keep it with {abandon}"),
-            Self::Cloned => "run berth leave here, and then docker start".to_owned(),
-            Self::Removed => "berth join brings the host back, and docker start runs it anyway".to_owned(),
+            Self::Cloned => "berth leave makes this machine independent".to_owned(),
+            Self::Removed => "docker start runs it anyway".to_owned(),
         };
-        format!("{WAITS}{}: {advice}", self.describe(source))
+        format!("{}: {advice}", self.describe(source))
     }
 }
 

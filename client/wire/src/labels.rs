@@ -45,3 +45,10 @@ pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
         None => labels.contains_key(wanted),
     }
 }
+
+/// The project of a container that Compose has created for a service, and not for `compose run`.
+#[must_use]
+pub fn deployed_project<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
+    let is_one_off = label(ONE_OFF_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    label(COMPOSE_PROJECT_LABEL).filter(|_| !is_one_off)
+}

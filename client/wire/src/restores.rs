@@ -52,6 +52,9 @@ pub struct RestoreProgress {
     pub error: String,
     /// The names under which the replaced data stays, each with its host's name.
     pub old_copies: Vec<(String, String)>,
+    /// See [`VolumeRestore::warning`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub warning: String,
 }
 
 /// One attempt to fill volumes from the repository, and to give them to their users.
@@ -86,6 +89,9 @@ pub struct VolumeRestore {
     pub skips_space_check: bool,
     /// Why it has failed, a step is being retried, or a container does not run again; otherwise empty.
     pub error: String,
+    /// Why the repository has no entry about it; otherwise empty.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub warning: String,
 }
 
 impl VolumeRestore {
@@ -129,6 +135,14 @@ pub struct RestoredVolume {
     pub saved_copy: String,
     /// The ID of the copy that it replaces on each host; empty if that is unknown.
     pub replaced: BTreeMap<String, String>,
+}
+
+impl RestoredVolume {
+    /// Whether it comes from the copy with this ID, or replaces that.
+    #[must_use]
+    pub fn supersedes(&self, copy: &str) -> bool {
+        self.saved_copy == copy || self.replaced.values().any(|old| old == copy)
+    }
 }
 
 /// A container that runs again after the restore.

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use berth_wire::data::connected_sets;
 use berth_wire::docker::{ImageConfig, Mount, VolumeCreate, VolumeDriver, VolumeKind, VolumeResource};
 use berth_wire::host_paths::holds_files;
 use sha2::{Digest as _, Sha256};
@@ -29,14 +30,24 @@ pub(super) struct VolumeGroup<'a> {
 
 impl<'a> VolumeGroup<'a> {
     pub(super) fn of(project: &'a Project, first: &'a Deployment<'a>, all: &'a [Deployment<'a>]) -> Self {
-        let (mut members, mut volumes) = (vec![first], shared_volumes(project, first));
         let others = all.iter().filter(|other| other.service.name != first.service.name);
-        let mut others: Vec<_> = others.map(|other| (other, shared_volumes(project, other))).collect();
-        while let Some(index) = others.iter().position(|(_, own)| !own.is_disjoint(&volumes)) {
-            let (member, own) = others.swap_remove(index);
-            members.push(member);
-            volumes.extend(own);
+        let mut members = Vec::from_iter([first].into_iter().chain(others));
+        let mut pairs = Vec::new();
+        for (index, member) in members.iter().enumerate() {
+            pairs.extend(
+                shared_volumes(project, member)
+                    .into_iter()
+                    .map(|volume| (index, volume)),
+            );
         }
+        let set = connected_sets(pairs).into_iter().find(|(users, _)| users.contains(&0));
+        members = set.map_or(vec![first], |(users, _)| {
+            users.iter().map(|index| members[*index]).collect()
+        });
+        let volumes = members
+            .iter()
+            .flat_map(|member| shared_volumes(project, member))
+            .collect();
         Self { members, volumes }
     }
 }

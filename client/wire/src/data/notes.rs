@@ -37,6 +37,11 @@ impl Notes {
         (noted == copy).then_some(*count)
     }
 
+    /// Raises the count of a copy's snapshots to `count`. Returns whether that has changed anything.
+    pub fn raise_saves(&mut self, volume: &str, copy: &str, count: u64) -> bool {
+        self.saves(volume, copy) < Some(count) && self.edit(volume, &|note| note.saves = Some((copy.to_owned(), count)))
+    }
+
     /// Edits a note, and drops it if nothing is left. Returns whether that has changed anything.
     pub fn edit(&mut self, source: &str, edit: &dyn Fn(&mut Note)) -> bool {
         let old = self.0.remove(source).unwrap_or_default();

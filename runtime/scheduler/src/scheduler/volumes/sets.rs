@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::data::connected_sets;
 use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::maps::CollectMap as _;
 
@@ -132,12 +133,13 @@ pub(super) fn volume_sets<'a>(state: &'a State, host: &'a str, groups: &[Colocat
     partition.finish(inventory)
 }
 
-/// The sets of one host, while they are being joined.
+/// The users of one host's volumes.
 struct Partition<'a> {
     state: &'a State,
     host: &'a str,
     /// The containers in the host's status, by ID.
     listed: BTreeMap<&'a str, &'a ContainerSummary>,
+    /// One for each user.
     sets: Vec<VolumeSet<'a>>,
     /// The volumes of stateless services, which move only if they have another user.
     disposable: BTreeSet<String>,
@@ -146,17 +148,6 @@ struct Partition<'a> {
 }
 
 impl<'a> Partition<'a> {
-    fn join(&mut self, mut set: VolumeSet<'a>) {
-        while let Some(index) = self
-            .sets
-            .iter()
-            .position(|other| !other.volumes.is_disjoint(&set.volumes))
-        {
-            set.absorb(self.sets.swap_remove(index));
-        }
-        self.sets.push(set);
-    }
-
     fn add_group(&mut self, group: &ColocationGroup<'a>) {
         let is_here = |member: &GroupMember<'a>| {
             member.placement.host == self.host || member.container.instance_host() == Some(self.host)
@@ -186,7 +177,7 @@ impl<'a> Partition<'a> {
         if !set.volumes.is_empty() || group.members.iter().any(has_anonymous) {
             set.add_obstacle(group.reason_to_stay_with_volumes().map(Obstacle::Stays));
             set.groups.push(group.clone());
-            self.join(set);
+            self.sets.push(set);
         }
     }
 
@@ -238,7 +229,7 @@ impl<'a> Partition<'a> {
         volumes.retain(|name| is_live || is_reported(name));
         if !task.is_retired() && !volumes.is_empty() {
             let waits = (!volumes.iter().all(is_reported)).then_some(Obstacle::Waits);
-            self.join(VolumeSet {
+            self.sets.push(VolumeSet {
                 tasks: vec![one],
                 obstacle: task_pin(state, service, task).map(Obstacle::Stays).or(waits),
                 ..VolumeSet::of(volumes)
@@ -284,7 +275,7 @@ impl<'a> Partition<'a> {
                 self.obstacles
                     .push((&volumes - &names(slot, ""), Obstacle::Stays(reason)));
             }
-            self.join(VolumeSet {
+            self.sets.push(VolumeSet {
                 idle_services: is_idle.then_some(service).into_iter().collect(),
                 ..VolumeSet::of(volumes)
             });
@@ -320,14 +311,14 @@ impl<'a> Partition<'a> {
                 self.obstacles.push((volumes(one), Obstacle::Stays(reason)));
                 // The inventory lacks anonymous volumes.
                 for volume in volumes(one) {
-                    self.join(VolumeSet::of([volume]));
+                    self.sets.push(VolumeSet::of([volume]));
                 }
             }
         }
     }
 
     fn finish(self, inventory: &BTreeSet<String>) -> Vec<VolumeSet<'a>> {
-        let (mut sets, mut covered) = (self.sets, self.disposable);
+        let (mut sets, mut covered) = (join(self.sets), self.disposable);
         covered.extend(sets.iter().flat_map(|set| set.volumes.iter().cloned()));
         let unused = inventory
             .difference(&covered)
@@ -345,6 +336,25 @@ impl<'a> Partition<'a> {
         sets.sort_by_cached_key(|set| (!set.is_used(), set.volumes.first().cloned()));
         sets
     }
+}
+
+/// Merges the sets that share a volume.
+fn join(mut parts: Vec<VolumeSet<'_>>) -> Vec<VolumeSet<'_>> {
+    let mut pairs = Vec::new();
+    for (index, part) in parts.iter().enumerate() {
+        pairs.extend(part.volumes.iter().map(|name| (index, name.as_str())));
+    }
+    let mut sets = Vec::new();
+    for (users, _) in connected_sets(pairs) {
+        let mut set = VolumeSet::default();
+        users
+            .into_iter()
+            .for_each(|index| set.absorb(std::mem::take(&mut parts[index])));
+        sets.push(set);
+    }
+    // Their containers have only anonymous volumes, which the host has not reported.
+    sets.extend(parts.into_iter().filter(VolumeSet::is_used));
+    sets
 }
 
 fn volume_mounts(container: &ContainerSummary) -> impl Iterator<Item = &MountPoint> {
