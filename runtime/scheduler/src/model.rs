@@ -5,6 +5,7 @@ mod agent;
 pub(crate) mod backups;
 pub mod budget;
 mod changes;
+pub(crate) mod data;
 mod documents;
 mod features;
 mod former_ids;

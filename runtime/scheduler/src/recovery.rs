@@ -15,7 +15,7 @@ use berth_wire::recovery::RecoveryReport;
 use berth_wire::transaction::Write;
 use serde::Serialize;
 
-use crate::model::backups::{self, Setting, Snapshot};
+use crate::model::backups::{self, Setting, Snapshot, Succession};
 use crate::model::{Feature, Plan, RunState, State, TransactionBuilder, keys, to_json};
 use crate::restore::writes_after_restore;
 use crate::services::{self, Service};
@@ -49,6 +49,8 @@ pub struct Recovery<'a> {
     pub snapshot: &'a Snapshot,
     /// All snapshots of the repository, newest first.
     pub snapshots: &'a [Snapshot],
+    /// Its entries about restores and promotions.
+    pub successions: &'a [Succession],
     /// The new cluster's host.
     pub host: &'a HostDocument,
     /// The new cluster's backup setting.

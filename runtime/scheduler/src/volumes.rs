@@ -11,12 +11,16 @@
 
 pub mod backups;
 pub mod commands;
+pub mod evidence;
 pub mod mover;
+pub mod namesakes;
 pub mod orders;
 pub mod promotion;
 pub(crate) mod records;
 pub mod restores;
+pub mod successions;
 pub mod users;
 
+pub use crate::model::data::{CopyStatus, DataCopy};
 pub use crate::model::slot_volumes::{SlotVolumes, VolumeCopy, VolumeUser};
 pub use crate::model::volumes::*;

@@ -10,14 +10,16 @@
 mod records;
 mod setting;
 mod snapshot;
+mod succession;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use crate::model::{Stored, insert_or_remove, keys, parse_document};
 pub use berth_wire::backups::{BackupMode, BackupSuccess, CLUSTER, Keep, Policy};
 pub use records::*;
 pub use setting::*;
 pub use snapshot::*;
+pub use succession::*;
 
 /// The documents under [`key`].
 #[derive(Debug, Clone, Default)]
@@ -30,6 +32,8 @@ pub struct BackupState {
     pub policies: OrdMap<String, Stored<Policy>>,
     /// By copy ID, or [`CLUSTER`].
     pub records: OrdMap<String, Stored<BackupRecord>>,
+    /// Their IDs, by volume name.
+    copies: OrdMap<String, OrdSet<String>>,
 }
 
 /// The store key of the document `name`, such as `policies/data`.
@@ -60,8 +64,23 @@ impl BackupState {
 
     /// Returns false for a further result of the same copy on the same host.
     fn set_record(&mut self, copy: &str, new: Option<Stored<BackupRecord>>) -> bool {
-        let outline = |record: &Stored<BackupRecord>| (record.host.clone(), record.last.is_some());
-        let has_changed = self.records.get(copy).map(outline) != new.as_ref().map(outline);
+        let outline = |record: &Stored<BackupRecord>| (record.host.clone(), record.last.is_some(), record.has_vanished);
+        let old = self.records.get(copy);
+        let has_changed = old.map(outline) != new.as_ref().map(outline);
+        if let Some(old) = old {
+            let others = self.copies.get(&old.volume).map(|ids| ids.without(copy));
+            insert_or_remove(
+                &mut self.copies,
+                old.volume.clone(),
+                others.filter(|ids| !ids.is_empty()),
+            );
+        }
+        if let Some(new) = &new {
+            self.copies
+                .entry(new.volume.clone())
+                .or_default()
+                .insert(copy.to_owned());
+        }
         insert_or_remove(&mut self.records, copy.to_owned(), new);
         has_changed
     }
@@ -90,9 +109,12 @@ impl BackupState {
         self.policies.get(volume).map(|stored| **stored).unwrap_or_default()
     }
 
-    /// The records of the volumes with this name, with their copy IDs. This visits all records.
-    pub fn records_of<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = (&'a str, &'a Stored<BackupRecord>)> {
-        let all = self.records.iter().map(|(copy, record)| (copy.as_str(), record));
-        all.filter(move |(_, record)| record.volume == volume)
+    /// The records of the volumes with this name, with their copy IDs.
+    pub fn records_of<'a>(
+        &'a self,
+        volume: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Stored<BackupRecord>)> + use<'a> {
+        let ids = self.copies.get(volume).into_iter().flatten();
+        ids.filter_map(|copy| Some((copy.as_str(), self.records.get(copy)?)))
     }
 }

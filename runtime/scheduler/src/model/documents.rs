@@ -303,8 +303,8 @@ pub struct StoredStatus {
     pub monitoring: HostMonitoring,
 }
 
-/// The part of a host's status for metrics and the web UI. The placement of tasks also reads `disk` and
-/// `more_volumes`.
+/// The part of a host's status for metrics and the web UI. The placement of tasks also reads `disk`,
+/// `more_volumes` and `unmounted`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostMonitoring {
@@ -331,6 +331,9 @@ pub struct HostMonitoring {
     /// If the inventory is full, the hashes of the remaining volumes' names; `None` if those are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_volumes: Option<BTreeSet<u32>>,
+    /// The volumes that the inventory lacks because their disk is missing, each with its mount point.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unmounted: BTreeMap<String, String>,
 }
 
 /// A container's move between two hosts.

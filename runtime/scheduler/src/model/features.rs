@@ -34,6 +34,8 @@ pub enum Feature {
     Projects,
     /// Backups and restores of volumes.
     Backups,
+    /// The data map records placed containers and promotions, and hosts check binds against their records.
+    DataMap,
 }
 
 /// What keeps older versions out once a feature has been used.
@@ -48,7 +50,7 @@ struct Guard {
 
 impl Feature {
     /// Every feature. This version has them all.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Handover,
         Self::Secrets,
         Self::Network,
@@ -59,6 +61,7 @@ impl Feature {
         Self::SplitDocuments,
         Self::Projects,
         Self::Backups,
+        Self::DataMap,
     ];
 
     /// The host attribute and the guard. Other versions read these names and numbers.
@@ -81,6 +84,7 @@ impl Feature {
             Self::SplitDocuments => ("split-documents", guard("split-guard", 5, "run the cluster's services")),
             Self::Projects => ("projects", guard("projects-guard", 6, "run the cluster's projects")),
             Self::Backups => ("backups", guard("backups-guard", 7, "back up the cluster's volumes")),
+            Self::DataMap => ("data-map", None),
         }
     }
 
@@ -122,6 +126,12 @@ impl Feature {
     pub fn hosts_without(self, state: &State) -> impl Iterator<Item = &HostDocument> {
         let hosts = state.hosts.values().map(|host| &**host);
         hosts.filter(move |host| !self.is_supported_by(host))
+    }
+
+    /// Whether every host's version has the feature.
+    #[must_use]
+    pub fn is_everywhere(self, state: &State) -> bool {
+        self.hosts_without(state).next().is_none()
     }
 
     /// Whether the guard key exists.
@@ -219,6 +229,7 @@ mod tests {
             ("split-documents", Some(("/_berth/cluster/split-guard", 5))),
             ("projects", Some(("/_berth/cluster/projects-guard", 6))),
             ("backups", Some(("/_berth/cluster/backups-guard", 7))),
+            ("data-map", None),
         ];
         let new = HostDocument {
             name: "a".to_owned(),

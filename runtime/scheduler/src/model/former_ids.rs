@@ -14,6 +14,15 @@ pub fn former_ids(host: &HostDocument) -> impl Iterator<Item = &str> {
 }
 
 impl State {
+    /// Whether `id` is that of `host`, or was before it joined again.
+    pub(crate) fn is_same_machine(&self, host: &str, id: &str) -> bool {
+        id == host
+            || self
+                .hosts
+                .get(host)
+                .is_some_and(|host| former_ids(host).any(|former| former == id))
+    }
+
     /// The host that had this ID before it joined again. Of several copies of its disk, the first to join counts.
     #[must_use]
     pub fn successor_of(&self, id: &str) -> Option<&HostDocument> {

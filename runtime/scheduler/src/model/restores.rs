@@ -2,7 +2,6 @@
 
 use imbl::OrdMap;
 
-use crate::model::backups::{BackupRecord, BackupSuccess};
 use crate::model::volumes::VolumeMove;
 use crate::model::{State, Stored, former_ids, insert_or_remove};
 pub use berth_wire::restores::{RestorePhase, RestoredVolume, StoppedContainer, VolumeRestore};
@@ -77,55 +76,10 @@ impl State {
         due
     }
 
-    /// Whether a restore has replaced the volume that `host` may still have under this name.
-    #[must_use]
-    pub fn is_replaced(&self, host: &str, name: &str) -> bool {
-        let due = self.releases_due(host);
-        due.iter().any(|(_, restore)| restore.volumes.contains_key(name))
-    }
-
-    /// Whether a restored copy has taken the place of this one, and no promotion has brought it back.
-    #[must_use]
-    pub fn is_superseded(&self, copy: &str) -> bool {
-        let (record, mut volumes) = (self.backups.records.get(copy), self.restores.volumes());
-        record.is_none_or(|record| self.is_replaced(&record.host, &record.volume))
-            && volumes.any(|(_, new)| new.saved_copy == copy || new.replaced.values().any(|old| old == copy))
-    }
-
     /// Whether the marks with this ID belong to a move or restore that still needs them.
     #[must_use]
     pub fn needs_marks(&self, id: &str) -> bool {
         self.volume_move(id).is_some() || self.restores.all.get(id).is_some_and(|one| !one.unreleased.is_empty())
-    }
-
-    /// Whether `host` is lost or removed, and has not brought the volume back under a new ID.
-    pub(crate) fn is_out_of_reach(&self, host: &str, name: &str) -> bool {
-        self.is_host_lost(host)
-            && self
-                .successor_of(host)
-                .is_none_or(|new| self.reports_volume(&new.id, name) != Some(true))
-    }
-
-    /// Whether the copy does not return by itself: it has vanished, or its host was removed.
-    pub(crate) fn is_copy_gone(&self, record: &BackupRecord) -> bool {
-        record.has_vanished
-            || !self.hosts.contains_key(&record.host) && self.is_out_of_reach(&record.host, &record.volume)
-    }
-
-    /// The last snapshot of the volume of `host`, in whichever repository.
-    pub(crate) fn last_backup(&self, host: &str, name: &str) -> Option<&BackupSuccess> {
-        let records = self.backups.records.values();
-        records
-            .filter(|one| one.host == host && one.volume == name)
-            .find_map(|one| one.value.last.as_ref())
-    }
-
-    /// The hosts whose volume of this name has a snapshot, and has vanished or is out of reach.
-    pub(crate) fn lost_with_backup(&self, name: &str) -> Vec<&str> {
-        let records = self.backups.records.values();
-        let saved = records.filter(|record| record.volume == name && record.last.is_some());
-        let lost = saved.filter(|record| record.has_vanished || self.is_out_of_reach(&record.host, name));
-        lost.map(|record| record.value.host.as_str()).collect()
     }
 
     /// Says that a restore waits for its lost target, and how to end that.

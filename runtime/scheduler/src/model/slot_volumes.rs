@@ -1,12 +1,14 @@
-//! The record of which copy of a volume each slot has used. It outlives tasks, services and hosts.
+//! The record of which copy of a volume each slot and placed Compose container has used. It outlives them and their
+//! hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::labels::{COMPOSE_SERVICE_LABEL, deployed_project};
 use serde::{Deserialize, Serialize};
 
-use crate::model::State;
 use crate::model::services::Service;
 use crate::model::volumes::{old_copy_name, original_name};
+use crate::model::{Request, State};
 
 /// The volumes on one host that slots have used. For a removed host, also the others that it had.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,9 +26,12 @@ pub struct SlotVolumes {
 pub struct VolumeCopy {
     /// By `user_key`, which stays the same when it is removed and deployed again.
     pub users: BTreeMap<String, VolumeUser>,
+    /// By `container_key`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub containers: BTreeSet<String>,
     /// Whether the host has reported the volume, so that a status without it is not just late.
     pub was_reported: bool,
-    /// Whether it has vanished while a service had it, so that no prune explains that.
+    /// Whether it has vanished while it had a user, so that no prune explains that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_vanished: bool,
     /// The hosts that had only an old copy while this one was out of reach. Their engines create the volume only
@@ -56,7 +61,19 @@ pub(crate) fn user_key(service: &Service) -> String {
     }
 }
 
+/// Names a placed Compose container in the records, as its replacement is named too; `None` for any other container.
+pub(crate) fn container_key(request: &Request) -> Option<String> {
+    let project = deployed_project(|name| request.label(name))?;
+    let number = request.label("com.docker.compose.container-number").unwrap_or("1");
+    let service = request.label(COMPOSE_SERVICE_LABEL)?;
+    (request.label("berth.stateless") != Some("true")).then(|| format!("{project}/{service}/{number}"))
+}
+
 impl VolumeCopy {
+    pub(crate) fn has_users(&self) -> bool {
+        !self.users.is_empty() || !self.containers.is_empty()
+    }
+
     /// Whether a slot of a replicated service has used it.
     pub(crate) fn has_replica(&self) -> bool {
         self.users.values().any(|user| !user.slots.contains(&0))
@@ -102,18 +119,15 @@ impl VolumeCopy {
     /// Whether its host reports that it no longer has it. After a restore it may be on any host that has yet to report.
     pub(crate) fn is_missing(&self, state: &State, host: &str, name: &str) -> bool {
         self.was_reported
+            && state.missing_disk(host, name).is_none()
             && state.reports_volume(host, name) == Some(false)
             && !state.restored.keys().any(|host| state.hosts.contains_key(host))
     }
 
-    /// Whether only an operator can bring it back. Once its services are removed, a prune may rightly take it.
-    pub(crate) fn is_lost(&self, state: &State, host: &str, name: &str) -> bool {
-        !state.hosts.contains_key(host) || self.is_missing(state, host, name) && self.needs_order(state)
-    }
-
-    /// Whether slots do without it only by an order.
+    /// Whether its users do without it only by an order.
     pub(crate) fn needs_order(&self, state: &State) -> bool {
-        self.has_vanished || self.has_live_user(state)
+        let is_placed = |key: &String| state.hosts_of_container(key).next().is_some();
+        self.has_vanished || self.has_live_user(state) || self.containers.iter().any(is_placed)
     }
 }
 
@@ -147,27 +161,38 @@ impl State {
         self.old_copies_on(host, name).first().copied()
     }
 
-    /// The hosts whose copy of a volume is lost, and does not return with a rejoin.
-    pub(crate) fn hosts_that_lost(&self, name: &str) -> Vec<&str> {
-        let has_lost = |host: &&str| {
-            let copy = self.recorded_copy(host, name);
-            copy.is_some_and(|copy| copy.is_lost(self, host, name) && copy.heir(self, host).is_none())
+    /// The hosts whose record of a volume passes.
+    pub(crate) fn hosts_where(&self, name: &str, passes: &dyn Fn(&VolumeCopy) -> bool) -> Vec<&str> {
+        let hosts = self.slot_volumes.keys().map(String::as_str);
+        hosts
+            .filter(|host| self.recorded_copy(host, name).is_some_and(passes))
+            .collect()
+    }
+
+    /// The hosts of the placed containers with this `container_key`.
+    fn hosts_of_container<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+        let is_named = move |request: &Request| {
+            request.named_volumes().next().is_some() && container_key(request).is_some_and(|own| own == key)
         };
-        let mut hosts: BTreeSet<&str> = self.slot_volumes.keys().map(String::as_str).filter(has_lost).collect();
-        let records = self.backups.records.values().filter(|record| record.volume == name);
-        let gone = records.filter(|record| self.is_copy_gone(record));
-        hosts.extend(gone.map(|record| record.value.host.as_str()));
-        hosts.into_iter().collect()
+        let named = self
+            .containers
+            .values()
+            .filter(move |one| one.request.as_deref().is_some_and(is_named));
+        named.filter_map(|one| one.host())
+    }
+
+    pub(crate) fn has_container_on(&self, host: &str, key: &str) -> bool {
+        self.hosts_of_container(key).any(|own| own == host)
     }
 
     /// The command that gives up this copy and no other.
     pub(crate) fn abandon_command(&self, host: &str, name: &str) -> String {
-        let (mut others, holder) = (self.hosts_that_lost(name), self.host_name(host));
-        others.retain(|other| *other != host);
+        let (mut others, holder) = (self.lost_copies(name), self.host_name(host));
+        others.retain(|other| other.host != host);
         if others.is_empty() {
             return format!("berth volume abandon {name}");
         }
-        let is_ambiguous = others.iter().any(|other| self.host_name(other) == holder);
+        let is_ambiguous = others.iter().any(|other| self.host_name(other.host) == holder);
         format!(
             "berth volume abandon {name} --on {}",
             if is_ambiguous { host } else { holder }
@@ -229,7 +254,12 @@ impl State {
             return self.describe_restoring(restore, name);
         }
         let holder = self.host_name(host);
-        let (cause, remedy) = if self.old_copy_on(host, name).is_some() {
+        let (cause, remedy) = if let Some(point) = self.missing_disk(host, name) {
+            (
+                format!("was on a disk at {point} on {holder}, which is not mounted"),
+                "mount it",
+            )
+        } else if self.old_copy_on(host, name).is_some() {
             (
                 format!("has moved away from {holder}"),
                 "first bring back any removed host that may have its newer data",

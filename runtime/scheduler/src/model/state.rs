@@ -601,7 +601,7 @@ impl State {
     /// Whether every host supports [`Handover`], in which a moving container is created on its new host
     /// before the old one stops.
     pub(crate) fn supports_handover(&self) -> bool {
-        Feature::Handover.hosts_without(self).next().is_none()
+        Feature::Handover.is_everywhere(self)
     }
 
     /// All containers that a drain or rebalance moves together with `container`, including itself.

@@ -122,7 +122,7 @@ fn placed_containers(new: &State) -> Vec<String> {
     let (mut lost, mut stopped, mut emptied) = (Vec::new(), Vec::new(), Vec::new());
     for group in colocation_groups(new.containers.iter()) {
         let fails_over = group.pin_reason().is_none() && group.fails_over();
-        let is_saved = |volume: &str| new.lost_with_backup(volume).contains(&group.current_host());
+        let is_saved = |volume: &str| new.copy_is(group.current_host(), volume, |copy| copy.awaits_restore());
         let follows_restore =
             group.reason_to_stay_after_restore().is_none() && group.volumes().into_iter().any(is_saved);
         let started = group.ids_to_start_on_failover();

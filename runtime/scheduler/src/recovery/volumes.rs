@@ -6,10 +6,13 @@ use super::{Draft, Recovery};
 use crate::model::backups::{BackupRecord, BackupSuccess, CLUSTER, Contents, record_key};
 use crate::model::{State, keys};
 use crate::volumes::orders::record_removal;
+use crate::volumes::successions::Lineage;
 use crate::volumes::{MovePhase, SlotVolumes};
 
 /// Returns warnings.
 pub(super) fn record_as_lost(draft: &mut Draft, recovery: &Recovery<'_>) -> Vec<String> {
+    let lineage = Lineage::new(&draft.state, recovery.setting, recovery.snapshots, recovery.successions);
+    correct(draft, &lineage);
     let old = draft.state.clone();
     for host in old.hosts.keys() {
         let removal = record_removal(&draft.state, host);
@@ -30,6 +33,8 @@ pub(super) fn record_as_lost(draft: &mut Draft, recovery: &Recovery<'_>) -> Vec<
             draft.set(keys::document_key("slot-volumes", &record.host), &slots);
         }
     }
+    // A copy that only its snapshots have shown may have been replaced too.
+    correct(draft, &lineage);
     let chosen = recovery.snapshot;
     let is_outdated = recovery.snapshots.iter().any(|one| {
         matches!(one.contents, Contents::Cluster { .. }) && one.cluster == chosen.cluster && one.time > chosen.time
@@ -47,6 +52,15 @@ pub(super) fn record_as_lost(draft: &mut Draft, recovery: &Recovery<'_>) -> Vec<
         );
     }
     warnings
+}
+
+fn correct(draft: &mut Draft, lineage: &Lineage<'_>) {
+    for _ in 0..draft.state.backups.records.len() {
+        let Some((transaction, _)) = lineage.next_correction(&draft.state) else {
+            return;
+        };
+        draft.extend(transaction.writes);
+    }
 }
 
 /// The stored records by copy ID. Each names the host on which slots expect the volume.

@@ -42,7 +42,7 @@ fn explain_selected(state: &State, is_selected: impl Fn(&str) -> bool) -> Vec<Pl
             let lost = names.filter(|name| {
                 state.is_host_lost(host)
                     || state.restore_of_volume(name).is_some_and(|one| one.source == host)
-                    || state.lost_with_backup(name).contains(&host)
+                    || state.is_copy_lost(host, name)
             });
             plan.reasons
                 .extend(lost.filter_map(|name| state.restore_advice(host, name)));

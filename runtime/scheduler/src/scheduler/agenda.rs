@@ -117,13 +117,21 @@ fn changed_services(changes: Changes<'_>) -> BTreeSet<&str> {
 fn concern_shared_data(changes: Changes<'_>, services: &BTreeSet<&str>) -> bool {
     let touches_volumes = changes.host_statuses().is_none_or(|statuses| {
         statuses.iter().any(|(old, new)| {
-            old.inventory.volumes != new.inventory.volumes || old.monitoring.more_volumes != new.monitoring.more_volumes
+            old.inventory.volumes != new.inventory.volumes
+                || old.monitoring.more_volumes != new.monitoring.more_volumes
+                || old.monitoring.unmounted != new.monitoring.unmounted
         })
     });
+    let has_volume = |id: &String| {
+        let requests = changes.versions(|state| state.containers.get(id)?.request.as_deref());
+        requests.iter().any(|request| request.named_volumes().next().is_some())
+    };
     touches_volumes
         || changes.touch_secrets()
         || changes.touch(|state| &state.services.released)
         || changes.touch(|state| &state.slot_volumes)
+        || changes.touch(|state| &state.backups.records)
+        || changes.containers().into_iter().any(has_volume)
         // A record may name a service that mounts nothing any more.
         || !changes.new.slot_volumes.is_empty() && !changes.specs().is_empty()
         || services.iter().any(|id| mounts_data(changes.old, id) || mounts_data(changes.new, id))

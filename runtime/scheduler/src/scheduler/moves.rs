@@ -15,6 +15,7 @@ use super::round::SchedulingRound;
 use super::timers::Timer;
 use crate::containers::group::{ColocationGroup, GroupMember};
 use crate::containers::host_selection::{HostCheck, HostSelection, PlacementQuery};
+use crate::model::data::CopyStatus;
 use crate::model::{ContainerState, Health, Placement, Plan, State, Stored, TransactionBuilder, keys};
 use crate::volumes::VolumeMove;
 use crate::volumes::restores::VolumeRestore;
@@ -123,7 +124,11 @@ impl<'a> SchedulingRound<'a, '_> {
     fn fail_over(&mut self, group: &ColocationGroup<'a>) {
         let (state, current_host) = (self.state, group.current_host());
         let name = state.host_name(current_host);
-        let can_be_restored = |volume: &str| state.lost_with_backup(volume).contains(&current_host);
+        let can_be_restored = |volume: &str| {
+            // A restore that has replaced it still moves the containers.
+            let copy = state.copy_on(current_host, volume);
+            copy.is_some_and(|copy| copy.last_snapshot.is_some() && copy.status != CopyStatus::Moving)
+        };
         // A restore puts the data on a host before the containers are created there.
         let has_data =
             |volume: &str| state.reports_volume(current_host, volume) == Some(true) || can_be_restored(volume);

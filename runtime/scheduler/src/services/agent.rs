@@ -57,6 +57,8 @@ pub struct LocalTask {
     pub failure: Option<String>,
     /// Whether `failure` is of a start, and is not due to the spec or image.
     pub is_host_failure: bool,
+    /// Why its last start has to be repeated, if the check of its data has said so. Kept in memory only.
+    pub awaited_data: String,
     /// Whether the container had already exited when this process first observed it.
     pub was_interrupted: bool,
     /// Whether a command has stopped the container. Kept in memory only.
@@ -345,7 +347,15 @@ impl AssignedTask<'_> {
         } else if self.container().is_none() {
             Some(TaskStep::Create)
         } else if task.desired == Desired::Running && !self.awaits_predecessor() && !self.awaits_volume() {
-            Some(TaskStep::Start)
+            let awaited_data = self.local.map(|local| local.awaited_data.clone());
+            let report = awaited_data
+                .filter(|cause| !cause.is_empty())
+                .map(|awaited_data| TaskReport {
+                    state: TaskState::Ready,
+                    awaited_data,
+                    ..TaskReport::default()
+                });
+            report.and_then(|report| self.report(report)).or(Some(TaskStep::Start))
         } else {
             self.report(TaskReport {
                 state: TaskState::Ready,

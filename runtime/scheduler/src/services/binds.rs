@@ -38,7 +38,14 @@ pub fn current_record(state: &State, project: &str) -> BindRecord {
     let mut record = stored.map(|stored| (*stored.value).clone()).unwrap_or_default();
     for service in services_of(state, project) {
         for mut bind in binds_of(&service.current) {
-            bind.hosts = hosts_of(state, service);
+            // A task that waits for its data shows nothing about where that is.
+            if !state
+                .services
+                .tasks_of(&service.id)
+                .any(|one| !one.task.is_retired() && !one.awaited_data().is_empty())
+            {
+                bind.hosts = hosts_of(state, service);
+            }
             // Only the record still has the name of a removed host.
             for (id, name) in bind.hosts.iter_mut().filter(|(id, _)| !state.hosts.contains_key(*id)) {
                 if let Some(recorded) = record.binds.iter().find_map(|known| known.hosts.get(id)) {
@@ -61,6 +68,83 @@ pub(crate) fn data_on(state: &State, host: &str) -> Vec<(String, RecordedBind)> 
         found.extend(written.map(|bind| (format!("{project}_{}", bind.service), bind)));
     }
     found
+}
+
+/// The name of the host with the files of a service's written bind, if `up` would not let the service use `host`.
+pub(crate) fn foreign_holder(state: &State, service: &Service, source: &str, host: &str) -> Option<String> {
+    let binds = &state.services.binds.get(service.compose_project()?)?.binds;
+    let name = label(&service.current, COMPOSE_SERVICE_LABEL);
+    let is_own = |bind: &&RecordedBind| bind.service == name && bind.source == source && bind.usage == BindUse::Written;
+    let hosts = &binds.iter().find(is_own)?.hosts;
+    let mut present = hosts.keys().filter_map(|id| find_host(state, id)).peekable();
+    // A further replica has files of its own, unless it takes the place of the last one that had any.
+    let is_owed = service.current.settings.replicas? == 1 || present.peek().is_none();
+    // A service with a volume runs where that is.
+    state
+        .services
+        .revision(&service.current.revision)
+        .filter(|one| one.spec.volumes.is_empty())?;
+    let mut tasks = state.services.tasks_of(&service.id);
+    let has_run_here = tasks.any(|one| one.task.host == host && one.has_run());
+    let (id, name) = hosts.first_key_value().filter(|_| is_owed && !has_run_here)?;
+    let earlier = if state.hosts.contains_key(id) {
+        ""
+    } else {
+        "the former host "
+    };
+    present
+        .all(|other| other.id != host)
+        .then(|| format!("{earlier}{name}"))
+}
+
+/// Forgets the hosts of the written binds of a path, where those are gone or a task waits for them.
+#[must_use]
+pub fn abandon_path(state: &State, path: &str) -> Option<Transaction> {
+    let mut writes = TransactionBuilder::default();
+    for (project, stored) in &state.services.binds {
+        let mut record = BindRecord::clone(stored);
+        for bind in record.binds.iter_mut().filter(|bind| bind.source == path) {
+            let service = state.services.find(&format!("{project}_{}", bind.service)).ok();
+            let mut tasks = service.into_iter().flat_map(|one| state.services.tasks_of(&one.id));
+            let is_awaited = tasks.any(|one| !one.task.is_retired() && !one.awaited_data().is_empty());
+            bind.hosts.retain(|id, _| !is_awaited && find_host(state, id).is_some());
+        }
+        if record != **stored {
+            writes.replace(keys::binds(project), Some(stored), Some(&record));
+        }
+    }
+    writes.build_unless_empty()
+}
+
+/// Records a host for the written binds of the services that only it can run, since their tasks go with the host.
+#[must_use]
+pub fn before_host_removal(state: &State, host: &str) -> Vec<Transaction> {
+    let mut records = BTreeMap::<&str, BindRecord>::new();
+    let started = state.services.tasks_on(host).filter(|one| one.has_run());
+    for service in started.filter_map(|one| state.services.all.get(&one.task.service)) {
+        let is_tied = state
+            .hosts
+            .keys()
+            .all(|other| meets_constraints(state, service, other) == (other == host));
+        let Some(project) = service.compose_project().filter(|_| is_tied && !service.is_removed()) else {
+            continue;
+        };
+        let record = records.entry(project).or_insert_with(|| current_record(state, project));
+        let name = label(&service.current, COMPOSE_SERVICE_LABEL);
+        for bind in record
+            .binds
+            .iter_mut()
+            .filter(|bind| bind.service == name && bind.usage == BindUse::Written)
+        {
+            if bind.hosts.is_empty() {
+                bind.hosts.insert(host.to_owned(), state.host_name(host).to_owned());
+            }
+        }
+    }
+    let writes = records.iter().filter(|(_, record)| !record.binds.is_empty());
+    writes
+        .filter_map(|(project, record)| store_record(state, project, record).ok())
+        .collect()
 }
 
 /// Describes a stopped service whose files only this host has. No task shows that it needs the host.

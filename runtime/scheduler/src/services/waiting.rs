@@ -13,7 +13,7 @@ pub(crate) fn wait_reason(state: &State, task: TaskRef<'_>) -> String {
         return String::new();
     }
     if !task.is_on_lost_host(state) {
-        return task.task.pending_reason.clone();
+        return [&task.task.pending_reason, task.awaited_data()].concat();
     }
     let service = state.services.all.get(&task.task.service);
     if service.is_some_and(|service| has_given_up(service, task)) {

@@ -51,6 +51,8 @@ pub struct LocalVolumes {
     pub marks: BTreeMap<String, Mark>,
     /// The outgoing transfer, with its move's ID. It ends with the process.
     pub transfer: Option<(String, Transfer)>,
+    /// Why a volume of the outgoing move must not be used. On the target, nothing would show that.
+    pub obstacle: Option<String>,
 }
 
 impl LocalVolumes {
@@ -151,11 +153,9 @@ impl Mover<'_> {
         }
         let (is_copying, is_stopping) = (moving.phase == MovePhase::Copying, moving.phase == MovePhase::Stopping);
         let Some((_, transfer)) = self.local.transfer.as_ref().filter(|(id, _)| *id == moving.id) else {
-            return Some(if is_copying {
-                MoverStep::Copy
-            } else {
-                self.fail("the copy was interrupted")
-            });
+            let interrupted = (!is_copying).then_some("the copy was interrupted");
+            let error = self.local.obstacle.as_deref().or(interrupted);
+            return Some(error.map_or(MoverStep::Copy, |error| self.fail(error)));
         };
         match transfer {
             Transfer::Copying {

@@ -7,7 +7,7 @@ use berth_wire::transaction::Transaction;
 use super::commands::check_not_restoring;
 use super::records::Records;
 use super::users::users_of;
-use super::{MovePhase, VolumeCopy, VolumeMove, original_name};
+use super::{DataCopy, MovePhase, VolumeCopy, VolumeMove, original_name};
 use crate::model::backups::record_key;
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::binds::stopped_writer_on;
@@ -22,8 +22,9 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
     check_not_restoring(state, name)?;
     let mut records = Records::stored(state);
     let is_meant = |host: &str| on.is_none_or(|on| on == host || on == state.host_name(host));
-    let (meant, others): (Vec<&str>, Vec<&str>) =
-        state.hosts_that_lost(name).into_iter().partition(|host| is_meant(host));
+    let copies = state.copies_of(name);
+    let lost = copies.iter().filter(|copy| copy.is_lost()).map(|copy| copy.host);
+    let (meant, others): (Vec<&str>, Vec<&str>) = lost.partition(|host| is_meant(host));
     if meant.len() > 1 {
         let orders = Vec::from_iter(meant.iter().map(|host| state.abandon_command(host, name))).join("; ");
         return Err(error(
@@ -41,17 +42,22 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
             let fallbacks = &mut records.edit(other, name).fallbacks;
             fallbacks.retain(|host| state.reports_volume(host, name) != Some(true));
         }
+    } else {
+        // These wait on another host, whose volume is empty.
+        for host in state.hosts_where(name, &|copy| !copy.containers.is_empty()) {
+            let has_left = |key: &String| {
+                let mut others = state.hosts.keys().filter(|other| *other != host);
+                !state.has_container_on(host, key) && others.any(|other| state.has_container_on(other, key))
+            };
+            records.release_containers(host, name, &has_left);
+        }
     }
-    let mut holders = records.hosts_where(name, |host, _| is_meant(host));
-    holders.extend(
-        state
-            .lost_with_backup(name)
-            .into_iter()
-            .filter(|host| is_meant(host))
-            .map(str::to_owned),
-    );
+    let holders = copies
+        .iter()
+        .filter(|copy| copy.users.is_some() || copy.awaits_restore());
+    let holders = holders.map(|copy| copy.host).filter(|host| is_meant(host));
     write_abandonment(state, records, meant.first().copied().unwrap_or_default(), &[name]).ok_or_else(|| {
-        let Some(id) = holders.iter().min_by_key(|host| !state.is_host_lost(host)) else {
+        let Some(id) = holders.min_by_key(|host| !state.is_host_lost(host)) else {
             let place = on.map(|on| format!(" of {on}")).unwrap_or_default();
             return error(404, format!("no lost volume{place} has the name {name}"));
         };
@@ -86,24 +92,28 @@ fn write_abandonment(state: &State, records: Records<'_>, host: &str, names: &[&
 /// Whether `volume rm` of a name that no host has stands for [`abandon_volume`]. A service's volume needs that command.
 #[must_use]
 pub fn is_abandoned_by_removal(state: &State, name: &str) -> bool {
-    let used = Records::stored(state).hosts_where(name, |_, copy| copy.has_live_user(state));
-    used.is_empty() && !state.lost_with_backup(name).is_empty()
+    state.hosts_where(name, &|copy| copy.has_live_user(state)).is_empty()
+        && state
+            .copies_of(name)
+            .iter()
+            .any(|copy| copy.awaits_restore() || copy.is_lost())
 }
 
 /// Fails if a new volume would stand in for one that is being restored, or is lost and has a snapshot. On a silent
 /// host, that is only one that the cluster uses: each host's own socket may have its own volume of a name.
 fn check_not_restorable(state: &State, name: &str) -> Result<(), ServiceError> {
     check_not_restoring(state, name)?;
-    let lost = state.lost_with_backup(name);
-    if let Some(id) = lost.iter().find(|id| state.hosts_that_lost(name).contains(*id)) {
-        return Err(error(409, state.describe_lost_copy(id, name)));
+    let mut saved = state.copies_of(name);
+    saved.retain(DataCopy::awaits_restore);
+    if let Some(copy) = saved.iter().find(|copy| copy.is_lost()) {
+        return Err(error(409, state.describe_lost_copy(copy.host, name)));
     }
     let is_used_on = |host: &str| {
         let placed = state.containers.values().filter(|one| one.host() == Some(host));
         let mut requests = placed.filter_map(|one| one.request.as_deref());
         state.recorded_copy(host, name).is_some() || requests.any(|one| one.named_volumes().any(|used| used == name))
     };
-    let Some(id) = lost.into_iter().find(|id| is_used_on(id)) else {
+    let Some(id) = saved.iter().map(|copy| copy.host).find(|id| is_used_on(id)) else {
         return Ok(());
     };
     let (host, advice) = (state.host_name(id), state.restore_advice(id, name).unwrap_or_default());
@@ -155,11 +165,14 @@ pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) 
     if !is_for_task || restores.any(|one| one.target == host && one.volumes.contains_key(name)) {
         check_not_restorable(state, name)?;
     }
+    if !is_for_task && !is_explicit {
+        check_none_lost(state, name, |copy| !copy.containers.is_empty())?;
+    }
     let replaced = Records::stored(state).hosts_where(name, |holder, copy| {
         if holder == host {
             return copy.was_reported && copy.needs_order(state);
         }
-        (copy.is_lost(state, holder, name) || !state.is_host_ready(holder))
+        (state.is_copy_lost(holder, name) || !state.is_host_ready(holder))
             && (copy.would_follow(state, holder, name, host) || state.old_copy_on(host, name).is_some())
     });
     let Some(holder) = replaced.first() else {
@@ -190,17 +203,21 @@ pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) 
     Err(error(409, message))
 }
 
-/// Checks that a container would not get an empty volume in place of one that a slot waits for.
+/// Checks that a container would not get an empty volume in place of one that a slot or a project waits for.
 ///
 /// # Errors
-/// 409 if a slot's copy is lost, or one that has a snapshot.
+/// 409 if a user's copy is lost, or one that has a snapshot.
 pub fn check_not_lost(state: &State, name: &str) -> Result<(), ServiceError> {
     check_not_restorable(state, name)?;
-    let lost = Records::stored(state).hosts_where(name, |host, copy| {
-        !copy.users.is_empty() && copy.is_lost(state, host, name)
-    });
-    lost.first()
-        .map_or(Ok(()), |host| Err(error(409, state.describe_lost_copy(host, name))))
+    check_none_lost(state, name, VolumeCopy::has_users)
+}
+
+fn check_none_lost(state: &State, name: &str, is_needed: fn(&VolumeCopy) -> bool) -> Result<(), ServiceError> {
+    let mut lost = state.lost_copies(name).into_iter();
+    let needed = lost.find(|copy| copy.users.is_some_and(is_needed));
+    needed.map_or(Ok(()), |copy| {
+        Err(error(409, state.describe_lost_copy(copy.host, name)))
+    })
 }
 
 /// The volumes that `host` may have and a replica may need, including those that the scheduler has not recorded.
@@ -208,6 +225,13 @@ fn volumes_on(state: &State, host: &str) -> BTreeSet<String> {
     let listed = state.status.get(host).map(|status| status.inventory.volumes.clone());
     let (mut names, mut used) = (listed.unwrap_or_default(), BTreeSet::new());
     names.retain(|name| original_name(name).is_none());
+    names.extend(
+        state
+            .status
+            .get(host)
+            .into_iter()
+            .flat_map(|status| status.monitoring.unmounted.keys().cloned()),
+    );
     for one in state
         .services
         .tasks_where(|task| task.data_host() == host && !task.host.is_empty())
@@ -331,7 +355,7 @@ pub fn check_joint_removal(
     let (host, volumes) = (state.host_name(id), volumes_on(state, id));
     if let Some(name) = abandoned
         .iter()
-        .find(|name| !volumes.contains(**name) && !state.lost_with_backup(name).contains(&id))
+        .find(|name| !volumes.contains(**name) && !state.copy_is(id, name, |copy| copy.awaits_restore()))
     {
         return Err(error(
             404,

@@ -4,12 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::cluster::Availability;
+use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
 
 use super::commands::{check_not_restoring, volume_moving_error};
+use super::successions::{as_restore, hand_over};
 use super::users::users_of;
-use super::{is_volume_reported, original_name};
-use crate::model::State;
+use super::{CopyStatus, is_volume_reported, original_name};
+use crate::model::backups::Succession;
+use crate::model::restores::VolumeRestore;
+use crate::model::{Feature, State};
 use crate::services::constraints::meets_constraints;
 use crate::services::{ServiceError, error};
 
@@ -36,6 +40,8 @@ pub struct Promotion {
     pub host: String,
     /// The host whose volume of that name is set aside first.
     pub replaced_on: Option<String>,
+    /// The host and the ID of the copy whose users it gets: the replaced one, or else the only lost one.
+    superseded: Option<(String, String)>,
     /// What the operator still has to do or know.
     pub notes: Vec<String>,
 }
@@ -95,12 +101,46 @@ pub fn plan_promotion(
     if let Some(other) = replaced_on.filter(|other| *other != host) {
         notes.extend(copies.stranded_containers(other));
     }
+    // A host's report may not show yet what its listing does.
+    let lacks_volume = |host: &str| listings.get(host).is_some_and(|names| !names.contains_key(volume));
+    let mut lost = state.copies_of(volume);
+    lost.retain(|copy| copy.is_lost() || lacks_volume(copy.host));
+    let superseded = match (replaced_on, &lost[..]) {
+        (Some(other), _) => state.copy_on(other, volume),
+        (None, [only]) if holders.is_empty() => Some(*only),
+        (None, _) => None,
+    };
     Ok(Promotion {
+        superseded: superseded.map(|copy| (copy.host.to_owned(), copy.id.to_owned())),
         volume: volume.to_owned(),
         host: host.clone(),
         replaced_on: replaced_on.cloned(),
         notes,
     })
+}
+
+impl Promotion {
+    /// Records the finished promotion, which has given the volume this copy ID. `now` is in Unix seconds.
+    #[must_use]
+    pub fn record(&self, state: &State, copy: &str, now: i64) -> Option<(Transaction, VolumeRestore)> {
+        let (source, old) = self
+            .superseded
+            .as_ref()
+            .filter(|_| Feature::DataMap.is_everywhere(state))?;
+        let new = Succession {
+            name: self.volume.clone(),
+            copy: copy.to_owned(),
+            host: self.host.clone(),
+            host_name: state.host_name(&self.host).to_owned(),
+            time: now,
+            ..Succession::default()
+        };
+        let mut restore = as_restore(&new, source, old);
+        restore
+            .unreleased
+            .retain(|host| Some(host) != self.replaced_on.as_ref());
+        Some((hand_over(state, &new, &restore, None), restore))
+    }
 }
 
 /// What is known about the copies of one volume.
@@ -172,15 +212,13 @@ impl<'a> Copies<'a> {
                 .filter(|(name, other)| is_other_copy(name) && **other >= time);
             doubts.extend(newer.map(|(name, _)| format!("{name} on {} is a newer old copy", state.host_name(host))));
         }
-        for host in state.lost_with_backup(volume) {
-            if state
-                .last_backup(host, volume)
+        for copy in state.copies_of(volume).iter().filter(|copy| copy.is_out_of_reach()) {
+            if copy
+                .last_snapshot
                 .is_some_and(|last| last.time >= time / NANOS_PER_SECOND)
             {
-                let (advice, host) = (
-                    state.restore_advice(host, volume).unwrap_or_default(),
-                    state.host_name(host),
-                );
+                let advice = state.restore_advice(copy.host, volume).unwrap_or_default();
+                let host = state.host_name(copy.host);
                 doubts.push(format!("{host} has saved newer data: {advice}"));
             }
         }
@@ -235,14 +273,14 @@ impl<'a> Copies<'a> {
                 steps.insert(format!("the constraints of service {service} exclude {name}"));
             }
         }
-        let lost = state.hosts_that_lost(self.volume);
+        let lost = state.lost_copies(self.volume);
         if lost.len() > 1 {
             steps.insert(
                 "several copies are lost: berth volume abandon NAME --on HOST gives this one to that host's replica"
                     .to_owned(),
             );
-        } else if let Some(removed) = lost.first().filter(|id| !state.hosts.contains_key(**id)) {
-            let removed = state.host_name(removed);
+        } else if let Some(removed) = lost.first().filter(|copy| copy.status == CopyStatus::HostRemoved) {
+            let removed = state.host_name(removed.host);
             steps.insert(format!(
                 "the removed host {removed} may have newer data, which stays unused if it joins again"
             ));

@@ -1,4 +1,4 @@
-//! Keeps the [`SlotVolumes`] in step with tasks, moves and hosts.
+//! Keeps the [`SlotVolumes`] in step with tasks, placed containers, moves and hosts.
 //!
 //! A task that runs shows where its slot's data is. Otherwise a copy changes its host only with a move, a host that
 //! joins again, or an old copy that is made current. A volume that merely has the same name never replaces it.
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 
-use super::{MovePhase, SlotVolumes, VolumeCopy};
+use super::{CopyStatus, MovePhase, SlotVolumes, VolumeCopy};
 use crate::model::restores::VolumeRestore;
-use crate::model::slot_volumes::user_key;
-use crate::model::{Feature, State, Stored, TransactionBuilder};
+use crate::model::slot_volumes::{container_key, user_key};
+use crate::model::{Container, Feature, RunState, State, Stored, TransactionBuilder};
 use crate::services::constraints::{pinning_volumes, task_volumes};
 use crate::services::template::{expand, is_per_task, slot_in_name, volume_pattern};
 use crate::services::{Service, TaskRef, TaskState};
@@ -63,10 +63,13 @@ impl<'a> Records<'a> {
         for task in tasks {
             records.note_task(task);
         }
+        if Feature::DataMap.is_everywhere(state) {
+            state.containers.values().for_each(|one| records.note_container(one));
+        }
         for service in state.services.live().filter(|one| one.current.settings.is_stateless) {
             records.release_service(service);
         }
-        if Feature::SlotVolumes.hosts_without(state).next().is_some() {
+        if !Feature::SlotVolumes.is_everywhere(state) {
             for service in state.services.live() {
                 records.note_idle_service(service);
             }
@@ -88,11 +91,12 @@ impl<'a> Records<'a> {
             .collect();
     }
 
-    /// The stored records, in which the slots of a restore's source have the new copies.
+    /// The stored records, in which the users of a restore's source have the new copies.
     pub(crate) fn after_restore(state: &'a State, restore: &VolumeRestore) -> Self {
         let mut records = Self::stored(state);
         for name in restore.volumes.keys() {
-            if records.get(&restore.source, name).is_some_and(VolumeCopy::has_replica) {
+            let old = records.get(&restore.source, name);
+            if old.is_some_and(|old| old.has_replica() || !old.containers.is_empty() || !restore.changes_host()) {
                 records.transfer(name, &restore.source, &restore.target).was_reported = true;
             } else {
                 records.remove(&restore.source, name);
@@ -116,6 +120,13 @@ impl<'a> Records<'a> {
         let record = Arc::make_mut(self.hosts.entry(host.to_owned()).or_default());
         self.state.host_name(host).clone_into(&mut record.host_name);
         record.volumes.entry(name.to_owned()).or_default()
+    }
+
+    /// Names a host that the store may never have known.
+    pub(super) fn name_host(&mut self, host: &str, name: &str) {
+        if let Some(record) = self.hosts.get_mut(host).filter(|record| record.host_name == host) {
+            name.clone_into(&mut Arc::make_mut(record).host_name);
+        }
     }
 
     pub(super) fn remove(&mut self, host: &str, name: &str) -> Option<VolumeCopy> {
@@ -145,7 +156,7 @@ impl<'a> Records<'a> {
         } else if state.is_host_ready(host) && !copy.needs_order(state) && is_removed(state, host, name) {
             self.remove(host, name);
         } else {
-            if !copy.has_vanished && is_removed(state, host, name) && copy.is_lost(state, host, name) {
+            if !copy.has_vanished && is_removed(state, host, name) && state.is_copy_lost(host, name) {
                 self.edit(host, name).has_vanished = true;
             }
             self.note_fallbacks(host, name);
@@ -168,6 +179,7 @@ impl<'a> Records<'a> {
     fn transfer(&mut self, name: &str, from: &str, to: &str) -> &mut VolumeCopy {
         let old = self.remove(from, name).unwrap_or_default();
         let new = self.edit(to, name);
+        new.containers.extend(old.containers);
         for (service, user) in old.users {
             let slots = user.slots.clone();
             new.users.entry(service).or_insert(user).slots.extend(slots);
@@ -190,11 +202,9 @@ impl<'a> Records<'a> {
         for volume in volumes.filter(|volume| !is_per_task(volume)) {
             let name = expand(volume, state, service, task, host);
             let known = self.get(host, &name);
-            let is_full = self
-                .hosts
-                .get(host)
-                .is_some_and(|record| record.volumes.len() >= MAX_VOLUMES_PER_HOST);
-            if known.map_or(is_full, |copy| has_slot(copy) && copy.users[&key].id == service.id) {
+            if known.map_or(self.is_full(host), |copy| {
+                has_slot(copy) && copy.users[&key].id == service.id
+            }) {
                 continue;
             }
             let is_reported = state.reports_volume(host, &name) == Some(true);
@@ -214,6 +224,55 @@ impl<'a> Records<'a> {
                     user.template.clone_from(volume);
                 }
             }
+        }
+    }
+
+    fn is_full(&self, host: &str) -> bool {
+        let record = self.hosts.get(host);
+        record.is_some_and(|record| record.volumes.len() >= MAX_VOLUMES_PER_HOST)
+    }
+
+    /// A container takes its record from another host only once it has started, and its predecessor there is gone.
+    fn note_container(&mut self, container: &Container) {
+        let state = self.state;
+        let Some((request, host)) = container.request.as_deref().zip(container.host()) else {
+            return;
+        };
+        for name in request
+            .named_volumes()
+            .filter(|_| container.is_created_on_assigned_host())
+        {
+            let Some(key) = container_key(request) else { return };
+            if self
+                .get(host, name)
+                .map_or(self.is_full(host), |copy| copy.containers.contains(&key))
+                || !state.copy_is(host, name, |copy| copy.status == CopyStatus::Current)
+                || state.restore_of_volume(name).is_some()
+            {
+                continue;
+            }
+            let others = self.hosts_where(name, |_, copy| copy.containers.contains(&key));
+            let is_new = container.run_state() == RunState::Created;
+            if others
+                .iter()
+                .all(|other| !is_new && !state.has_container_on(other, &key))
+            {
+                for other in others {
+                    self.release_containers(&other, name, &|own| *own == key);
+                }
+                let copy = self.edit(host, name);
+                copy.was_reported = true;
+                copy.containers.insert(key);
+            }
+        }
+    }
+
+    /// Takes placed containers off a copy, and forgets it after its last user.
+    pub(super) fn release_containers(&mut self, host: &str, name: &str, is_released: &dyn Fn(&String) -> bool) {
+        let copy = self.edit(host, name);
+        copy.containers.retain(|key| !is_released(key));
+        if !copy.has_users() {
+            self.remove(host, name);
         }
     }
 
@@ -262,9 +321,7 @@ impl<'a> Records<'a> {
             user.slots.retain(|slot| !is_released(*slot));
         }
         users.retain(|_, user| !user.slots.is_empty());
-        if users.is_empty() {
-            self.remove(host, name);
-        }
+        self.release_containers(host, name, &|_| false);
     }
 
     /// Adds the changes to `writes`; `None` if there are none.
@@ -334,9 +391,12 @@ impl VolumeCopy {
     }
 }
 
-/// Whether a host lacks a volume, and neither a move nor a restore explains that.
+/// Whether a host lacks a volume, and no missing disk, move or restore explains that.
 fn is_removed(state: &State, host: &str, name: &str) -> bool {
-    state.reports_volume(host, name) == Some(false) && state.move_of_volume(name).is_none() && state.restored.is_empty()
+    state.reports_volume(host, name) == Some(false)
+        && state.missing_disk(host, name).is_none()
+        && state.move_of_volume(name).is_none()
+        && state.restored.is_empty()
 }
 
 /// The host that now has a copy which `host` has lost.
@@ -352,7 +412,7 @@ fn new_holder<'a>(state: &'a State, host: &str, name: &str, copy: &VolumeCopy) -
                 .recorded_copy(rival, name)
                 .filter(|theirs| rival != host && theirs.is_sibling_of(copy));
             theirs.is_some_and(|theirs| {
-                rival == *other || theirs.is_lost(state, rival, name) && theirs.would_follow(state, rival, name, other)
+                rival == *other || state.is_copy_lost(rival, name) && theirs.would_follow(state, rival, name, other)
             })
         };
         state.reports_volume(other, name) == Some(true)

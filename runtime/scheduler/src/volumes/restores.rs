@@ -18,7 +18,7 @@ use berth_wire::restores::RestoreProgress;
 use berth_wire::transaction::Transaction;
 
 use super::commands::volume_moving_error;
-use super::{VolumeMove, is_anonymous_volume, old_copy_name, original_name};
+use super::{CopyStatus, VolumeMove, is_anonymous_volume, old_copy_name, original_name};
 use crate::containers::group::groups_on;
 pub use crate::model::restores::*;
 use crate::model::{Feature, Image, State, Stored, TransactionBuilder, keys};
@@ -45,6 +45,7 @@ pub fn restore_progress(state: &State, restore: &VolumeRestore) -> RestoreProgre
         copied_bytes: restore.copied_bytes,
         total_bytes: restore.total_bytes,
         error: state.describe_stall(restore).unwrap_or_else(|| restore.error.clone()),
+        warning: restore.warning.clone(),
         host,
         old_copies,
     }
@@ -157,7 +158,8 @@ pub(crate) fn check_restore(state: &State, restore: &VolumeRestore) -> Result<()
                 "{target} has yet to set aside an earlier copy of volume {name}"
             ));
         }
-        if restore.is_source_lost && !state.is_out_of_reach(&restore.source, name) {
+        let has_rejoined = state.copy_is(&restore.source, name, |copy| copy.status == CopyStatus::Moving);
+        if restore.is_source_lost && (has_rejoined || !state.is_host_lost(&restore.source)) {
             return conflict(format!("{source} is back with its volume {name}"));
         }
         if !restore.is_source_lost && restore.changes_host() && !state.is_host_ready(&restore.source) {
@@ -168,7 +170,7 @@ pub(crate) fn check_restore(state: &State, restore: &VolumeRestore) -> Result<()
         let holders = choice::holders(state, name);
         let has_changed = volume.replaced.iter().any(|(host, copy)| {
             let holder = holders.iter().find(|holder| holder.host == host);
-            holder.is_none_or(|holder| !copy.is_empty() && holder.copy != copy)
+            holder.is_none_or(|holder| !copy.is_empty() && holder.id != copy)
         });
         let has_appeared = holders.iter().any(|holder| {
             (restore.source.is_empty() || holder.host == restore.target) && !volume.replaced.contains_key(holder.host)

@@ -50,6 +50,9 @@ pub struct BackupRecord {
     /// Whether its host lacks it, although no client has removed it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_vanished: bool,
+    /// How many snapshots that host has taken of it, according to the host's notes.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub saves: u64,
     /// Why it is not saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exemption: Option<Exemption>,
@@ -59,6 +62,10 @@ pub struct BackupRecord {
     /// The last attempt, if it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<BackupFailure>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// An attempt that has left no usable snapshot.

@@ -172,13 +172,13 @@ pub struct RepositoryEntry {
 }
 
 impl RepositoryEntry {
-    fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+    pub(super) fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.tags
             .iter()
             .filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
     }
 
-    fn value(&self, name: &'static str) -> Option<&str> {
+    pub(super) fn value(&self, name: &'static str) -> Option<&str> {
         self.values(name).next()
     }
 

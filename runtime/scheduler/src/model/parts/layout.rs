@@ -94,6 +94,7 @@ impl State {
         let is_same = status.as_ref().zip(self.status.get(&host)).is_some_and(|(new, old)| {
             new.inventory == old.inventory
                 && new.monitoring.more_volumes == old.monitoring.more_volumes
+                && new.monitoring.unmounted == old.monitoring.unmounted
                 && new.containers == old.containers
         });
         insert_or_remove(&mut self.status, host, status);

@@ -361,6 +361,9 @@ pub struct TaskReport {
     pub state: TaskState,
     /// Why the task has failed. If it has not ended yet, its host is stopping it.
     pub error: String,
+    /// Why its host does not start it yet.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub awaited_data: String,
     /// Whether its start has failed for a reason that another host may not have.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_host_failure: bool,

@@ -69,6 +69,16 @@ impl<'a> TaskRef<'a> {
         self.report.map_or("", |report| report.value.error.as_str())
     }
 
+    /// Whether the task has ever been healthy.
+    pub(crate) fn has_run(self) -> bool {
+        self.report.is_some_and(|report| report.running_since != 0)
+    }
+
+    /// Why its host does not start the task on its data; otherwise empty.
+    pub(crate) fn awaited_data(self) -> &'a str {
+        self.report.map_or("", |report| report.value.awaited_data.as_str())
+    }
+
     /// Whether the task is known not to run any more.
     #[must_use]
     pub fn has_ended(self) -> bool {

@@ -128,7 +128,6 @@ fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
     };
     // Another host takes over the cluster's snapshot.
     if name != CLUSTER {
-        let copy = state.recorded_copy(&record.host, name);
         if !state.hosts.contains_key(&record.host) {
             let abandon = state.abandon_command(&record.host, name);
             return format!("{host} has left the cluster{}; {abandon} gives it up", remedy());
@@ -141,7 +140,7 @@ fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
             .filter(|one| one.source == record.host && one.is_committed())
         {
             return state.describe_restoring(restore, name);
-        } else if record.has_vanished || copy.is_some_and(|copy| copy.is_lost(state, &record.host, name)) {
+        } else if state.is_copy_lost(&record.host, name) {
             return format!("it has vanished from {host}{}", remedy());
         }
     }

@@ -9,6 +9,7 @@ use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, ONE_OFF_L
 
 use super::Outcomes;
 use crate::containers::group::GroupMember;
+use crate::model::data::CopyStatus;
 use crate::model::{Image, State};
 use crate::report::docker::no_host_message;
 use crate::scheduler::SlotOutcome;
@@ -146,11 +147,11 @@ impl<'a> Entry<'a> {
                         .filter(|one| one.kind == ObstacleKind::Volume)
                         .map(|one| &one.subject)
                     {
-                        let mut silent = state.lost_with_backup(name);
-                        silent.retain(|host| !state.hosts_that_lost(name).contains(host));
-                        forecast.problems.extend(silent.iter().filter_map(|host| {
-                            let advice = state.restore_advice(host, name)?;
-                            Some(format!("without {}, {advice}", state.host_name(host)))
+                        let mut silent = state.copies_of(name);
+                        silent.retain(|copy| copy.status == CopyStatus::HostLost);
+                        forecast.problems.extend(silent.iter().filter_map(|copy| {
+                            let advice = state.restore_advice(copy.host, name)?;
+                            Some(format!("without {}, {advice}", state.host_name(copy.host)))
                         }));
                     }
                     forecast.obstacles.extend(obstacles);

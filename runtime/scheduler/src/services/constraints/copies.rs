@@ -4,6 +4,7 @@ use berth_wire::reasons::Wait;
 
 use super::volumes::pinning_volumes;
 use crate::model::State;
+use crate::model::data::DataCopy;
 use crate::model::slot_volumes::{VolumeCopy, user_key};
 use crate::services::template::expand;
 use crate::services::{Service, Task};
@@ -78,20 +79,38 @@ impl<'a> SlotCopies<'_, 'a> {
     /// Why the task cannot have the data that it would use, on any host.
     pub(crate) fn obstacle(&self) -> Option<String> {
         let state = self.state;
-        let is_lost = |one: &Located<'_>| one.copy.is_lost(state, one.host, &one.name);
+        // The record of a host that has joined again is about to be handed on.
+        let is_lost =
+            |one: &Located<'_>| state.is_copy_lost(one.host, &one.name) || !state.hosts.contains_key(one.host);
         self.volumes().into_iter().find_map(|volume| {
             let needed = self.own(volume).or_else(|| {
                 // A new slot takes a copy that another service has filled, but not that of another slot.
                 let mut others = self.all(volume);
                 others.retain(|one| !one.copy.users.contains_key(&user_key(self.service)));
                 others.iter().all(is_lost).then_some(others)?.pop()
-            })?;
+            });
+            let needed = needed.or_else(|| self.last_of_global(volume))?;
             if is_lost(&needed) {
                 return Some(state.describe_lost_copy(needed.host, &needed.name));
             }
             let wait = Wait::LostVolume(state.host_name(needed.host), &needed.name);
             state.is_host_lost(needed.host).then(|| wait.to_string())
         })
+    }
+
+    /// For a global task whose host lacks the volume, a copy with a snapshot, if all of the service's are out of reach.
+    fn last_of_global(&self, volume: &str) -> Option<Located<'a>> {
+        let (state, home) = (self.state, self.task.home.as_str());
+        let name = expand(volume, state, self.service, self.task, home);
+        if self.task.slot != 0 || state.reports_volume(home, &name) == Some(true) {
+            return None;
+        }
+        let (mut copies, key) = (state.copies_of(&name), user_key(self.service));
+        copies.retain(|one| one.users.is_some_and(|users| users.users.contains_key(&key)));
+        copies.iter().all(DataCopy::is_out_of_reach).then_some(())?;
+        let saved = copies.into_iter().find(DataCopy::awaits_restore)?;
+        let (host, copy) = (saved.host, saved.users?);
+        Some(Located { host, name, copy })
     }
 
     /// Describes the copies of the slot's volumes that no slot uses.
@@ -102,7 +121,7 @@ impl<'a> SlotCopies<'_, 'a> {
             // Another copy may be all that is left.
             if own
                 .as_ref()
-                .is_some_and(|own| own.copy.is_lost(state, own.host, &own.name) || state.is_host_lost(own.host))
+                .is_some_and(|own| state.is_copy_lost(own.host, &own.name) || state.is_host_lost(own.host))
             {
                 continue;
             }

@@ -50,6 +50,7 @@ fn recover_with(web: &mut Web, snapshots: &[Snapshot], is_stopped: bool) -> Reco
     };
     let snapshot = cluster_snapshot("1", "old");
     let recovery = Recovery {
+        successions: &[],
         snapshot: &snapshot,
         snapshots,
         host: &host,
@@ -149,7 +150,7 @@ fn later_snapshots_of_volumes_count_but_not_those_of_removed_or_replaced_ones() 
     let state = &web.cluster.state;
     assert!(state.backups.records.keys().eq(["l", "second"]));
     assert_eq!(
-        [state.hosts_that_lost("data"), state.hosts_that_lost("later")],
+        ["data", "later"].map(|name| Vec::from_iter(state.lost_copies(name).iter().map(|copy| copy.host))),
         [["a"], ["b"]]
     );
 }

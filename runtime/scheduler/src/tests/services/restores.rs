@@ -165,7 +165,7 @@ impl Site {
                     assert_eq!(disk.copies.insert(name, copy), None);
                 }
             }
-            RestoreStep::Resume(_) => assert!(disk.resumed.insert(id)),
+            RestoreStep::Resume(_) => assert!(disk.resumed.insert(id, String::new()).is_none()),
         }
     }
 }

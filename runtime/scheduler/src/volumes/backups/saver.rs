@@ -10,10 +10,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_wire::data::{Cause, Evidence, connected_sets};
 use berth_wire::docker::VolumeKind;
 
 use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, BackupSuccess, CLUSTER, SavedVolume};
 use crate::model::{Feature, State};
+use crate::volumes::evidence::about_copy;
 pub use requests::unreached_volumes;
 
 /// Further jobs wait while this many run that are younger than [`LONG_JOB_SECS`].
@@ -50,6 +52,19 @@ pub struct LocalCopy {
     pub is_marked: bool,
     /// The IDs of the containers, running or not, that mount it.
     pub users: BTreeSet<String>,
+    /// The count of snapshots in the host's notes.
+    pub saves: Option<u64>,
+}
+
+impl LocalCopy {
+    /// Why it must not be saved. A volume whose disk is missing is not even listed.
+    fn check(&self, state: &State, host: &str) -> Option<Cause> {
+        let evidence = Evidence {
+            noted_saves: self.saves,
+            ..about_copy(state, host, &self.volume.name, &self.volume.copy)
+        };
+        evidence.check()
+    }
 }
 
 /// One snapshot to take.
@@ -63,6 +78,8 @@ pub struct SaveJob {
     pub is_retry: bool,
     /// The snapshot of the set's previous job, if that has succeeded in this process.
     pub parent: Option<String>,
+    /// Why it must fail at once: its snapshot would pass older data for the newest.
+    pub obstacle: Option<String>,
     repository: String,
     started: i64,
 }
@@ -100,6 +117,8 @@ struct Entry {
     next_change_at: i64,
     /// The result of its previous job. That in a stored record may have expired.
     previous: Option<BackupSuccess>,
+    /// Whether the record counts more snapshots than the host's notes.
+    is_reverted: bool,
 }
 
 impl Entry {
@@ -176,6 +195,8 @@ pub struct Saver {
     pub expected: BTreeSet<String>,
     /// By volume name.
     entries: BTreeMap<String, Entry>,
+    /// The volumes that have the ID of another host's, as after a revert or `cp -a`. The caller gives them new IDs.
+    pub twins: Vec<String>,
     running: Vec<SaveJob>,
     requests: requests::Requests,
     /// Whether backups were on at the last observation.
@@ -221,6 +242,7 @@ impl Saver {
                 .min(),
             is_retry: false,
             parent: None,
+            obstacle: None,
             repository,
             started: now,
         };
@@ -237,6 +259,8 @@ impl Saver {
             {
                 job.parent = Some(previous.snapshot);
             }
+            let cause = entry.local.check(state, &entry.record.host);
+            job.obstacle = job.obstacle.or(cause.map(|cause| cause.advise(name)));
             job.volumes.push(entry.local.volume.clone());
             self.requests.begin(name);
         }
@@ -256,6 +280,7 @@ impl Saver {
             let Some(Entry { record, previous, .. }) = entry else {
                 continue;
             };
+            record.saves += u64::from(result.is_ok() && name != CLUSTER);
             *previous = result.as_ref().ok().cloned();
             // The count passes the cluster's jobs to the next member, which would cancel the maintenance.
             let counts = name != CLUSTER || !self.was_maintaining;
@@ -291,29 +316,21 @@ impl Saver {
 
     /// The mirrored volumes that are connected to `first` by containers, or by slots, which may have no container now.
     fn set_of(&self, state: &State, first: &str) -> Vec<String> {
-        let users = |name: &str| {
+        let (mirrored, mut pairs) = (self.mirrored(state), Vec::new());
+        for name in &mirrored {
             let entry = &self.entries[name];
-            let mut users = entry.local.users.clone();
+            pairs.extend(entry.local.users.iter().map(|id| ((id, 0), name.as_str())));
             for (service, user) in state
                 .recorded_copy(&entry.record.host, name)
-                .iter()
+                .into_iter()
                 .flat_map(|one| &one.users)
             {
-                users.extend(user.slots.iter().map(|slot| format!("{service}.{slot}")));
-            }
-            users
-        };
-        let (mut set, mut others) = (vec![first.to_owned()], self.mirrored(state));
-        if others.remove(first) {
-            let mut others: Vec<_> = others.into_iter().map(|name| (users(&name), name)).collect();
-            let mut connected = users(first);
-            while let Some(index) = others.iter().position(|(own, _)| !own.is_disjoint(&connected)) {
-                let (own, name) = others.swap_remove(index);
-                connected.extend(own);
-                set.push(name);
+                pairs.extend(user.slots.iter().map(|slot| ((service, *slot), name.as_str())));
             }
         }
-        set.sort();
-        set
+        let set = connected_sets(pairs)
+            .into_iter()
+            .find(|(_, names)| names.contains(first));
+        set.map_or(vec![first.to_owned()], |(_, names)| Vec::from_iter(names))
     }
 }

@@ -1,65 +1,25 @@
 //! Finds the copy that a restore replaces, and the snapshot that it takes. Where that is ambiguous, the user chooses.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use berth_wire::clock::{NANOS_PER_SECOND, render};
-use berth_wire::maps::CollectMap as _;
 
 use crate::model::State;
 use crate::model::backups::{SavedVolume, Snapshot};
 use crate::services::{ServiceError, error};
-use crate::volumes::original_name;
+use crate::volumes::{CopyStatus, DataCopy, original_name};
 
 /// For this long after a volume's last snapshot, its successor may be an empty one that has followed a mistake.
 const MISTAKE_SECS: i64 = 7 * 86_400;
 /// Keeps an error readable. `berth volume snapshots` lists the others.
 const MAX_CHOICES: usize = 4;
 
-/// A host that has a current copy of a volume, or has lost one.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Holder<'a> {
-    pub(super) host: &'a str,
-    /// Empty if it is unknown.
-    pub(super) copy: &'a str,
-    /// Whether the host is out of reach, or the volume has vanished from it.
-    pub(super) is_lost: bool,
-}
-
-/// The holders of a volume, those whose copy slots have used first, and then those saved last.
-pub(super) fn holders<'a>(state: &'a State, name: &str) -> Vec<Holder<'a>> {
-    let lost = state.hosts_that_lost(name);
-    let hosts = state.hosts.keys().map(String::as_str);
-    let listing = hosts.filter(|host| state.reports_volume(host, name) == Some(true));
-    let mut copies: BTreeMap<&str, &str> = listing.chain(lost.iter().copied()).map(|host| (host, "")).collect_map();
-    for (copy, record) in state.backups.records.iter().filter(|(_, record)| record.volume == name) {
-        let host = record.value.host.as_str();
-        // A record outlasts the removal of its volume by a moment.
-        if state.is_out_of_reach(host, name)
-            || copies.contains_key(host)
-            || state.is_host_ready(host) && state.reports_volume(host, name).is_none()
-        {
-            copies.insert(host, copy.as_str());
-        }
-    }
-    copies.retain(|host, _| {
-        !state.is_replaced(host, name) && (!state.is_host_lost(host) || state.is_out_of_reach(host, name))
-    });
-    let holders = copies.into_iter().map(|(host, copy)| Holder {
-        host,
-        copy,
-        is_lost: state.is_host_lost(host) || lost.contains(&host),
-    });
-    let mut holders: Vec<_> = holders.collect();
-    holders.sort_by_cached_key(|holder| {
-        let is_unused = state
-            .recorded_copy(holder.host, name)
-            .is_none_or(|copy| copy.users.is_empty());
-        (
-            is_unused,
-            Reverse(state.last_backup(holder.host, name).map(|last| last.time)),
-        )
-    });
+/// The copies that a restore can replace, those with users first, and then those saved last.
+pub(super) fn holders<'a>(state: &'a State, name: &str) -> Vec<DataCopy<'a>> {
+    let mut holders = state.copies_of(name);
+    holders.retain(|copy| copy.status == CopyStatus::Current || copy.is_out_of_reach());
+    holders.sort_by_key(|copy| (!copy.has_users(), Reverse(copy.last_snapshot.map(|last| last.time))));
     holders
 }
 
@@ -91,7 +51,7 @@ impl<'a> Version<'a> {
 pub(super) struct History<'a> {
     state: &'a State,
     name: String,
-    pub(super) holders: Vec<Holder<'a>>,
+    pub(super) holders: Vec<DataCopy<'a>>,
     /// The snapshots, newest first, and then the first states of restored copies.
     pub(super) versions: Vec<Version<'a>>,
 }
@@ -121,17 +81,14 @@ impl<'a> History<'a> {
         }
     }
 
-    pub(super) fn holder_on(&self, host: &str) -> Option<Holder<'a>> {
+    pub(super) fn holder_on(&self, host: &str) -> Option<DataCopy<'a>> {
         self.holders.iter().copied().find(|holder| holder.host == host)
     }
 
     /// A remark for when the repository lacks a snapshot because it was changed; otherwise empty.
     pub(super) fn why_none(&self) -> &'static str {
         let current = self.state.backups.setting.as_ref().map(|setting| &setting.repository);
-        let mut saved = self
-            .holders
-            .iter()
-            .filter_map(|holder| self.state.last_backup(holder.host, &self.name));
+        let mut saved = self.holders.iter().filter_map(|holder| holder.last_snapshot);
         if saved.any(|last| current.is_some_and(|current| *current != last.repository)) {
             " (the earlier repository has one: berth cluster set --backup-to returns to that)"
         } else {
@@ -165,25 +122,24 @@ impl<'a> History<'a> {
         &self,
         chosen: Option<Version<'a>>,
         to: Option<&str>,
-    ) -> Result<Option<Holder<'a>>, ServiceError> {
+    ) -> Result<Option<DataCopy<'a>>, ServiceError> {
         if self.holders.len() <= 1 {
             return Ok(self.holders.first().copied());
         }
-        let only = |passes: &dyn Fn(&Holder<'a>) -> bool| {
+        let only = |passes: &dyn Fn(&DataCopy<'a>) -> bool| {
             let mut passing = self.holders.iter().copied().filter(|holder| passes(holder));
             passing.next().filter(|_| passing.next().is_none())
         };
         // No status shows a lost copy without a record or a slot, so the user may well mean the live one.
-        let is_plausible = |holder: &Holder<'a>| {
-            let slots = self.state.recorded_copy(holder.host, &self.name);
-            let is_shown = !holder.is_lost || !holder.copy.is_empty() || slots.is_some_and(|one| !one.users.is_empty());
-            is_shown || self.holders.iter().all(|other| other.is_lost)
+        let is_plausible = |holder: &DataCopy<'a>| {
+            let is_shown = !holder.is_out_of_reach() || !holder.id.is_empty() || holder.has_users();
+            is_shown || self.holders.iter().all(|other| other.is_out_of_reach())
         };
         let holder = match chosen {
-            Some(chosen) => only(&|holder| holder.copy == chosen.copy)
-                .or_else(|| only(&|holder| self.succeeds(holder.copy, chosen.copy)))
+            Some(chosen) => only(&|holder| holder.id == chosen.copy)
+                .or_else(|| only(&|holder| self.succeeds(holder.id, chosen.copy)))
                 .or_else(|| self.holder_on(to.unwrap_or(&chosen.snapshot.host)).filter(is_plausible)),
-            None => only(&|holder| holder.is_lost).or_else(|| self.holder_on(to?)),
+            None => only(&|holder| holder.is_out_of_reach()).or_else(|| self.holder_on(to?)),
         };
         holder.map(Some).ok_or_else(|| {
             let hosts = Vec::from_iter(self.holders.iter().map(|holder| self.state.host_name(holder.host)));
@@ -198,7 +154,7 @@ impl<'a> History<'a> {
     /// Whether the store records that `new` was restored in place of `old`.
     fn succeeds(&self, new: &str, old: &str) -> bool {
         let mut volumes = self.state.restores.volumes();
-        volumes.any(|(_, one)| one.copy == new && (one.saved_copy == old || one.replaced.values().any(|id| id == old)))
+        volumes.any(|(_, one)| one.copy == new && one.supersedes(old))
     }
 
     /// Also knows, from the snapshots, the restores that a recovered store has missed.
@@ -213,21 +169,21 @@ impl<'a> History<'a> {
     }
 
     /// The newest snapshot of each copy that `holder` may continue.
-    pub(super) fn heads(&self, holder: Option<Holder<'a>>) -> Vec<Version<'a>> {
-        let (host, copy) = holder.map_or(("", ""), |holder| (holder.host, holder.copy));
+    pub(super) fn heads(&self, holder: Option<DataCopy<'a>>) -> Vec<Version<'a>> {
+        let (host, copy) = holder.map_or(("", ""), |holder| (holder.host, holder.id));
         let (mut heads, mut seen) = (self.versions.clone(), BTreeSet::new());
         heads.retain(|one| seen.insert(one.copy) && !self.is_superseded(*one));
         heads.retain(|one| {
             let is_theirs =
-                |other: &Holder<'_>| other.copy == one.copy || other.copy.is_empty() && other.host == one.snapshot.host;
+                |other: &DataCopy<'_>| other.id == one.copy || other.id.is_empty() && other.host == one.snapshot.host;
             one.copy == copy || !self.holders.iter().any(|other| other.host != host && is_theirs(other))
         });
         heads
     }
 
     /// The newest snapshot of the holder's own data: of its copy, or of one that was restored in place of that.
-    pub(super) fn own(&self, holder: Option<Holder<'a>>) -> Option<Version<'a>> {
-        let mut lineage = BTreeSet::from([holder?.copy]);
+    pub(super) fn own(&self, holder: Option<DataCopy<'a>>) -> Option<Version<'a>> {
+        let mut lineage = BTreeSet::from([holder?.id]);
         for one in self.versions.iter().rev() {
             if one
                 .saved
@@ -238,7 +194,7 @@ impl<'a> History<'a> {
                 lineage.insert(one.copy);
             }
         }
-        let (heads, copy) = (self.heads(holder), holder?.copy);
+        let (heads, copy) = (self.heads(holder), holder?.id);
         let own = heads.iter().find(|one| one.copy == copy);
         own.or_else(|| heads.iter().find(|one| lineage.contains(one.copy)))
             .copied()
@@ -246,7 +202,7 @@ impl<'a> History<'a> {
 
     /// The newest snapshot of a volume of this name that was removed shortly before `own` was taken, unless the
     /// operator has chosen the holder's copy by a restore or promotion. For a lost copy, a later one always counts.
-    pub(super) fn recently_removed(&self, holder: Option<Holder<'a>>, own: Version<'a>) -> Option<Version<'a>> {
+    pub(super) fn recently_removed(&self, holder: Option<DataCopy<'a>>, own: Version<'a>) -> Option<Version<'a>> {
         let status = self.state.status.get(holder?.host);
         let mut listed = status.into_iter().flat_map(|status| &status.inventory.volumes);
         let was_chosen = own.saved.restored_from.is_some()
@@ -254,15 +210,15 @@ impl<'a> History<'a> {
             || listed.any(|other| original_name(other) == Some(self.name.as_str()));
         let since = own.snapshot.time.saturating_sub(MISTAKE_SECS);
         let mut heads = self.heads(holder).into_iter();
-        let is_lost = holder?.is_lost;
+        let is_lost = holder?.is_out_of_reach();
         let counts = |time: i64| (!was_chosen && time > since) || (is_lost && time > own.snapshot.time);
         heads.find(|one| one.copy != own.copy && counts(one.snapshot.time))
     }
 
     /// The snapshot that a restore of the holder's copy takes by default. A lost copy gets only its own data.
-    pub(super) fn latest(&self, holder: Option<Holder<'a>>) -> Result<Version<'a>, ServiceError> {
+    pub(super) fn latest(&self, holder: Option<DataCopy<'a>>) -> Result<Version<'a>, ServiceError> {
         let (name, heads, own) = (&self.name, self.heads(holder), self.own(holder));
-        let is_lost = holder.is_some_and(|holder| holder.is_lost);
+        let is_lost = holder.is_some_and(|holder| holder.is_out_of_reach());
         let cause = match (own, &heads[..]) {
             (Some(own), _) if is_lost || self.recently_removed(holder, own).is_none() => return Ok(own),
             (None, [only]) if !is_lost => return Ok(*only),

@@ -5,16 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::restores::{RestoreOrder, RestorePlan};
 
-use super::choice::{History, Holder, Version, holders};
+use super::choice::{History, Version, holders};
 use super::target::Users;
 use super::{RestorePhase, RestoredVolume, VolumeRestore, check_form, check_restore};
 use crate::containers::host_selection::HostCheck;
 use crate::model::State;
 use crate::model::backups::{CLUSTER, Snapshot};
 use crate::placement::ResourceLedger;
+use crate::services::constraints::task_volumes;
 use crate::services::{ServiceError, error};
 use crate::volumes::commands::check_not_moving;
-use crate::volumes::{VolumeCopy, old_copy_name};
+use crate::volumes::{DataCopy, VolumeCopy, old_copy_name};
 
 /// What its users add to the weight of a restore, so that small volumes spread by their number.
 const BYTES_PER_RESTORE: u64 = 10 << 30;
@@ -130,7 +131,10 @@ impl<'a> Planner<'a> {
                 .map(|saved| &saved.name),
         );
         for name in names.into_iter().filter(|name| *name != CLUSTER) {
-            for holder in holders(state, name).into_iter().filter(|holder| holder.is_lost) {
+            for holder in holders(state, name)
+                .into_iter()
+                .filter(|holder| holder.is_out_of_reach())
+            {
                 let covers = |one: &VolumeRestore| one.source == holder.host && one.volumes.contains_key(name);
                 let (history, host) = (self.history(name), state.host_name(holder.host));
                 if self.plan.restores.iter().any(covers) {
@@ -180,13 +184,13 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn add_set(&mut self, name: &str, holder: Option<Holder<'a>>, version: Version<'a>) -> Result<(), ServiceError> {
+    fn add_set(&mut self, name: &str, holder: Option<DataCopy<'a>>, version: Version<'a>) -> Result<(), ServiceError> {
         let source = holder.map_or("", |holder| holder.host);
         let mut draft = Draft {
             source,
             ..Draft::default()
         };
-        if holder.is_some_and(|holder| ![version.copy, ""].contains(&holder.copy)) {
+        if holder.is_some_and(|holder| ![version.copy, ""].contains(&holder.id)) {
             draft.notes.insert(format!(
                 "the snapshot is of another copy of {name} than the current one"
             ));
@@ -195,7 +199,7 @@ impl<'a> Planner<'a> {
                 .notes
                 .insert(format!("a separate copy of {name} has snapshot {}", other.describe()));
         }
-        if holder.is_some_and(|holder| holder.is_lost) && !self.state.is_host_lost(source) {
+        if holder.is_some_and(|holder| holder.is_out_of_reach()) && !self.state.is_host_lost(source) {
             draft
                 .notes
                 .insert("afterwards, start the containers that could not start without it".to_owned());
@@ -234,7 +238,10 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let is_planned = |one: &VolumeRestore| one.source == draft.source && one.volumes.contains_key(other);
-            let (own, is_lost) = (history.own(holder), holder.is_some_and(|holder| holder.is_lost));
+            let (own, is_lost) = (
+                history.own(holder),
+                holder.is_some_and(|holder| holder.is_out_of_reach()),
+            );
             let latest = own.filter(|own| own.snapshot.id == version.snapshot.id);
             // Only the choice of this snapshot takes a volume back behind its own latest state.
             let has_left = if self.chosen.is_some_and(|id| version.snapshot.id.starts_with(id)) {
@@ -332,7 +339,16 @@ impl<'a> Planner<'a> {
         let filter = HostCheck::NoneOf("has no volume of that name".to_owned(), taken);
         let origins = draft.versions.values().map(|one| one.snapshot.host.as_str());
         let origins = origins.filter(|_| draft.source.is_empty()).collect();
+        // A global task can use only the disk of its own host.
+        let waiting = state.services.tasks.values().filter(|task| {
+            let is_pending = task.slot == 0 && task.host.is_empty() && !task.is_retired();
+            is_pending
+                && task_volumes(state, task)
+                    .iter()
+                    .any(|name| draft.versions.contains_key(name))
+        });
         let mut preferences = vec![
+            HostCheck::OneOf(String::new(), waiting.map(|task| task.value.home.as_str()).collect()),
             self.prefer_project_host(draft, users),
             HostCheck::DiskSpace,
             HostCheck::OneOf(String::new(), origins),
@@ -408,7 +424,7 @@ impl<'a> Planner<'a> {
                 saved_name: saved.name.clone(),
                 saved_copy: if saved.name == *name { *copy } else { "" }.to_owned(),
                 replaced: replaced
-                    .map(|holder| (holder.host.to_owned(), holder.copy.to_owned()))
+                    .map(|holder| (holder.host.to_owned(), holder.id.to_owned()))
                     .collect_map(),
             };
             restore.volumes.insert(name.clone(), volume);

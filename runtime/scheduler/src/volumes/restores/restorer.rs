@@ -40,8 +40,8 @@ pub struct LocalRestores {
     pub running: BTreeMap<String, RunningUser>,
     /// The one download, with its restore's ID. It ends with the process.
     pub download: Option<(String, Download)>,
-    /// The restores whose `Resume` has run in this process.
-    pub resumed: BTreeSet<String>,
+    /// The restores whose `Resume` has run in this process, each with its warning.
+    pub resumed: BTreeMap<String, String>,
     /// By restore, why its last step on the disk or on containers has failed.
     pub errors: BTreeMap<String, String>,
 }
@@ -63,7 +63,7 @@ pub enum RestoreStep {
     SetAside(BTreeSet<String>),
     /// Move these volumes out of the staging directory.
     Install(Vec<String>),
-    /// Start these containers if they exist, and pause those with `true`.
+    /// Start these containers if they exist, and pause those with `true`. Then save the repository's entry.
     Resume(Vec<(String, bool)>),
 }
 
@@ -230,11 +230,12 @@ impl Restorer<'_> {
     /// The agent starts the containers that have come from another host, in the order of their dependencies.
     fn resume(&self) -> RestoreStep {
         let restore = self.restore;
-        if self.local.resumed.contains(&restore.id) {
-            return self.advance(
-                RestorePhase::Done,
-                self.local.errors.get(&restore.id).unwrap_or(&restore.error),
-            );
+        if let Some(warning) = self.local.resumed.get(&restore.id) {
+            let error = self.local.errors.get(&restore.id).unwrap_or(&restore.error);
+            return self.write(|next| {
+                *next = next.in_phase(RestorePhase::Done, error);
+                next.warning.clone_from(warning);
+            });
         }
         let own = restore
             .stopped

@@ -117,10 +117,10 @@ impl<'a> TaskQuery<'_, 'a> {
     /// The one host whose copy the replicas of any service have used, unless the constraints choose another.
     fn host_of_replicas(&self, volume: &str) -> Option<&'a str> {
         let state = self.ledger.state;
-        let is_used = |host: &&String| state.recorded_copy(host, volume).is_some_and(VolumeCopy::has_replica);
-        let mut hosts = state.slot_volumes.keys().filter(is_used);
-        let host = hosts.next()?;
-        (hosts.next().is_none() && meets_constraints(state, self.service, host)).then_some(host.as_str())
+        let [host] = state.hosts_where(volume, &VolumeCopy::has_replica)[..] else {
+            return None;
+        };
+        meets_constraints(state, self.service, host).then_some(host)
     }
 
     /// Whether a volume that all replicas share decides the task's host.

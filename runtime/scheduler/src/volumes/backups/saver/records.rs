@@ -8,6 +8,7 @@ use berth_wire::transaction::Transaction;
 use super::{Entry, HOST_OFFSET_SECS, LocalCopy, Saver};
 use crate::model::backups::{BackupMode, BackupRecord, CLUSTER, Exemption, SavedVolume, cluster_job_host, record_key};
 use crate::model::{Agent, State};
+use crate::volumes::{CopyStatus, VolumeCopy};
 
 /// A new volume is first saved after this time, when it has its containers and its first files.
 const NEW_VOLUME_DELAY_SECS: i64 = 60;
@@ -24,7 +25,11 @@ impl Saver {
         mut copies: Vec<LocalCopy>,
         now: i64,
     ) -> Vec<Transaction> {
-        copies.retain(|local| !state.is_replaced(agent.host, &local.volume.name));
+        copies.retain(|local| {
+            !state.is_replaced(agent.host, &local.volume.name) && !state.is_superseded(&local.volume.copy)
+        });
+        let twins = copies.extract_if(.., |local| keeper(state, agent.host, local) == Some(Keeper::Other));
+        self.twins = twins.map(|local| local.volume.name).collect();
         if cluster_job_host(state) == Some(agent.host) {
             copies.push(LocalCopy {
                 volume: SavedVolume {
@@ -35,6 +40,7 @@ impl Saver {
                 kind: VolumeKind::Managed,
                 is_marked: false,
                 users: BTreeSet::new(),
+                saves: None,
             });
         }
         let mut earlier = std::mem::take(&mut self.entries);
@@ -57,6 +63,16 @@ impl Saver {
         } else {
             Vec::new()
         }
+    }
+
+    /// The counts of snapshots that the host's notes lack, each with its volume. Records repeat only what is noted.
+    #[must_use]
+    pub fn counts_to_note(&self) -> Vec<(&SavedVolume, u64)> {
+        let entries = self.saved().filter(|(name, _)| *name != CLUSTER);
+        let behind = entries.filter(|(_, entry)| entry.local.saves < Some(entry.record.saves) && !entry.is_reverted);
+        behind
+            .map(|(_, entry)| (&entry.local.volume, entry.record.saves))
+            .collect()
     }
 
     /// The volumes that no empty one may replace if they vanish. The host keeps their names on its disk.
@@ -89,21 +105,27 @@ impl Saver {
             changed_at: None,
             next_change_at: i64::MIN,
             previous: None,
+            is_reverted: false,
         })
     }
 
     fn writes(&self, state: &State, agent: Agent<'_>) -> Vec<Transaction> {
         let (records, mut changes) = (&state.backups.records, Vec::new());
-        for Entry { local, record, .. } in self.entries.values() {
-            let stored = records.get(&local.volume.copy);
-            // Two hosts with clones of one disk must not take the record from each other for ever.
-            let is_taken = stored.is_some_and(|other| {
-                other.host != agent.host
-                    && state.is_host_ready(&other.host)
-                    && state.reports_volume(&other.host, &other.volume) == Some(true)
-            });
-            if !is_taken && stored.is_none_or(|stored| **stored != *record) {
-                changes.push((&local.volume.copy, stored, Some(record.clone())));
+        for Entry {
+            local,
+            record,
+            is_reverted,
+            ..
+        } in self.entries.values()
+        {
+            let (stored, mut record) = (records.get(&local.volume.copy), record.clone());
+            if let Some(noted) = local.saves.filter(|_| !is_reverted) {
+                record.saves = record.saves.min(noted);
+            }
+            if keeper(state, agent.host, local).is_none_or(|keeper| keeper == Keeper::Own)
+                && stored.is_none_or(|stored| **stored != record)
+            {
+                changes.push((&local.volume.copy, stored, Some(record)));
             }
         }
         for (copy, stored) in records {
@@ -152,6 +174,35 @@ impl Saver {
     }
 }
 
+/// Which of two hosts keeps a copy ID that both have. Otherwise they would take its record from each other for ever.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Keeper {
+    Own,
+    Other,
+    /// The other one keeps the record, since their users do not show which copy is current.
+    Unclear,
+}
+
+/// `None` unless the record names another host that still has the volume.
+fn keeper(state: &State, host: &str, local: &LocalCopy) -> Option<Keeper> {
+    let name = &local.volume.name;
+    let record = state
+        .backups
+        .records
+        .get(&local.volume.copy)
+        .filter(|one| one.host != host)?;
+    let other = state
+        .copy_on(&record.host, name)
+        .filter(|_| state.reports_volume(&record.host, name) == Some(true))?;
+    let is_settled = state.restored.is_empty() && state.move_of_volume(name).is_none() && !local.is_marked;
+    let has_users = state.recorded_copy(host, name).is_some_and(VolumeCopy::has_users);
+    match (has_users, other.has_users(), other.status) {
+        (true, false, _) if is_settled => Some(Keeper::Own),
+        (false, true, CopyStatus::Current | CopyStatus::HostLost) if is_settled => Some(Keeper::Other),
+        _ => state.is_host_ready(other.host).then_some(Keeper::Unclear),
+    }
+}
+
 impl Entry {
     fn update(&mut self, state: &State, host: &str, local: LocalCopy, now: i64) {
         let exemption = match local.kind {
@@ -163,7 +214,14 @@ impl Entry {
                 (state.backups.policy(&local.volume.name).mode == BackupMode::Off).then_some(Exemption::Off)
             }
         };
+        self.is_reverted = local.check(state, host).is_some();
         let record = &mut self.record;
+        let own = if state.is_same_machine(host, &record.host) {
+            record.saves
+        } else {
+            0
+        };
+        record.saves = own.max(local.saves.unwrap_or(0));
         let repository = state.backups.setting.as_ref().map(|setting| &setting.repository);
         let is_elsewhere = record
             .last

@@ -54,6 +54,7 @@ impl Host {
 
     fn add(&mut self, name: &str, users: &str) {
         self.copies.push(LocalCopy {
+            saves: None,
             volume: SavedVolume {
                 name: name.to_owned(),
                 copy: name.to_owned(),
@@ -470,7 +471,7 @@ fn vanished_volume_keeps_its_record_until_it_returns_or_is_abandoned() {
     host.commit(&crate::volumes::orders::abandon_volume(&host.state, "gone", None).unwrap());
     host.add("back", "");
     host.observe();
-    assert!(expected(&host) == names("back") && host.state.hosts_that_lost("back").is_empty());
+    assert!(expected(&host) == names("back") && host.state.lost_copies("back").is_empty());
 }
 
 #[test]

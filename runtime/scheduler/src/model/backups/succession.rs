@@ -1,0 +1,73 @@
+//! The repository's entries about restores and promotions, from which an older store learns what it has missed.
+//!
+//! An entry has the tags `cluster=ID`, `host=ID` and, for each volume,
+//! `berth-successor=NAME/COPY/TIME/SNAPSHOT/SUPERSEDED…`. Without `berth=1` it is neither listed nor deleted.
+
+use super::{RepositoryEntry, Setting};
+use crate::model::restores::VolumeRestore;
+
+const TAG: &str = "berth-successor";
+
+/// A copy that has taken the place of others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Succession {
+    /// The ID of the cluster in which that happened.
+    pub cluster: String,
+    /// The volume's name.
+    pub name: String,
+    /// The new copy's ID.
+    pub copy: String,
+    /// The ID of its host.
+    pub host: String,
+    /// That host's name.
+    pub host_name: String,
+    /// When it happened, in Unix seconds.
+    pub time: i64,
+    /// The snapshot that it came from; empty after a promotion.
+    pub snapshot: String,
+    /// The IDs of the copies that it supersedes.
+    pub superseded: Vec<String>,
+}
+
+/// The tags of the entry for a restore or promotion; `None` if that supersedes no known copy, or backups are off.
+#[must_use]
+pub fn succession_tags(setting: &Setting, restore: &VolumeRestore, now: i64) -> Option<Vec<String>> {
+    let successors = restore.volumes.iter().filter_map(|(name, new)| {
+        let mut old = Vec::from_iter(new.replaced.values().map(String::as_str));
+        old.retain(|copy| !copy.is_empty());
+        // Otherwise the snapshot may be that of a copy which lives on.
+        old.extend((new.replaced.is_empty() && !new.saved_copy.is_empty()).then_some(new.saved_copy.as_str()));
+        let (copy, snapshot) = (&new.copy, &new.snapshot);
+        (!old.is_empty()).then(|| format!("{TAG}={name}/{copy}/{now}/{snapshot}/{}", old.join("/")))
+    });
+    let mut tags: Vec<String> = successors.collect();
+    (setting.is_saving && !tags.is_empty()).then_some(())?;
+    tags.extend([
+        format!("cluster={}", setting.cluster),
+        format!("host={}", restore.target),
+    ]);
+    Some(tags)
+}
+
+/// The successions of all clusters.
+#[must_use]
+pub fn successions(entries: &[RepositoryEntry]) -> Vec<Succession> {
+    let parse = |entry: &RepositoryEntry, text: &str| {
+        let mut parts = text.split('/').map(str::to_owned);
+        Some(Succession {
+            cluster: entry.cluster()?.to_owned(),
+            host: entry.value("host")?.to_owned(),
+            host_name: entry.host_name.clone(),
+            name: parts.next()?,
+            copy: parts.next()?,
+            time: parts.next()?.parse().ok()?,
+            snapshot: parts.next()?,
+            superseded: parts.collect(),
+        })
+    };
+    let mut all = Vec::new();
+    for entry in entries {
+        all.extend(entry.values(TAG).filter_map(|text| parse(entry, text)));
+    }
+    all
+}

@@ -1,0 +1,201 @@
+//! The data map (ADR 40): which copies of a volume exist, and what has become of each.
+//!
+//! It joins the hosts' reports with the slot, backup and restore records. Nothing else decides whether a copy is
+//! current or lost.
+
+use std::collections::BTreeSet;
+
+use crate::model::State;
+use crate::model::backups::{BackupRecord, BackupSuccess};
+use crate::model::slot_volumes::VolumeCopy;
+use crate::model::volumes::MovePhase;
+
+/// What has become of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyStatus {
+    /// Its host has it, as far as that has reported.
+    Current,
+    /// A move has committed it to another host, or its host has joined again with a new ID.
+    Moving,
+    /// A restore or promotion has replaced it, and its host has yet to set it aside.
+    Superseded,
+    /// Its host lacks it, although no client has removed it.
+    Vanished,
+    /// Its host has no lease, and may return.
+    HostLost,
+    /// Its host is no longer in the cluster.
+    HostRemoved,
+}
+
+/// A volume on one host.
+#[derive(Debug, Clone, Copy)]
+pub struct DataCopy<'a> {
+    /// Its copy ID; empty without a backup record.
+    pub id: &'a str,
+    /// The ID of its host.
+    pub host: &'a str,
+    /// What has become of it.
+    pub status: CopyStatus,
+    /// The slots and placed containers that have used it.
+    pub users: Option<&'a VolumeCopy>,
+    /// Its last snapshot, in whichever repository.
+    pub last_snapshot: Option<&'a BackupSuccess>,
+}
+
+impl DataCopy<'_> {
+    /// Whether only an operator can bring it back.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        matches!(self.status, CopyStatus::Vanished | CopyStatus::HostRemoved)
+    }
+
+    /// Whether it is lost, or its host is.
+    #[must_use]
+    pub fn is_out_of_reach(&self) -> bool {
+        self.is_lost() || self.status == CopyStatus::HostLost
+    }
+
+    /// Whether it is out of reach, and has a snapshot.
+    #[must_use]
+    pub fn awaits_restore(&self) -> bool {
+        self.is_out_of_reach() && self.last_snapshot.is_some()
+    }
+
+    /// Whether a slot or placed container has used it.
+    #[must_use]
+    pub fn has_users(&self) -> bool {
+        self.users.is_some_and(VolumeCopy::has_users)
+    }
+}
+
+impl State {
+    /// The copies of a volume, by host.
+    #[must_use]
+    pub fn copies_of(&self, name: &str) -> Vec<DataCopy<'_>> {
+        let saved = self.backups.records_of(name).map(|(_, record)| &record.value.host);
+        let hosts: BTreeSet<&String> = self.hosts.keys().chain(self.slot_volumes.keys()).chain(saved).collect();
+        hosts.into_iter().filter_map(|host| self.copy_on(host, name)).collect()
+    }
+
+    /// The copies that only an operator can bring back.
+    #[must_use]
+    pub fn lost_copies(&self, name: &str) -> Vec<DataCopy<'_>> {
+        let mut copies = self.copies_of(name);
+        copies.retain(DataCopy::is_lost);
+        copies
+    }
+
+    /// The copy that a host has or has lost. One that was removed on purpose is none, although its records may linger.
+    #[must_use]
+    pub fn copy_on<'a>(&'a self, host: &'a str, name: &str) -> Option<DataCopy<'a>> {
+        let records = self.backups.records_of(name).filter(|(_, record)| record.host == host);
+        let saved = records.max_by_key(|(_, record)| (record.has_vanished, record.last.is_some()));
+        let (users, record) = (self.recorded_copy(host, name), saved.map(|(_, record)| &*record.value));
+        Some(DataCopy {
+            id: saved.map_or("", |(id, _)| id),
+            host,
+            status: self.status_of_copy(host, name, users, record)?,
+            users,
+            last_snapshot: record.and_then(|record| record.last.as_ref()),
+        })
+    }
+
+    fn status_of_copy(
+        &self,
+        host: &str,
+        name: &str,
+        users: Option<&VolumeCopy>,
+        saved: Option<&BackupRecord>,
+    ) -> Option<CopyStatus> {
+        let is_listed = self.reports_volume(host, name);
+        if is_listed != Some(true) && users.is_none() && saved.is_none() {
+            return None;
+        }
+        let has_rejoined = || {
+            let successor = self.successor_of(host);
+            successor.is_some_and(|new| self.reports_volume(&new.id, name) == Some(true))
+        };
+        let is_leaving = self.volume_moves.get(host).is_some_and(|moving| {
+            moving.phase >= MovePhase::Committed
+                && moving.volumes.contains(name)
+                && self.hosts.contains_key(&moving.target)
+        });
+        // Once its users are gone, a prune may rightly take it.
+        let has_vanished = self.missing_disk(host, name).is_some()
+            || saved.is_some_and(|record| record.has_vanished)
+            || users.is_some_and(|users| users.is_missing(self, host, name) && users.needs_order(self));
+        Some(if self.is_replaced(host, name) {
+            CopyStatus::Superseded
+        } else if is_leaving {
+            CopyStatus::Moving
+        } else if !self.hosts.contains_key(host) {
+            let has_heir = users.map_or_else(has_rejoined, |users| users.heir(self, host).is_some());
+            if has_heir {
+                CopyStatus::Moving
+            } else {
+                CopyStatus::HostRemoved
+            }
+        } else if has_vanished {
+            CopyStatus::Vanished
+        } else if self.is_host_lost(host) {
+            if has_rejoined() {
+                CopyStatus::Moving
+            } else {
+                CopyStatus::HostLost
+            }
+        } else {
+            (is_listed != Some(false)).then_some(CopyStatus::Current)?
+        })
+    }
+
+    /// The mount point of a volume's disk, if its host reports that as missing.
+    pub(crate) fn missing_disk(&self, host: &str, name: &str) -> Option<&String> {
+        self.status.get(host)?.monitoring.unmounted.get(name)
+    }
+
+    /// Whether a host's copy of a volume passes.
+    pub(crate) fn copy_is(&self, host: &str, name: &str, passes: fn(&DataCopy<'_>) -> bool) -> bool {
+        self.copy_on(host, name).is_some_and(|copy| passes(&copy))
+    }
+
+    pub(crate) fn is_copy_lost(&self, host: &str, name: &str) -> bool {
+        self.copy_is(host, name, |copy| copy.is_lost())
+    }
+
+    /// The last snapshot of a host's volume, even if the host has just ceased to report that.
+    pub(crate) fn last_backup(&self, host: &str, name: &str) -> Option<&BackupSuccess> {
+        let mut records = self.backups.records_of(name).filter(|(_, record)| record.host == host);
+        records.find_map(|(_, record)| record.value.last.as_ref())
+    }
+
+    /// Whether a restore or promotion has replaced the volume that `host` may still have under this name.
+    #[must_use]
+    pub fn is_replaced(&self, host: &str, name: &str) -> bool {
+        let due = self.releases_due(host);
+        due.iter().any(|(_, restore)| restore.volumes.contains_key(name))
+    }
+
+    /// Whether another copy has taken the place of the one with this ID, wherever that turns up.
+    #[must_use]
+    pub fn is_superseded(&self, copy: &str) -> bool {
+        self.host_of_successor(copy).is_some()
+    }
+
+    /// The host that got the copy which supersedes this one. A copy that is still recorded was only a restore's source.
+    pub(crate) fn host_of_successor(&self, copy: &str) -> Option<&str> {
+        let record = self.backups.records.get(copy);
+        if copy.is_empty() || record.is_some_and(|record| !self.is_replaced(&record.host, &record.volume)) {
+            return None;
+        }
+        let committed = self.restores.all.values().filter(|restore| restore.is_committed());
+        let mentions = committed.filter_map(|restore| {
+            let mut volumes = restore.volumes.values();
+            let new = volumes.find(|new| new.copy == copy || new.supersedes(copy))?;
+            Some((restore.index, new.copy != copy, restore.value.target.as_str()))
+        });
+        // On a full disk, a promoted copy keeps its ID.
+        mentions
+            .max()
+            .and_then(|(_, is_superseded, host)| is_superseded.then_some(host))
+    }
+}

@@ -1,0 +1,177 @@
+//! Records that one copy has taken the place of another without a restore in this store: by a promotion, or at a time
+//! that a recovered store has missed. Such a record is a finished restore, so a host that returns sets its copy aside.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::transaction::Transaction;
+
+use super::VolumeMove;
+use super::records::Records;
+use crate::model::backups::{BackupRecord, BackupSuccess, Setting, Snapshot, Succession, record_key};
+use crate::model::restores::{RestorePhase, RestoredVolume, VolumeRestore};
+use crate::model::{State, TransactionBuilder, keys};
+
+/// The record of `new`, which replaces the copy with the ID `old` on the host `source`.
+pub(super) fn as_restore(new: &Succession, source: &str, old: &str) -> VolumeRestore {
+    let volume = RestoredVolume {
+        copy: new.copy.clone(),
+        snapshot: new.snapshot.clone(),
+        saved_name: new.name.clone(),
+        replaced: [(source.to_owned(), old.to_owned())].into(),
+        ..RestoredVolume::default()
+    };
+    // The first digits of a restored copy's ID are those of its restore, which may have had further volumes.
+    let id = new.copy.get(new.copy.len().saturating_sub(VolumeMove::ID_LEN)..);
+    VolumeRestore {
+        id: id.unwrap_or_default().to_owned(),
+        source: source.to_owned(),
+        target: new.host.clone(),
+        volumes: [(new.name.clone(), volume)].into(),
+        phase: RestorePhase::Done,
+        unreleased: (source != new.host).then(|| source.to_owned()).into_iter().collect(),
+        ..VolumeRestore::default()
+    }
+}
+
+/// Stores `restore`, and hands the users and the backup record on to the new copy.
+pub(super) fn hand_over(
+    state: &State,
+    new: &Succession,
+    restore: &VolumeRestore,
+    last: Option<BackupSuccess>,
+) -> Transaction {
+    let mut records = Records::after_restore(state, restore);
+    records.name_host(&new.host, &new.host_name);
+    let mut writes = TransactionBuilder(
+        records
+            .into_transaction(TransactionBuilder::default())
+            .unwrap_or_default(),
+    );
+    writes.set(keys::volume_restore(&restore.id), restore);
+    for (copy, old) in state.backups.records_of(&new.name) {
+        if old.host == restore.source && copy != new.copy {
+            writes.replace(record_key(copy), Some(old), None);
+        }
+    }
+    let known = state.backups.records.get(&new.copy);
+    if state.backups.setting.is_some() && known.is_none() {
+        let record = BackupRecord {
+            volume: new.name.clone(),
+            host: new.host.clone(),
+            host_name: new.host_name.clone(),
+            since: new.time,
+            last,
+            ..BackupRecord::default()
+        };
+        writes.replace(record_key(&new.copy), None, Some(&record));
+    }
+    for other in state.restores.unfinished.values() {
+        if other.volumes.contains_key(&new.name) && other.source == restore.source {
+            writes.delete(keys::volume_restore(&other.id));
+        }
+    }
+    writes.build()
+}
+
+/// What a repository says about the copies of one cluster and its ancestors.
+#[derive(Debug)]
+pub struct Lineage<'a> {
+    setting: &'a Setting,
+    /// The newest snapshot of each copy.
+    newest: BTreeMap<&'a str, &'a Snapshot>,
+    snapshots: &'a [Snapshot],
+    /// By the ID of the superseded copy.
+    successors: BTreeMap<String, Succession>,
+}
+
+impl<'a> Lineage<'a> {
+    /// `snapshots` are newest first. Their tags stand in for the entries that older versions did not write.
+    #[must_use]
+    pub fn new(state: &State, setting: &'a Setting, snapshots: &'a [Snapshot], entries: &[Succession]) -> Self {
+        let (mut newest, mut all) = (BTreeMap::new(), Vec::new());
+        let own = || snapshots.iter().filter(|one| setting.includes(&one.cluster));
+        for snapshot in own().rev() {
+            newest.extend(snapshot.volumes().iter().map(|volume| (volume.copy.as_str(), snapshot)));
+        }
+        let mut seen: BTreeSet<&str> = entries.iter().map(|entry| entry.copy.as_str()).collect();
+        seen.extend(state.backups.records.keys().map(String::as_str));
+        for (snapshot, volume) in own()
+            .rev()
+            .flat_map(|one| one.volumes().iter().map(move |volume| (one, volume)))
+        {
+            let Some(origin) = volume.restored_from.as_ref().filter(|_| seen.insert(&volume.copy)) else {
+                continue;
+            };
+            // An origin that was saved later has lived on, as another replica's.
+            if newest
+                .get(origin.as_str())
+                .is_none_or(|last| last.time <= snapshot.time)
+            {
+                all.push(Succession {
+                    name: volume.name.clone(),
+                    copy: volume.copy.clone(),
+                    host: snapshot.host.clone(),
+                    host_name: snapshot.host_name.clone(),
+                    time: snapshot.time,
+                    superseded: vec![origin.clone()],
+                    ..Succession::default()
+                });
+            }
+        }
+        all.extend(entries.iter().filter(|one| setting.includes(&one.cluster)).cloned());
+        let mut successors = BTreeMap::<String, Succession>::new();
+        for new in all {
+            for old in &new.superseded {
+                if successors.get(old).is_none_or(|other| other.time <= new.time) {
+                    successors.insert(old.clone(), new.clone());
+                }
+            }
+        }
+        Self {
+            setting,
+            newest,
+            snapshots,
+            successors,
+        }
+    }
+
+    /// The last copy in the line that follows this one; `None` if there is none, or the line returns to it.
+    fn heir_of(&self, copy: &str) -> Option<&Succession> {
+        let mut heir = self.successors.get(copy)?;
+        let mut seen = BTreeSet::from([copy]);
+        while let Some(next) = self.successors.get(&heir.copy).filter(|next| next.time >= heir.time) {
+            if !seen.insert(&heir.copy) {
+                break;
+            }
+            heir = next;
+        }
+        (heir.copy != copy).then_some(heir)
+    }
+
+    /// The next correction of a store that takes a superseded copy for current, with a line for the operator.
+    #[must_use]
+    pub fn next_correction(&self, state: &State) -> Option<(Transaction, String)> {
+        let (old, record, mut new) = state.backups.records.iter().find_map(|(copy, record)| {
+            let new = self.heir_of(copy).filter(|new| new.name == record.volume)?;
+            Some((copy, record, new.clone()))
+        })?;
+        let own = self.newest.get(new.copy.as_str()).copied();
+        // It may have moved since.
+        if let Some(own) = own {
+            (new.host, new.host_name) = (own.host.clone(), own.host_name.clone());
+        }
+        if let Some(known) = state.backups.records.get(&new.copy) {
+            (new.host, new.host_name) = (known.host.clone(), known.host_name.clone());
+        }
+        let origin = self.snapshots.iter().find(|one| one.id == new.snapshot);
+        let last = own.or(origin).map(|snapshot| BackupSuccess {
+            snapshot: snapshot.id.clone(),
+            repository: self.setting.repository.clone(),
+            time: snapshot.time,
+            ..BackupSuccess::default()
+        });
+        let (name, from, to) = (&new.name, state.host_name(&record.host), &new.host_name);
+        let note = format!("volume {name} of {from} was replaced by a copy on {to}, which its users now wait for");
+        Some((hand_over(state, &new, &as_restore(&new, &record.host, old), last), note))
+    }
+}
