@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use berth_engine::{
 };
 use berth_node::{HostInfoFuture, HostInfoHandler, NodeConfig};
 use berth_sdk::EtcdClient;
+use berth_wire::data::{Evidence, Standing};
 use berth_wire::network::ClusterNetwork;
 use berth_wire::task_commands::ContainerCommand;
 use tokio::net::TcpListener;
@@ -255,6 +257,22 @@ impl ClusterStartControl for ClusterStartGate {
 
     fn volume_veto(&self, name: &str, is_explicit: bool) -> Option<String> {
         self.0.volume_veto(name, is_explicit)
+    }
+
+    fn wait_for_peer(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.0.wait_for_peer())
+    }
+
+    fn standing(&self) -> Standing {
+        self.0.standing()
+    }
+
+    fn evidence(&self, id: &str, source: &str, copy: &str) -> Option<Evidence> {
+        self.0.evidence(id, source, copy)
+    }
+
+    fn project_veto(&self, project: &str, volume: &str, is_writable: bool) -> Option<String> {
+        self.0.project_veto(project, volume, is_writable)
     }
 
     fn project_socket(&self, id: &str, labels: &BTreeMap<String, String>, source: &Path) -> Option<PathBuf> {

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_cluster::{EngineFuture, LocalEngine, Mark, Thaw, VolumeSettings, VolumeUsers};
 use berth_engine::{EngineHandle, IdMap, Lineage, MoveMark, Volume};
+use berth_wire::data::{Cause, Evidence};
 use berth_wire::docker::{CreateRequest, VolumeKind};
 use berth_wire::maps::CollectMap as _;
 
@@ -171,6 +172,30 @@ impl LocalEngine for InProcessEngine {
 
     fn promote(&self, old_copy: &str, is_forced: bool) -> io::Result<()> {
         self.0.volumes().promote(old_copy, is_forced).map_err(io::Error::other)
+    }
+
+    fn check_data(&self, source: &str, evidence: Evidence) -> Option<Cause> {
+        self.0.volumes().check(source, evidence)
+    }
+
+    fn unmounted_volumes(&self) -> BTreeMap<String, String> {
+        self.0.volumes().without_disk()
+    }
+
+    fn accept_data(&self, source: &str) -> io::Result<()> {
+        self.0.volumes().accept(source)
+    }
+
+    fn renew_copy_id(&self, volume: &str) -> io::Result<()> {
+        self.0.volumes().renew_copy_id(volume)
+    }
+
+    fn noted_saves(&self, volume: &str, copy: &str) -> Option<u64> {
+        self.0.volumes().noted_saves(volume, copy)
+    }
+
+    fn note_saves(&self, counts: &[(String, String, u64)]) -> io::Result<()> {
+        self.0.volumes().note_saves(counts)
     }
 
     fn restores_dir(&self) -> PathBuf {

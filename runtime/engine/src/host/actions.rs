@@ -3,6 +3,7 @@
 pub(crate) mod backups;
 mod cleanup;
 pub(crate) mod cluster_network;
+mod data_check;
 mod deadlines;
 mod disk;
 mod drain;

@@ -7,6 +7,7 @@
 mod mirrors;
 mod mounted;
 mod moves;
+mod notes;
 mod populate;
 mod restores;
 
@@ -19,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_wire::data::Evidence;
 use serde::{Deserialize, Serialize};
 
 use crate::host::sizes::directory_size;
@@ -105,6 +107,7 @@ pub(crate) struct Volumes {
     /// Owner of new volumes; root if `None`.
     owner: Option<(u32, u32)>,
     gate: Option<Arc<dyn ClusterStartControl>>,
+    notes: notes::HostNotes,
 }
 
 impl Volumes {
@@ -115,41 +118,11 @@ impl Volumes {
             move |source| EngineError::Path { path, action, source }
         };
         create_dir_with_mode(root, PRIVATE_MODE).map_err(failed("creating the directory of volumes"))?;
-        let (mut by_name, mut leftovers, mut next_trash_id) = (BTreeMap::new(), Vec::new(), 0);
-        for entry in fs::read_dir(root).map_err(failed("reading the directory of volumes"))? {
-            let entry = entry.map_err(failed("reading the directory of volumes"))?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if name == mirrors::MIRRORS_DIR || name == restores::RESTORES_DIR {
-                continue;
-            }
-            if let Some(number) = name.strip_prefix("..") {
-                // A removed volume's leftover directory may be large, so delete it in the background.
-                next_trash_id = next_trash_id.max(number.parse().unwrap_or(0) + 1);
-                leftovers.push(entry.path());
-                continue;
-            }
-            if name.starts_with('.') {
-                berth_images::erase(&entry.path()).map_err(failed("removing an unfinished volume from"))?;
-                continue;
-            }
-            let metadata_path = entry.path().join(METADATA_FILE);
-            let bytes = fs::read(&metadata_path);
-            let volume = bytes
-                .ok()
-                .and_then(|bytes| serde_json::from_slice::<Volume>(&bytes).ok());
-            match volume {
-                Some(volume) if moves::original_name(&name) == Some(volume.name.as_str()) => {
-                    by_name.insert(name.clone(), volume.to_old_copy(name, &entry.path()));
-                }
-                Some(mut volume) if volume.name == name => {
-                    volume.mark = MoveMark::read(&entry.path()).map_err(failed("reading a volume in"))?;
-                    populate::recover(&entry.path());
-                    by_name.insert(name, volume);
-                }
-                // Leave the volume's data on disk for manual recovery.
-                Some(_) | None => tracing::error!(?metadata_path, "skipping a volume with unreadable metadata"),
-            }
-        }
+        let (by_name, leftovers) = read_volumes(root, &BTreeMap::new()).map_err(failed("reading the volumes in"))?;
+        let numbers = leftovers
+            .iter()
+            .filter_map(|path| path.file_name()?.to_str()?[2..].parse::<u64>().ok());
+        let next_trash_id = numbers.max().unwrap_or(0) + 1;
         Ok(Self {
             root: root.to_owned(),
             by_name: Mutex::new(by_name),
@@ -159,6 +132,7 @@ impl Volumes {
             mount_users: mounted::MountUsers::default(),
             owner: None,
             gate: None,
+            notes: notes::HostNotes::default(),
         })
     }
 
@@ -189,7 +163,17 @@ impl Volumes {
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// A volume as clients see it.
+    pub(crate) fn find(&self, name: &str) -> Option<Volume> {
+        self.get(name).filter(|volume| self.is_listed(volume))
+    }
+
+    fn is_listed(&self, volume: &Volume) -> bool {
+        !volume.is_incoming() && !self.has_vanished(volume) && !self.lacks_disk(&volume.name)
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<Volume> {
+        self.read_late_disks();
         self.lock_volume_map()
             .get(name)
             .filter(|volume| !self.has_vanished(volume))
@@ -204,12 +188,13 @@ impl Volumes {
                 .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
-    /// All volumes except incoming and vanished ones, sorted by name.
+    /// All volumes except incoming and vanished ones, and those without their disk, sorted by name.
     pub(crate) fn list(&self) -> Vec<Volume> {
+        self.read_late_disks();
         let by_name = self.lock_volume_map();
         by_name
             .values()
-            .filter(|volume| !volume.is_incoming() && !self.has_vanished(volume))
+            .filter(|volume| self.is_listed(volume))
             .cloned()
             .collect()
     }
@@ -222,7 +207,7 @@ impl Volumes {
         settings: (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
-        let mut by_name = self.lock_for_creation(name, false)?;
+        let mut by_name = self.lock_for_creation(name, false, settings.1)?;
         self.get_or_insert(&mut by_name, name, settings, anonymous)
     }
 
@@ -234,8 +219,11 @@ impl Volumes {
         settings: (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
-        let (labels, _) = settings;
-        let mut by_name = self.lock_for_creation(name, !labels.contains_key(COMPOSE_VOLUME_LABEL))?;
+        if let Some(cause) = self.check(name, Evidence::default()) {
+            return Err(Failure::VolumeLost(cause.advise(name)));
+        }
+        let (labels, options) = settings;
+        let mut by_name = self.lock_for_creation(name, !labels.contains_key(COMPOSE_VOLUME_LABEL), options)?;
         let (volume, is_new) = self.get_or_insert(&mut by_name, name, settings, anonymous)?;
         volume.check_unmarked()?;
         Ok((volume, is_new))
@@ -246,10 +234,12 @@ impl Volumes {
         &self,
         name: &str,
         is_explicit: bool,
+        options: &BTreeMap<String, String>,
     ) -> Result<MutexGuard<'_, BTreeMap<String, Volume>>, Failure> {
         // The cluster takes locks of its own, so it is asked first.
         let gate = self.gate.as_ref().filter(|_| self.get(name).is_none());
-        let veto = gate.and_then(|gate| gate.volume_veto(name, is_explicit));
+        // Options say where the data is, so such a volume is not empty by accident.
+        let veto = gate.and_then(|gate| gate.volume_veto(name, is_explicit || !options.is_empty()));
         let by_name = self.lock_volume_map();
         if !is_explicit {
             moves::check_not_moved(&by_name, name)?;
@@ -391,6 +381,7 @@ impl Volumes {
     /// The cluster is notified under the lock, so that it never takes a removed volume for a vanished one.
     fn free_name(&self, by_name: &mut BTreeMap<String, Volume>, name: &str) {
         by_name.remove(name);
+        self.notes.forget(name);
         if let Some(gate) = &self.gate {
             gate.on_volume_removed(name);
         }
@@ -485,6 +476,43 @@ impl Volumes {
     pub(crate) fn size(&self, name: &str) -> u64 {
         directory_size(&self.data_dir(name))
     }
+}
+
+/// Reads the volumes that are not among the `known` ones, and cleans up after a crash. Also returns the directories of
+/// removed volumes, which may be large.
+fn read_volumes(root: &Path, known: &BTreeMap<String, Volume>) -> io::Result<(BTreeMap<String, Volume>, Vec<PathBuf>)> {
+    let (mut by_name, mut leftovers) = (BTreeMap::new(), Vec::new());
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name == mirrors::MIRRORS_DIR || name == restores::RESTORES_DIR {
+            continue;
+        }
+        if name.starts_with("..") {
+            leftovers.push(entry.path());
+            continue;
+        }
+        if name.starts_with('.') {
+            berth_images::erase(&entry.path())?;
+            continue;
+        }
+        let metadata_path = entry.path().join(METADATA_FILE);
+        let bytes = fs::read(&metadata_path).ok();
+        match bytes.and_then(|bytes| serde_json::from_slice::<Volume>(&bytes).ok()) {
+            Some(volume) if moves::original_name(&name) == Some(volume.name.as_str()) => {
+                by_name.insert(name.clone(), volume.to_old_copy(name, &entry.path()));
+            }
+            Some(volume) if known.get(&name).is_some_and(|old| old.copy_id() == volume.copy_id()) => {}
+            Some(mut volume) if volume.name == name => {
+                volume.mark = MoveMark::read(&entry.path())?;
+                populate::recover(&entry.path());
+                by_name.insert(name, volume);
+            }
+            // Leave the volume's data on disk for manual recovery.
+            Some(_) | None => tracing::error!(?metadata_path, "skipping a volume with unreadable metadata"),
+        }
+    }
+    Ok((by_name, leftovers))
 }
 
 /// A removed volume whose files are not yet deleted.

@@ -95,6 +95,9 @@ pub struct ContainerRun {
     /// The container is draining connections before a stop. Not persisted across engine restarts.
     #[serde(skip)]
     pub(crate) draining: bool,
+    /// Whether no client has asked for the current launch.
+    #[serde(skip)]
+    pub(crate) is_automatic: bool,
     /// Set while the container is kept out of service discovery because it keeps crashing or changing health.
     #[serde(skip)]
     pub(crate) damped: Option<FlappingExclusion>,

@@ -293,6 +293,16 @@ impl Lifecycle {
         self.pending_removals.contains(&ticket)
     }
 
+    /// Whether the restart policy retries the current launch if that fails.
+    pub(crate) fn retries_launch(&self) -> bool {
+        self.automatic
+    }
+
+    /// Whether no client has asked for the current launch.
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.automatic && !self.launch_is_restart
+    }
+
     pub(crate) fn phase(&self) -> Phase {
         self.phase
     }

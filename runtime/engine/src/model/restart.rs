@@ -124,8 +124,8 @@ impl RestartState {
         self.start_failed = true;
     }
 
-    /// Records whether cluster fencing killed or blocked the container. If so, it is restarted whatever its
-    /// restart policy, and the attempts are not counted.
+    /// Records whether cluster fencing killed or blocked the container, or it waits for its data. If so, it is
+    /// restarted whatever its restart policy, and the attempts are not counted.
     pub(crate) fn set_fenced(&mut self, fenced: bool) {
         self.fenced = fenced;
     }

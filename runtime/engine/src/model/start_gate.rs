@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::time::Duration;
 
+use berth_wire::data::{Evidence, Standing};
 use tokio::sync::watch;
 
 use crate::model::ownership::OwnersFuture;
@@ -39,6 +40,26 @@ pub trait ClusterStartControl: Debug + Send + Sync {
 
     /// Why a missing volume must not be created. `is_explicit` is for `volume create`.
     fn volume_veto(&self, _name: &str, _is_explicit: bool) -> Option<String> {
+        None
+    }
+
+    /// Resolves once containers with data have waited long enough after a boot for [`Self::evidence`].
+    fn wait_for_peer(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async {})
+    }
+
+    /// Whether this host still speaks for its cluster.
+    fn standing(&self) -> Standing {
+        Standing::Member
+    }
+
+    /// What the cluster knows about a container's writable volume or bind; `None` if the container keeps no data.
+    fn evidence(&self, _id: &str, _source: &str, _copy: &str) -> Option<Evidence> {
+        Some(Evidence::default())
+    }
+
+    /// Why a client of this host's own socket must not give a Compose project a container with this volume.
+    fn project_veto(&self, _project: &str, _volume: &str, _is_writable: bool) -> Option<String> {
         None
     }
 

@@ -1,13 +1,13 @@
 //! Starts containers at engine startup, in Compose dependency order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use berth_wire::maps::CollectMap as _;
 use futures_util::future::join_all;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 
+use crate::host::actions::Actions;
 use crate::model::boot_order::{Dependencies, depends_on_other_containers};
 use crate::model::error::Failure;
 use crate::model::inputs::LifecycleOperation;
@@ -27,7 +27,8 @@ const MAX_CONCURRENT_STARTS: usize = 4;
 
 /// Starts containers at engine startup, oldest first. One that must wait for its dependencies or for the
 /// cluster's permission does not hold up the rest.
-pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn ClusterStartControl>>) {
+pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, actions: Actions) {
+    let gate = actions.shared.gate.clone();
     let gate = gate.as_deref();
     let all = handle.list().await.unwrap_or_default();
     let dependencies: BTreeMap<&str, Dependencies> = all
@@ -40,12 +41,20 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         })
         .collect_map();
     let due: BTreeSet<String> = ids.iter().cloned().collect();
-    let (unblocked, waiting): (Vec<_>, Vec<_>) = ids
+    let with_data = all
         .iter()
-        .map(|id| (id, gate.and_then(|gate| gate.defer_start(id))))
-        .partition(|(id, verdict)| {
-            verdict.is_none() && dependencies.get(id.as_str()).is_none_or(Dependencies::is_empty)
-        });
+        .filter(|one| due.contains(&one.id) && actions.checks_data_of(one));
+    let with_data: BTreeSet<&String> = with_data.map(|container| &container.id).collect();
+    // A start that waits must not keep a stopped engine alive.
+    drop(actions);
+    let peer = gate.map(|gate| gate.wait_for_peer().shared());
+    let verdict = |id: &String| {
+        let wait = peer.clone().filter(|_| with_data.contains(id));
+        gate?.defer_start(id).or_else(|| Some(Box::pin(wait?.map(|()| true))))
+    };
+    let (unblocked, waiting): (Vec<_>, Vec<_>) = ids.iter().map(|id| (id, verdict(id))).partition(|(id, verdict)| {
+        verdict.is_none() && dependencies.get(id.as_str()).is_none_or(Dependencies::is_empty)
+    });
     let unblocked = async {
         let dependents = all.iter().filter(|container| depends_on_other_containers(container));
         let dependents: BTreeSet<&String> = dependents.map(|container| &container.id).collect();

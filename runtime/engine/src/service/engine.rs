@@ -121,7 +121,7 @@ impl Engine {
         prepared.actions.enable_layer_gc();
         prepared.actions.spawn_deadline_forwarder();
         berth_tasks::spawn(force_remove_containers(handle.clone(), prepared.to_remove));
-        berth_tasks::spawn(boot::start_all(handle.clone(), prepared.due, config.gate));
+        berth_tasks::spawn(boot::start_all(handle.clone(), prepared.due, prepared.actions.clone()));
         let handle = EngineHandle::new(
             handle,
             prepared.actions,
@@ -297,6 +297,7 @@ fn prepare_engine(
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
     let volumes = Volumes::open(&config.data_dir.join("volumes"))?
         .with_owner(config.users.map(IdMap::root_host_ids))
+        .with_notes(&config.data_dir.join("data-notes.json"))
         .with_gate(config.gate.clone());
     let recorded = records.load_networks()?;
     let cluster = ClusterHost::open(config, &claimed.keeper_dir, &recorded);

@@ -227,6 +227,7 @@ fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: 
         actions.start_port_proxies(container, ports.unwrap_or_default());
     }
     actions.track_endpoints(container);
+    actions.note_running(container);
     if on_user_network {
         actions.reopen_dns(container);
     } else {
@@ -265,6 +266,7 @@ fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Ac
         drops_volumes: false,
         state_since: 0,
         draining: false,
+        is_automatic: false,
         damped: None,
         health: container.run.health.take().map(|mut health| {
             health.stop();

@@ -53,6 +53,7 @@ impl InitProgram {
 
 impl Actions {
     pub(super) fn prepare_mounts(&self, container: &Container, root: &RootfsMount) -> Result<(), LaunchFailure> {
+        let sources = self.check_data(container)?;
         if container.spec.init {
             self.shared.init.install().map_err(|error| LaunchFailure {
                 message: format!("installing the init program: {error}"),
@@ -68,6 +69,13 @@ impl Actions {
                     ..
                 } => {
                     if *make {
+                        if container.run.started_at != 0 && !path.exists() {
+                            tracing::warn!(
+                                container = container.name,
+                                ?path,
+                                "a bind's source is gone, and starts empty"
+                            );
+                        }
                         let owner = self
                             .user_namespace_of(container)
                             .map(|users| users.id_map().root_host_ids());
@@ -98,6 +106,7 @@ impl Actions {
                 MountSource::Image(_) | MountSource::Tmpfs { .. } => {}
             }
         }
+        self.note_data(container, &sources);
         Ok(())
     }
 

@@ -239,7 +239,7 @@ fn read_original(root: &Path, old_copy: &str, is_forced: bool) -> io::Result<Vol
 }
 
 /// A promoted copy diverges from the one that has moved on with its ID, so the two must not share their backups.
-fn write_new_lineage(directory: &Path, old: &Volume) -> io::Result<Volume> {
+pub(super) fn write_new_lineage(directory: &Path, old: &Volume) -> io::Result<Volume> {
     let mut new = Volume {
         created: clock::now(),
         lineage: Lineage::default(),

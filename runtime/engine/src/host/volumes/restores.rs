@@ -25,7 +25,10 @@ impl Volumes {
     /// Needs no data block, and replaces no file.
     pub(crate) fn install(&self, id: &str, name: &str) -> io::Result<()> {
         let mut by_name = self.lock_volume_map();
-        if by_name.get(name).is_some_and(|volume| !self.has_vanished(volume)) {
+        if by_name
+            .get(name)
+            .is_some_and(|volume| !self.has_vanished(volume) && !self.lacks_disk(name))
+        {
             return Err(io::Error::other(format!("this host has a volume {name}")));
         }
         let (staged, directory) = (self.restores_dir().join(id).join(name), self.root.join(name));
@@ -44,6 +47,7 @@ impl Volumes {
             fs::rename(directory, staged)?;
             return Err(error);
         }
+        self.notes.forget(name);
         by_name.insert(name.to_owned(), volume);
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 mod backups;
 mod moves;
+mod notes;
 mod restores;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,10 +35,8 @@ impl Volumes<'_> {
     /// # Errors
     /// If there is no such volume.
     pub fn find(self, name: &str) -> Result<Volume, Failure> {
-        let found = self.0.actions.shared.volumes.get(name);
-        found
-            .filter(|volume| !volume.is_incoming())
-            .ok_or_else(|| Failure::NoSuchVolume(name.to_owned()))
+        let found = self.0.actions.shared.volumes.find(name);
+        found.ok_or_else(|| Failure::NoSuchVolume(name.to_owned()))
     }
 
     /// A volume's data directory.

@@ -1,5 +1,6 @@
 //! Creates, renames and looks up containers.
 
+use berth_wire::docker::VolumeKind;
 use std::sync::Arc;
 
 use super::overlays::Attempt;
@@ -85,6 +86,23 @@ impl EventLoop {
         Ok((container, resolved.warnings))
     }
 
+    /// Fails if a container of this host's own socket would double the data of a project that the cluster runs.
+    fn check_project(&self, container: &Container) -> Result<(), Failure> {
+        let Some((gate, project)) = self.actions.shared.gate.as_ref().zip(container.compose_project()) else {
+            return Ok(());
+        };
+        let veto = container.spec.mounts.iter().find_map(|mount| {
+            let berth_plan::MountSource::Volume(volume) = &mount.source else {
+                return None;
+            };
+            let options = self.actions.shared.volumes.get(&volume.name).map(|known| known.options);
+            let is_local = VolumeKind::of(options.as_ref().unwrap_or(&volume.options)).is_on_host();
+            gate.project_veto(project, &volume.name, !mount.flags.read_only)
+                .filter(|_| is_local)
+        });
+        veto.map_or(Ok(()), |veto| Err(Failure::VolumeLost(veto)))
+    }
+
     fn try_create(
         &mut self,
         spec: &mut CreateSpec,
@@ -92,6 +110,9 @@ impl EventLoop {
         claimed: Option<&ClaimedAddresses>,
     ) -> Result<Attempt<CreatedContainer>, Failure> {
         let (mut container, mut warnings) = self.resolve_container(spec, random)?;
+        if spec.id.is_none() {
+            self.check_project(&container)?;
+        }
         warnings.extend(self.ambiguous_aliases(&container));
         let (id, name) = (container.id.clone(), container.name.clone());
         let requests = self.networks.missing_claims(&container);

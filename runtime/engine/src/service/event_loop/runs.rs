@@ -29,7 +29,10 @@ impl EventLoop {
             Ok(network_state) => network_state,
             Err(failure) => return self.on_launch_failed(&container.id, &failure),
         };
-        self.update_in_memory(&container.id, |container| container.run.place = Some(network_state));
+        let is_automatic = self.containers[&container.id].lifecycle.is_automatic();
+        self.update_in_memory(&container.id, |container| {
+            (container.run.place, container.run.is_automatic) = (Some(network_state), is_automatic);
+        });
         self.update_dns_table();
         if let Some(entry) = self.containers.get_mut(&container.id) {
             entry.early_exit = None;
@@ -111,10 +114,9 @@ impl EventLoop {
         };
         entry.failed = Some(failure.kind);
         entry.lifecycle.restart_state_mut().record_failed_start();
-        entry
-            .lifecycle
-            .restart_state_mut()
-            .set_fenced(self.actions.is_past_kill_deadline(id));
+        let waits_for_data = entry.lifecycle.retries_launch() && failure.message.starts_with(berth_wire::data::WAITS);
+        let is_blocked = waits_for_data || self.actions.is_past_kill_deadline(id);
+        entry.lifecycle.restart_state_mut().set_fenced(is_blocked);
         entry.retained_registration = None;
         self.release_addresses(id);
         let saved = self.update_and_save(id, |container| {

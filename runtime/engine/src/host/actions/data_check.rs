@@ -1,0 +1,96 @@
+//! The check before every start: whether better data exists than a container would get (ADR 40).
+
+use berth_plan::MountSource;
+use berth_wire::binds::bound_directory;
+use berth_wire::data::{Evidence, Standing, is_bind};
+use berth_wire::host_paths::holds_files;
+use berth_wire::labels::deployed_project;
+
+use super::Actions;
+use crate::model::container::Container;
+use crate::model::error::{LaunchFailure, LaunchFailureKind};
+
+impl Actions {
+    /// The names of the local volumes and the paths of the binds in which a container may keep data.
+    fn written_sources(&self, container: &Container) -> Vec<String> {
+        let writable = container.spec.mounts.iter().filter(|mount| !mount.flags.read_only);
+        let sources = writable.filter_map(|mount| match &mount.source {
+            MountSource::Host { path, .. } => path.to_str().map(str::to_owned),
+            MountSource::Volume(mounted) => match self.shared.volumes.get(&mounted.name) {
+                Some(volume) if !volume.options.is_empty() => bound_directory(&volume.options).cloned(),
+                Some(_) | None => Some(mounted.name.clone()),
+            },
+            MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
+        });
+        sources
+            .filter(|one| !is_bind(one) || holds_files(one) && !one.ends_with(".sock"))
+            .collect()
+    }
+
+    /// Whether more than the disk of its volumes is checked when the engine starts the container by itself.
+    pub(crate) fn checks_data_of(&self, container: &Container) -> bool {
+        let is_placed = self
+            .shared
+            .gate
+            .as_ref()
+            .is_some_and(|gate| gate.is_cluster_scheduled(&container.id));
+        (is_placed || container.compose_project().is_some()) && !self.written_sources(container).is_empty()
+    }
+
+    /// Returns the sources, for [`Self::note_data`].
+    pub(super) fn check_data(&self, container: &Container) -> Result<Vec<String>, LaunchFailure> {
+        let (sources, id) = (self.written_sources(container), container.id.as_str());
+        let (volumes, gate) = (
+            &self.shared.volumes,
+            self.shared.gate.as_ref().filter(|_| !sources.is_empty()),
+        );
+        let standing = gate.map_or(Standing::Member, |gate| gate.standing());
+        // At a host's own socket, and on a removed host, a client's start is an order.
+        let is_checked = gate.is_some_and(|gate| gate.is_task(id))
+            || gate.is_some_and(|gate| gate.is_cluster_scheduled(id)) && standing != Standing::Removed
+            || container.run.is_automatic && self.checks_data_of(container);
+        for source in sources.iter().filter(|source| is_checked || !is_bind(source)) {
+            let evidence = match gate.filter(|_| is_checked) {
+                Some(gate) => gate
+                    .evidence(id, source, &volumes.copy_id_of(source))
+                    .map(|one| Evidence { standing, ..one }),
+                None => Some(Evidence::default()),
+            };
+            if let Some(cause) = evidence.and_then(|evidence| volumes.check(source, evidence)) {
+                let message = cause.explain(source);
+                if container.run.error != message {
+                    tracing::warn!(container = container.name, "{message}");
+                }
+                return Err(LaunchFailure {
+                    message,
+                    kind: LaunchFailureKind::Conflict,
+                });
+            }
+        }
+        Ok(sources)
+    }
+
+    /// Notes the disks of the sources. A temporary container mostly has temporary ones.
+    pub(super) fn note_data(&self, container: &Container, sources: &[String]) {
+        for source in sources
+            .iter()
+            .filter(|source| !container.host_config.auto_remove || !is_bind(source))
+        {
+            self.shared.volumes.note_start(source);
+        }
+    }
+
+    /// Trusts the data of a container that an earlier engine has started. Its note stays if its disk is gone since.
+    pub(crate) fn note_running(&self, container: &Container) {
+        let mut sources = self.written_sources(container);
+        sources.retain(|source| self.shared.volumes.unmounted(source).is_none());
+        self.note_data(container, &sources);
+    }
+}
+
+impl Container {
+    /// The Compose project whose service it belongs to.
+    pub(crate) fn compose_project(&self) -> Option<&str> {
+        deployed_project(|name| self.config.labels.get(name).map(String::as_str))
+    }
+}

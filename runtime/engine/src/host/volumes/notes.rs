@@ -1,0 +1,225 @@
+//! The host's [`Notes`] in a file beside the volumes' directory, and what they show about a volume or bind.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
+
+use berth_wire::binds::PathKind;
+use berth_wire::data::{Cause, Evidence, Notes, is_bind};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+use super::{Volume, Volumes, moves, read_volumes};
+use crate::host::atomic_write::write_atomically;
+
+/// Beyond this number of notes, no further bind gets one.
+const MAX_NOTES: usize = 10_000;
+
+#[derive(Debug, Default)]
+pub(super) struct HostNotes {
+    /// With its links resolved; `None` keeps them in memory.
+    file: Option<PathBuf>,
+    notes: Mutex<Notes>,
+    /// The mount points of volumes that were missing when the volumes were last read.
+    awaited: Mutex<BTreeSet<String>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Does not wait for the server of a network file system.
+fn mount_id(path: &Path) -> io::Result<u64> {
+    Ok(statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID)?.stx_mnt_id)
+}
+
+/// An error other than a missing directory is no evidence.
+fn is_unmounted(point: &str) -> bool {
+    let point = Path::new(point);
+    match mount_id(point) {
+        Ok(id) => point
+            .parent()
+            .is_some_and(|parent| mount_id(parent).is_ok_and(|outer| outer == id)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+fn is_empty(path: &Path) -> bool {
+    let kind = berth_images::path_state(path).kind;
+    matches!(kind, PathKind::Missing | PathKind::EmptyDirectory | PathKind::EmptyFile)
+}
+
+impl HostNotes {
+    /// Forgets the binds that were deleted from a mounted disk.
+    fn open(file: &Path) -> Self {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        let mut notes: Notes = berth_wire::json::from_str(&text).unwrap_or_default();
+        let mut awaited = BTreeSet::new();
+        notes.0.retain(|source, note| {
+            let missing = note.mount_point.clone().filter(|point| is_unmounted(point));
+            if is_bind(source) {
+                return missing.is_some() || mount_id(Path::new(source)).is_ok();
+            }
+            awaited.extend(missing);
+            true
+        });
+        let directory = file.parent().and_then(|parent| parent.canonicalize().ok());
+        Self {
+            file: directory
+                .zip(file.file_name())
+                .map(|(directory, name)| directory.join(name)),
+            notes: Mutex::new(notes),
+            awaited: Mutex::new(awaited),
+        }
+    }
+
+    /// Keeps the old notes if the new ones cannot be stored. `edit` returns whether it has changed any.
+    fn update(&self, edit: impl FnOnce(&mut Notes) -> bool) -> io::Result<()> {
+        let mut notes = lock(&self.notes);
+        let mut edited = notes.clone();
+        if edit(&mut edited) {
+            if let Some(file) = &self.file {
+                write_atomically(file, &serde_json::to_vec(&edited)?)?;
+            }
+            *notes = edited;
+        }
+        Ok(())
+    }
+
+    /// Takes effect at once, also on a full disk.
+    pub(super) fn forget(&self, source: &str) {
+        if lock(&self.notes).0.remove(source).is_some()
+            && let Err(error) = self.update(|_| true)
+        {
+            tracing::warn!(source, %error, "an outdated note about data stays on disk");
+        }
+    }
+
+    /// The mount point under which a path lies, unless the notes themselves need that.
+    fn mount_point_of(&self, path: &Path) -> io::Result<Option<String>> {
+        let path = path.canonicalize()?;
+        let id = mount_id(&path)?;
+        let inside = path
+            .ancestors()
+            .take_while(|one| mount_id(one).is_ok_and(|own| own == id));
+        let point = inside.last().unwrap_or(&path);
+        let is_essential = self.file.as_ref().is_none_or(|file| file.starts_with(point));
+        Ok(point.to_str().filter(|_| !is_essential).map(str::to_owned))
+    }
+}
+
+impl Volumes {
+    /// Keeps the host's notes in this file.
+    pub(crate) fn with_notes(mut self, file: &Path) -> Self {
+        self.notes = HostNotes::open(file);
+        self
+    }
+
+    fn path_of(&self, source: &str) -> PathBuf {
+        if is_bind(source) {
+            source.into()
+        } else {
+            self.data_dir(source)
+        }
+    }
+
+    /// The mount point that is noted for a volume or bind, if nothing is mounted there now.
+    pub(crate) fn unmounted(&self, source: &str) -> Option<String> {
+        let point = lock(&self.notes.notes).mount_point(source).map(str::to_owned);
+        point.filter(|point| is_unmounted(point))
+    }
+
+    /// Such a volume is not listed, so that nothing saves or moves the empty directory, and a restore can replace it.
+    pub(super) fn lacks_disk(&self, name: &str) -> bool {
+        self.unmounted(name).is_some() && is_empty(&self.data_dir(name))
+    }
+
+    pub(crate) fn without_disk(&self) -> BTreeMap<String, String> {
+        let notes = lock(&self.notes.notes).clone().0.into_iter();
+        let noted = notes.filter_map(|(source, note)| Some((source, note.mount_point?)));
+        noted
+            .filter(|(source, _)| !is_bind(source) && self.lacks_disk(source))
+            .collect()
+    }
+
+    /// Reads the volumes again once a disk has arrived, since that may hold whole volumes.
+    pub(super) fn read_late_disks(&self) {
+        let mut awaited = lock(&self.notes.awaited);
+        if awaited.extract_if(.., |point| !is_unmounted(point)).count() == 0 {
+            return;
+        }
+        let mut by_name = self.lock_volume_map();
+        match read_volumes(&self.root, &by_name) {
+            Ok((found, _)) => by_name.extend(found),
+            Err(error) => tracing::error!(%error, "cannot read the volumes of a disk that has arrived"),
+        }
+    }
+
+    /// The ID of a volume's copy; empty for a bind or a missing volume.
+    pub(crate) fn copy_id_of(&self, source: &str) -> String {
+        self.lock_volume_map()
+            .get(source)
+            .map(Volume::copy_id)
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn noted_saves(&self, name: &str, copy: &str) -> Option<u64> {
+        lock(&self.notes.notes).saves(name, copy)
+    }
+
+    /// Adds what this host knows to the cluster's evidence about a volume or bind, and judges that.
+    pub(crate) fn check(&self, source: &str, mut evidence: Evidence) -> Option<Cause> {
+        evidence.unmounted = self.unmounted(source);
+        evidence.noted_saves = self.noted_saves(source, &self.copy_id_of(source));
+        evidence.is_empty =
+            (evidence.unmounted.is_some() || evidence.holder.is_some()) && is_empty(&self.path_of(source));
+        evidence.check()
+    }
+
+    /// Notes on which disk a source is. A failure only leaves the host without this evidence.
+    pub(crate) fn note_start(&self, source: &str) {
+        let Ok(point) = self.notes.mount_point_of(&self.path_of(source)) else {
+            return;
+        };
+        if lock(&self.notes.notes).mount_point(source) == point.as_deref() {
+            return;
+        }
+        let noted = self.notes.update(|notes| {
+            let fits = !is_bind(source) || notes.0.len() < MAX_NOTES || notes.0.contains_key(source);
+            fits && notes.edit(source, &|note| note.mount_point.clone_from(&point))
+        });
+        if let Err(error) = noted {
+            tracing::warn!(source, %error, "cannot note the disk of a container's data");
+        }
+    }
+
+    /// Raises counts of snapshots. Each comes with its volume's name and copy ID.
+    pub(crate) fn note_saves(&self, counts: &[(String, String, u64)]) -> io::Result<()> {
+        let current = Vec::from_iter(counts.iter().filter(|(name, copy, _)| self.copy_id_of(name) == *copy));
+        self.notes.update(|notes| {
+            let raised = current
+                .iter()
+                .filter(|(name, copy, count)| notes.raise_saves(name, copy, *count));
+            raised.count() > 0
+        })
+    }
+
+    /// Makes a volume a copy of its own, which continues no snapshots.
+    pub(crate) fn renew_copy_id(&self, name: &str) -> io::Result<()> {
+        let (mut by_name, directory) = (self.lock_volume_map(), self.root.join(name));
+        if let Some(volume) = by_name
+            .get_mut(name)
+            .filter(|volume| !volume.is_old_copy() && directory.is_dir())
+        {
+            *volume = moves::write_new_lineage(&directory, volume)?;
+        }
+        Ok(())
+    }
+
+    /// Lets the next start use whatever is at a source.
+    pub(crate) fn accept(&self, source: &str) -> io::Result<()> {
+        self.renew_copy_id(source)?;
+        self.notes.forget(source);
+        Ok(())
+    }
+}

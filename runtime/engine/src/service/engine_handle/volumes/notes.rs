@@ -1,0 +1,58 @@
+//! What the cluster reads and changes of the host's notes about data. All of it may block.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use berth_wire::data::{Cause, Evidence};
+
+use super::Volumes;
+
+impl Volumes<'_> {
+    /// The mount point that is noted for a volume's name or a bind's path, if nothing is mounted there now.
+    #[must_use]
+    pub fn unmounted(self, source: &str) -> Option<String> {
+        self.0.actions.shared.volumes.unmounted(source)
+    }
+
+    /// The volumes that are not listed because their disk is missing, each with its mount point.
+    #[must_use]
+    pub fn without_disk(self) -> BTreeMap<String, String> {
+        self.0.actions.shared.volumes.without_disk()
+    }
+
+    /// Adds what this host knows to the cluster's evidence, and judges that.
+    #[must_use]
+    pub fn check(self, source: &str, evidence: Evidence) -> Option<Cause> {
+        self.0.actions.shared.volumes.check(source, evidence)
+    }
+
+    /// Lets the next start use whatever is at a source.
+    ///
+    /// # Errors
+    /// On I/O errors.
+    pub fn accept(self, source: &str) -> io::Result<()> {
+        self.0.actions.shared.volumes.accept(source)
+    }
+
+    /// Makes a volume a copy of its own, which continues no snapshots.
+    ///
+    /// # Errors
+    /// On I/O errors.
+    pub fn renew_copy_id(self, name: &str) -> io::Result<()> {
+        self.0.actions.shared.volumes.renew_copy_id(name)
+    }
+
+    /// How many snapshots this host has taken of a copy.
+    #[must_use]
+    pub fn noted_saves(self, name: &str, copy: &str) -> Option<u64> {
+        self.0.actions.shared.volumes.noted_saves(name, copy)
+    }
+
+    /// Durably raises those counts. Each comes with its volume's name and copy ID.
+    ///
+    /// # Errors
+    /// On I/O errors.
+    pub fn note_saves(self, counts: &[(String, String, u64)]) -> io::Result<()> {
+        self.0.actions.shared.volumes.note_saves(counts)
+    }
+}
