@@ -80,7 +80,7 @@ impl Api {
             .route("/berth/network", get(network::report).post(network::change_setting))
             .route("/berth/network/local", get(network::local_report))
             .route("/berth/network/path", get(network::path))
-            .route("/berth/abandonments", post(lost_volumes::abandon))
+            .merge(lost_volumes::routes())
             .route("/berth/owned/{host}", get(ownership::inspect))
             .route("/berth/quorum", get(quorum::plan).post(quorum::restore))
             .route("/berth/strategy", post(placement::set_strategy))

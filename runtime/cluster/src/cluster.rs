@@ -58,6 +58,7 @@ use crate::transport::tls::PeerTransport;
 mod access;
 mod addresses;
 mod ca_rotation;
+mod data;
 mod duplicate;
 mod init_join;
 mod join_checks;

@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 use berth_scheduler::{Agent, Feature};
 use berth_wire::cluster::HostDocument;
+use berth_wire::data::Standing;
 use berth_wire::maps::CollectMap as _;
 
 use crate::error::ClusterError;
@@ -41,6 +42,8 @@ pub(crate) struct Identity {
     own: Mutex<LocalHostConfig>,
     /// This machine is a clone: another machine has the same host identity.
     duplicate: AtomicBool,
+    /// A member has confirmed that the cluster no longer has this host.
+    removed: AtomicBool,
 }
 
 impl Identity {
@@ -57,6 +60,7 @@ impl Identity {
             description,
             own: Mutex::new(own),
             duplicate: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
         })
     }
 
@@ -121,6 +125,18 @@ impl Identity {
 
     pub(crate) fn mark_as_cloned_host(&self) {
         self.duplicate.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn mark_as_removed(&self) {
+        self.removed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        match (self.is_cloned_host(), self.removed.load(Ordering::Relaxed)) {
+            (true, _) => Standing::Clone,
+            (false, true) => Standing::Removed,
+            (false, false) => Standing::Member,
+        }
     }
 
     /// Fails if this machine is a clone of another host.

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_scheduler::volumes::mover::Mark;
 use berth_volumes::{Thaw, VolumeSettings};
+use berth_wire::data::{Cause, Evidence};
 use berth_wire::docker::CreateRequest;
 use tokio::sync::watch;
 
@@ -101,6 +102,33 @@ pub trait LocalEngine: Debug + Send + Sync {
     /// # Errors
     /// As [`Self::check_promotable`], if that name is taken, or on I/O errors.
     fn promote(&self, old_copy: &str, is_forced: bool) -> io::Result<()>;
+
+    /// Adds what the host knows about a volume or bind to the cluster's evidence, and judges that.
+    fn check_data(&self, source: &str, evidence: Evidence) -> Option<Cause>;
+
+    /// The volumes that are not listed because their disk is missing, each with its mount point.
+    fn unmounted_volumes(&self) -> BTreeMap<String, String>;
+
+    /// Lets the next start use whatever is in a volume or bind.
+    ///
+    /// # Errors
+    /// On I/O errors.
+    fn accept_data(&self, source: &str) -> io::Result<()>;
+
+    /// Makes a volume a copy of its own, which continues no snapshots.
+    ///
+    /// # Errors
+    /// On I/O errors.
+    fn renew_copy_id(&self, volume: &str) -> io::Result<()>;
+
+    /// How many snapshots this host has taken of a copy.
+    fn noted_saves(&self, volume: &str, copy: &str) -> Option<u64>;
+
+    /// Durably raises those counts. Each comes with its volume's name and copy ID.
+    ///
+    /// # Errors
+    /// On I/O errors.
+    fn note_saves(&self, counts: &[(String, String, u64)]) -> io::Result<()>;
 
     /// The directory in which each restore has its own, named by its ID. It outlives a crash.
     fn restores_dir(&self) -> PathBuf;

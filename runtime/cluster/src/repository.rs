@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::volumes::backups::{self, BackupState, Contents, Maintenance, RepositoryEntry, Setting, Snapshot};
+use berth_scheduler::volumes::backups::{
+    self, BackupState, Contents, Maintenance, RepositoryEntry, Setting, Snapshot, Succession,
+};
 use berth_volumes::pause;
 use berth_volumes::restic::{Access, Backup, BackupKind, Entry, Progress, Restic, ResticError, Source};
 use time::OffsetDateTime;
@@ -10,10 +12,13 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::error::ClusterError;
 use crate::identity::machine::now;
+use crate::identity::random_id;
 use crate::secrets::{KeyRing, SecretKeys};
 
 /// The secret ID and version under which the key and credentials are sealed. Stored data depends on them.
 const SEALED_AS: (&str, &str) = ("backup-access", "1");
+/// The date of every entry about a restore, so that `restic restore latest` never chooses one: 2000-01-01.
+const ENTRY_TIME: i64 = 946_684_800;
 
 impl From<ResticError> for ClusterError {
     fn from(error: ResticError) -> Self {
@@ -111,6 +116,19 @@ impl Repository {
         Ok((snapshot, warning))
     }
 
+    /// Stores an entry that consists of its tags.
+    pub(crate) async fn save_entry(&self, tags: Vec<String>, host_name: &str) -> Result<(), ClusterError> {
+        let entry = Backup {
+            kind: BackupKind::Receipt,
+            sources: vec![(format!(".entry-{:.8}", random_id()?), Source::Text(String::new()))],
+            tags,
+            host: host_name.to_owned(),
+            time: format_time(ENTRY_TIME),
+            parent: None,
+        };
+        Ok(self.restic.back_up(entry, &Arc::default()).await.map(drop)?)
+    }
+
     /// Deletes this cluster's expired snapshots, unless any snapshot or receipt is unreadable or newly missing.
     pub(crate) async fn apply_retention(&self, state: &BackupState, run: &mut Maintenance) -> Result<(), ClusterError> {
         let (entries, warning) = self.restic.list().await?;
@@ -133,17 +151,28 @@ impl Repository {
 /// # Errors
 /// If the repository cannot be read.
 pub async fn all_snapshots(restic: &Restic) -> Result<Vec<Snapshot>, ClusterError> {
-    Ok(readable_snapshots(restic).await?.0)
+    Ok(read_listing(restic).await?.snapshots)
 }
 
-/// Like [`all_snapshots`], with restic's warning if it has skipped one.
-pub(crate) async fn readable_snapshots(restic: &Restic) -> Result<(Vec<Snapshot>, Option<String>), ClusterError> {
-    let (entries, warning) = restic.list().await?;
-    if let Some(warning) = &warning {
+/// What a repository has, of all clusters.
+pub(crate) struct Listing {
+    pub(crate) snapshots: Vec<Snapshot>,
+    pub(crate) successions: Vec<Succession>,
+    /// restic's warning if it has skipped an entry.
+    pub(crate) omission: Option<String>,
+}
+
+pub(crate) async fn read_listing(restic: &Restic) -> Result<Listing, ClusterError> {
+    let (entries, omission) = restic.list().await?;
+    if let Some(warning) = &omission {
         tracing::warn!("the list of snapshots may be incomplete: {warning}");
     }
     let entries: Vec<RepositoryEntry> = entries.into_iter().filter_map(convert).collect();
-    Ok((backups::complete_snapshots(&entries, now()), warning))
+    Ok(Listing {
+        snapshots: backups::complete_snapshots(&entries, now()),
+        successions: backups::successions(&entries),
+        omission,
+    })
 }
 
 pub(crate) fn backups_off_error() -> ClusterError {

@@ -136,16 +136,17 @@ pub(crate) struct VolumeArgs {
 /// Subcommands of `berth volume`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// Give up lost volumes, so that the services that wait for them start without their data
+    /// Give up the data that containers wait for, so that they start on whatever is there
     ///
-    /// A volume is lost if its host was removed from the cluster, or no longer has it. Its replicas then get
-    /// another volume of that name if a host has one, or else an empty one. No file is deleted.
+    /// That is a volume whose host was removed or no longer has it, a volume or bind whose disk is not mounted, or one
+    /// that is older than its last snapshot. The next start uses another volume of that name if a host has one, or
+    /// else an empty one. No file and no snapshot is deleted.
     Abandon {
-        /// The host whose copy is given up, if several have lost one
+        /// The host whose copy is given up, if there are several
         #[arg(long, value_name = "HOST")]
         on: Option<String>,
-        /// Volume names, as berth why shows them
-        #[arg(required = true, value_name = "VOLUME")]
+        /// Volume names or absolute host paths, as berth why shows them
+        #[arg(required = true, value_name = "VOLUME|PATH")]
         names: Vec<String>,
     },
     /// Take snapshots now, and wait for them

@@ -151,6 +151,11 @@ async fn report_remaining_volumes(
             Ok(volume) if state.stack.is_cluster_socket && is_own(&volume) => print_diagnostic(&format!(
                 "warning: volume {name} still exists: run berth volume rm {name} on each host that has it"
             )),
+            // The cluster remembers a lost volume until it is removed.
+            Err(_) if state.stack.is_cluster_socket => match context.client.remove_volume(name, false).await {
+                Err(error) if error.engine_status() != Some(404) => print_diagnostic(&format!("warning: {error}")),
+                Ok(()) | Err(_) => {}
+            },
             Ok(_) | Err(_) => {}
         }
     }

@@ -24,7 +24,10 @@ pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: O
         return Ok(1);
     }
     eprint_line("restarting the store, which continues even after Ctrl-C; containers keep running");
-    engine.post_value(PATH, &json!({ "survivors": plan.survivors })).await?;
+    let response = engine.post_value(PATH, &json!({ "survivors": plan.survivors })).await?;
+    for warning in response["warnings"].as_array().into_iter().flatten() {
+        eprint_line(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+    }
     print_line(&match output {
         Output::Text => "the cluster has quorum again".to_owned(),
         Output::Json => serde_json::to_string(&plan)?,

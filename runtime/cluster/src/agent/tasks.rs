@@ -64,6 +64,17 @@ impl Tasks {
         self.records.lock().is_empty()
     }
 
+    /// Whether the container is a task of a `berth.stateless` service. This needs no view.
+    pub(crate) fn is_stateless(&self, id: &str) -> bool {
+        let (service, saved) = (
+            self.records.lock().get(id).map(|one| one.record.service.clone()),
+            self.services.snapshot(),
+        );
+        service
+            .and_then(|id| saved.get(&id))
+            .is_some_and(|one| one.service.current.settings.is_stateless)
+    }
+
     pub(crate) fn contains(&self, id: &str) -> bool {
         self.records.lock().contains_key(id)
     }

@@ -11,6 +11,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use berth_scheduler::volumes::evidence::about_copy;
 use berth_scheduler::volumes::mover::{LocalVolumes, Mark, MoverStep, plan_steps};
 use berth_volumes::pause;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, watch};
@@ -116,8 +117,9 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
     loop {
         changes.mark_unchanged();
         // Observe before reading the view: a mark that is newer than the view would look like one of an aborted move.
-        let local = mover.observe();
+        let mut local = mover.observe();
         let view = Arc::clone(&views.borrow_and_update());
+        local.obstacle = mover.find_obstacle(&view);
         let steps = plan_steps(&view, mover.agent.identity.as_agent(), &local);
         if !steps.is_empty() {
             mover.execute_all(steps, &view, &local).await;
@@ -148,7 +150,17 @@ impl Mover {
         LocalVolumes {
             transfer: self.outgoing.as_ref().map(Outgoing::status),
             marks: self.engine.marks(),
+            obstacle: None,
         }
+    }
+
+    fn find_obstacle(&self, view: &View) -> Option<String> {
+        let host = &self.agent.identity.id;
+        let moving = view.volume_moves.get(host).filter(|_| self.outgoing.is_none())?;
+        moving.volumes.iter().find_map(|name| {
+            let evidence = about_copy(view, host, name, &self.engine.volume(name)?.copy_id);
+            Some(self.engine.check_data(name, evidence)?.advise(name))
+        })
     }
 
     async fn execute_all(&mut self, steps: Vec<MoverStep>, view: &View, local: &LocalVolumes) {

@@ -9,7 +9,7 @@ use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use berth_scheduler::volumes::mover::Mark;
 use berth_scheduler::volumes::orders::check_creation;
-use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
+use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, Promotion, plan_promotion};
 use berth_scheduler::volumes::{VolumeMove, is_volume_reported, old_copy_name, original_name};
 use berth_wire::clock::parse_rfc3339;
 use berth_wire::maps::CollectMap as _;
@@ -22,6 +22,7 @@ use super::{ApiResult, json_response, parse};
 use crate::agent::volumes::run_blocking;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::identity::machine::now;
 use crate::identity::random_id;
 use crate::state::QUORUM_TIMEOUT;
 use crate::state::view::View;
@@ -68,7 +69,11 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
             view.host_name(holder)
         ));
     }
-    send_step(&joined, &plan.host, &old_copy, Step::Promote { force }).await?;
+    // An older host does not name the new copy.
+    if let Some(copy) = send_step(&joined, &plan.host, &old_copy, Step::Promote { force }).await? {
+        let warning = record_promotion(&joined, &plan, &copy).await;
+        plan.notes.extend(warning);
+    }
     let is_recorded = |view: &View| is_volume_reported(view, &plan.host, &plan.volume).then_some(());
     if joined
         .store
@@ -80,6 +85,18 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
             .push("the cluster's store has not yet recorded where the volume is".to_owned());
     }
     json_response(&json!({ "volume": plan.volume, "host": view.host_name(&plan.host), "notes": plan.notes }))
+}
+
+/// Hands the users on to the promoted copy, in the store and then in the repository. Returns a warning.
+async fn record_promotion(joined: &JoinedHost, plan: &Promotion, copy: &str) -> Option<String> {
+    let (_, record) = plan.record(&joined.store.snapshot(), copy, now())?;
+    let decide = |state: &berth_scheduler::State| Ok(plan.record(state, copy, now()).unwrap_or_default().0);
+    if let Err(error) = joined.store.commit_guarded(&decide).await {
+        return Some(format!(
+            "the cluster's store has not recorded what this copy replaces: {error}"
+        ));
+    }
+    joined.agent.save_succession(&record).await
 }
 
 async fn promote_without_cluster(cluster: &Cluster, old_copy: &str, options: PromoteOptions) -> ApiResult {
@@ -121,7 +138,7 @@ async fn list_volumes(joined: &JoinedHost) -> Listings {
     calls.join_all().await.into_iter().flatten().collect_map()
 }
 
-async fn send_step(joined: &JoinedHost, host: &str, name: &str, step: Step) -> Result<(), ClusterError> {
+async fn send_step(joined: &JoinedHost, host: &str, name: &str, step: Step) -> Result<Option<String>, ClusterError> {
     let (target, body) = (format!("/berth/copies/{}/steps", url_encode(name)), json!(step));
     let response = joined
         .engines
@@ -134,14 +151,15 @@ async fn send_step(joined: &JoinedHost, host: &str, name: &str, step: Step) -> R
             "{host} cannot rename its volume {name}: upgrade berth there"
         )));
     }
-    response.error_for_status().map(drop)
+    Ok(response.error_for_status()?.json().unwrap_or_default())
 }
 
 async fn serve_step(State(cluster): State<Arc<Cluster>>, Path(name): Path<String>, body: Bytes) -> ApiResult {
     json_response(&run_step(&cluster, &name, parse(&body)?).await?)
 }
 
-async fn run_step(cluster: &Cluster, name: &str, step: Step) -> Result<(), ClusterError> {
+/// After a promotion, returns the ID of the copy.
+async fn run_step(cluster: &Cluster, name: &str, step: Step) -> Result<Option<String>, ClusterError> {
     let (engine, name) = (cluster.engine_slot.wait().await, name.to_owned());
     let conflict = |error: std::io::Error| ClusterError::Conflict(error.to_string());
     if let Step::SetAside { move_id } = &step {
@@ -154,16 +172,20 @@ async fn run_step(cluster: &Cluster, name: &str, step: Step) -> Result<(), Clust
             .map_err(conflict)?;
     }
     let change = move || match step {
-        Step::Check { force } => engine.check_promotable(&name, force),
-        Step::Promote { force } => engine.promote(&name, force),
+        Step::Check { force } => engine.check_promotable(&name, force).map(|()| None),
+        Step::Promote { force } => {
+            engine.promote(&name, force)?;
+            Ok(original_name(&name).and_then(|name| Some(engine.volume(name)?.copy_id)))
+        }
         Step::SetAside { move_id } => {
             let mark = Mark {
                 move_id,
                 is_incoming: false,
             };
-            engine
-                .set_aside(&name, &mark)
+            let set_aside = engine.set_aside(&name, &mark);
+            set_aside
                 .inspect_err(|_| drop(engine.unmark(&name, &mark)))
+                .map(|()| None)
         }
     };
     run_blocking(change).await.map_err(conflict)

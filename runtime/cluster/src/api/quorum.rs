@@ -24,6 +24,6 @@ pub(super) async fn restore(
     body: Bytes,
 ) -> ApiResult {
     let request: RestoreRequest = parse(&body)?;
-    Box::pin(cluster.restore_quorum(&joined, &request.survivors)).await?;
-    json_response(&())
+    let warnings = Box::pin(cluster.restore_quorum(&joined, &request.survivors)).await?;
+    json_response(&serde_json::json!({ "warnings": warnings }))
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use berth_discovery::key_count::KeyCount;
 use berth_scheduler::keys::document_key as key;
+use berth_scheduler::services::binds::before_host_removal;
 use berth_scheduler::services::constraints::stranded_services;
 use berth_scheduler::volumes::orders::{abandon_on_host, check_joint_removal, check_removal, record_removal};
 use berth_scheduler::{Container, State};
@@ -465,6 +466,9 @@ async fn delete_host(
         ("hosts", state.hosts.contains_key(host)),
     ] {
         writes.extend(exists.then(|| Write::delete(key(kind, host))));
+    }
+    for transaction in before_host_removal(&state, host) {
+        store.client.transaction(&transaction).await?;
     }
     // The record of its volumes comes first, so that no view lacks both that and its inventory.
     let mut last = record_removal(&state, host).unwrap_or_default();

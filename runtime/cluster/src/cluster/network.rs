@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
+use berth_wire::data::Standing;
 use berth_wire::docker::NetworkCreate;
 use berth_wire::network::{
     ClaimRequest, ClusterNetwork, EngineNetwork, LocalAttachment, NEW_CLUSTER_MODE, NetworkFuture, NetworkSetting,
@@ -92,15 +93,16 @@ impl Cluster {
 pub(super) async fn watch_removal(joined: Arc<JoinedHost>) {
     let mut renewals = joined.heartbeat.renewed.subscribe();
     loop {
-        let has_tasks = joined
-            .store
-            .wait_for_cached_state(Duration::MAX, |_| (!joined.agent.tasks.is_empty()).then_some(()));
-        tokio::select! {
-            () = joined.network.wait_until_active() => {}
-            _ = has_tasks => {}
+        if joined.identity.standing() == Standing::Removed {
+            let has_tasks = |_: &_| (!joined.agent.tasks.is_empty()).then_some(());
+            tokio::select! {
+                () = joined.network.wait_until_active() => {}
+                _ = joined.store.wait_for_cached_state(Duration::MAX, has_tasks) => {}
+            }
         }
         if timeout(RENEWAL_TIMEOUT, renewals.changed()).await.is_err() && is_removed(&joined).await {
             tracing::warn!("this host was removed from its cluster, and leaves the cluster network");
+            joined.identity.mark_as_removed();
             // First, so that no overlay stays behind for them.
             if let Err(error) = crate::agent::tasks::remove_all(&joined.agent).await {
                 tracing::warn!(%error, "cannot remove a task");

@@ -31,7 +31,7 @@ use crate::identity::{Identity, random_id};
 use crate::membership::protection::Protection;
 use crate::membership::roles::StoreRole;
 use crate::membership::store_flags;
-use crate::repository::{readable_snapshots, seal_access};
+use crate::repository::{Listing, read_listing, seal_access};
 use crate::secrets::KeyRing;
 
 /// Holds the report until a client has shown it, so that an interrupted command can be repeated.
@@ -45,6 +45,7 @@ struct Preparation<'a> {
     request: &'a RecoveryRequest,
     restic: Restic,
     snapshots: Vec<Snapshot>,
+    successions: Vec<berth_scheduler::volumes::backups::Succession>,
     scratch: ScratchDir,
 }
 
@@ -100,7 +101,11 @@ impl Cluster {
         let listener = bind_cluster_port(&own).await?;
         self.begin_step("reading the repository");
         let restic = Restic::new(request.access.clone(), &self.settings.data_dir)?;
-        let (snapshots, omission) = readable_snapshots(&restic).await?;
+        let Listing {
+            snapshots,
+            successions,
+            omission,
+        } = read_listing(&restic).await?;
         if let Some(omission) = omission.as_ref().filter(|_| request.snapshot.is_none()) {
             let advice = choose_snapshot(&snapshots, None).map_or_else(
                 |error| error.message,
@@ -114,6 +119,7 @@ impl Cluster {
             cluster: self,
             request,
             snapshots,
+            successions,
             restic,
             scratch: ScratchDir::create(self.dir.recovery())?,
         };
@@ -224,6 +230,7 @@ impl Preparation<'_> {
         let recovery = Recovery {
             snapshot,
             snapshots: &self.snapshots,
+            successions: &self.successions,
             host: &host,
             setting: &setting,
             is_stopped: self.request.stopped,

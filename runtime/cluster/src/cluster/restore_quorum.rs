@@ -191,15 +191,20 @@ impl Cluster {
         Ok(plan)
     }
 
-    /// `expected` names the hosts that must still respond, since the operator has not agreed to their loss.
-    pub(crate) async fn restore_quorum(&self, joined: &JoinedHost, expected: &[String]) -> Result<(), ClusterError> {
+    /// `expected` names the hosts that must still respond, since the operator has not agreed to their loss. Returns
+    /// warnings.
+    pub(crate) async fn restore_quorum(
+        &self,
+        joined: &JoinedHost,
+        expected: &[String],
+    ) -> Result<Vec<String>, ClusterError> {
         joined.identity.require_not_cloned()?;
         let _guard = self.change_lock.lock().await;
         if self.host_id().as_ref() != Some(&joined.identity.id) {
             return Err(ClusterError::NoCluster);
         }
         if self.resume_quorum_restore(joined).await? {
-            return Ok(());
+            return Ok(Vec::new());
         }
         self.dir.check_space()?;
         let member = self.store_control.member_state().unwrap_or_default();
@@ -246,7 +251,7 @@ impl Cluster {
         Intent::remove(&self.dir).map(|()| is_unfinished)
     }
 
-    async fn become_sole_member(&self, joined: &JoinedHost, intent: &Intent) -> Result<(), ClusterError> {
+    async fn become_sole_member(&self, joined: &JoinedHost, intent: &Intent) -> Result<Vec<String>, ClusterError> {
         let settings = self.member_settings(&joined.identity.local_config(), None);
         if let Err(error) = self
             .store_control
@@ -281,7 +286,7 @@ impl Cluster {
         let mut renewals = joined.heartbeat.renewed.subscribe();
         joined.store.confirm_view().await;
         drop(timeout(QUORUM_TIMEOUT, renewals.changed()).await);
-        Ok(())
+        Ok(joined.agent.learn_from_repository().await)
     }
 }
 

@@ -31,6 +31,8 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 /// How often load and memory are sampled when nothing else changes, and the engine is listed for changes without
 /// an event.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
+/// No event reports that the missing disk of a volume has arrived.
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum absolute and relative change in load average that triggers a new status report. Limits traffic,
 /// since every host receives every report.
 const LOAD_CHANGE_THRESHOLD: f64 = 0.2;
@@ -117,6 +119,8 @@ impl Reporter {
         let result = self.listing.refresh(&self.agent, &changes, has_other_changes).await;
         if result.is_err() {
             self.due = Instant::now();
+        } else if !self.listing.unmounted.is_empty() {
+            self.due = Instant::now() + DISK_POLL_INTERVAL;
         } else if changes.everything {
             self.due = Instant::now() + time_until_aligned_tick(SAMPLE_INTERVAL);
         }

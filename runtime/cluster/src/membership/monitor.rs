@@ -249,6 +249,7 @@ impl Monitor {
             prefix: self.prefix.clone(),
             moves: self.moves.borrow().clone(),
             more_volumes: None,
+            unmounted: BTreeMap::new(),
         }
     }
 

@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 use berth_scheduler::State;
 use berth_scheduler::report::docker::Filters;
 use berth_scheduler::services::names::{find_slot_task, is_compose_stack};
-use berth_wire::labels::ONE_OFF_LABEL;
+use berth_wire::labels::deployed_project;
 
 use crate::agent::documents::COMPOSE_PROJECT_LABEL;
 use crate::error::ClusterError;
 
 /// Refuses a new container with these labels if it belongs to a stack's project, unless it is from `compose run`.
 pub(super) fn check_create(state: &State, labels: &BTreeMap<String, String>) -> Result<(), ClusterError> {
-    let is_one_off = labels
-        .get(ONE_OFF_LABEL)
-        .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    let project = labels.get(COMPOSE_PROJECT_LABEL).filter(|_| !is_one_off);
+    let project = deployed_project(|name| labels.get(name).map(String::as_str));
     project.map_or(Ok(()), |project| check_project(state, project))
 }
 
@@ -53,6 +50,8 @@ fn check_project(state: &State, project: &str) -> Result<(), ClusterError> {
 mod tests {
     use berth_scheduler::services::{Service, keys};
     use serde_json::json;
+
+    use berth_wire::labels::ONE_OFF_LABEL;
 
     use super::*;
 

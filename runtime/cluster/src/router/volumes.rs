@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::volumes::commands::{check_not_moving, volume_moving_error};
+use berth_scheduler::volumes::evidence::{check_own_copy, is_used_by};
 use berth_scheduler::volumes::orders::{abandon_volume, check_not_lost, is_abandoned_by_removal};
 use berth_scheduler::{LocalResource, Request, State};
 use berth_wire::docker::{VolumeKind, VolumeResource};
@@ -300,13 +301,20 @@ impl Router {
         is_requested: bool,
     ) -> Result<Option<String>, ClusterError> {
         let mut warning = None;
-        let (hosts, template, is_soft) = match self.locate_volume(name).await? {
+        let location = self.locate_volume(name).await?;
+        let is_filled = |(_, volume): &(String, Verbatim<VolumeResource>)| volume.json()["BerthIsEmpty"] != true;
+        if !matches!(&location, VolumeLocation::Hosts(holders) if holders.iter().any(is_filled)) {
+            check_own_copy(&self.store.snapshot(), request, name)?;
+        }
+        let (hosts, template, is_soft) = match location {
             VolumeLocation::Nowhere => {
                 check_not_lost(&self.store.snapshot(), name)?;
                 (Vec::new(), None, true)
             }
             VolumeLocation::Placeholder(volume) => (vec![self.identity.id.clone()], Some(volume), true),
-            VolumeLocation::Hosts(holders) => {
+            VolumeLocation::Hosts(mut holders) => {
+                let view = self.store.snapshot();
+                holders.sort_by_key(|(host, _)| !is_used_by(&view, request, host, name));
                 let (mut hosts, mut volumes): (Vec<String>, Vec<_>) = holders.into_iter().unzip();
                 let mut template = None;
                 let named = self

@@ -148,6 +148,9 @@ fn print_result(restore: &RestoreProgress) -> io::Result<()> {
         if !error.is_empty() {
             print_diagnostic(error);
         }
+        if !restore.warning.is_empty() {
+            print_diagnostic(&format!("warning: {}", restore.warning));
+        }
     }
     for (name, host) in &restore.old_copies {
         print_line(&format!(

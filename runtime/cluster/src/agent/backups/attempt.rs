@@ -101,6 +101,10 @@ impl Attempt {
     }
 
     async fn save(self: &Arc<Self>, agent: &AgentState) -> Result<BackupSuccess, ClusterError> {
+        self.job
+            .obstacle
+            .clone()
+            .map_or(Ok(()), |obstacle| Err(ClusterError::Conflict(obstacle)))?;
         let repository = agent.repository().await?;
         let (snapshot, warning) = if self.job.has(CLUSTER) {
             super::cluster::save(agent, &repository, &self.upload).await?

@@ -3,23 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::volumes::backups::{Maintenance, cluster_job_host, store_maintenance};
-use berth_scheduler::volumes::restores::RestorePhase;
+use berth_scheduler::volumes::backups::{Maintenance, cluster_job_host, store_maintenance, succession_tags};
+use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
+use berth_scheduler::volumes::successions::Lineage;
 use berth_scheduler::{State, Stored};
 use berth_volumes::pause;
 use berth_volumes::restic::{Restic, ResticError};
 use tokio::time::{sleep, timeout};
 
-use crate::agent::AgentState;
+use crate::agent::{AgentState, RETRY_INTERVAL};
 use crate::error::ClusterError;
 use crate::identity::machine::now;
-use crate::repository::{Repository, backups_off_error, open_access};
+use crate::repository::{Repository, backups_off_error, open_access, read_listing};
+use crate::state::commit::CommitOutcome;
 
 /// The clock can jump, so it is read this often.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A write conflicts only with the end of a maintenance or a change of the setting.
 const MAX_DAMAGE_WRITES: u32 = 3;
+/// How long a restore, promotion or restored quorum waits for the repository's entries.
+const OPTIONAL_WORK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl AgentState {
     /// The repository of the current setting, even if that is only for restores. This does not run restic.
@@ -30,6 +34,56 @@ impl AgentState {
         let access = open_access(&self.secret_keys, &setting.sealed).await?;
         let restic = Restic::new(access, self.identity.dir.data_dir())?;
         Ok(Repository { restic, setting })
+    }
+
+    /// Tells the repository which copies a restore or promotion has superseded. Returns a warning if that fails.
+    pub(crate) async fn save_succession(&self, restore: &VolumeRestore) -> Option<String> {
+        let view = self.store.snapshot();
+        let tags = succession_tags(view.backups.setting.as_ref()?, restore, now())?;
+        let save = async {
+            self.repository()
+                .await?
+                .save_entry(tags, view.host_name(&restore.target))
+                .await
+        };
+        let cause = in_time(save).await.err()?;
+        Some(format!(
+            "the repository does not know that this copy is current until its first snapshot: {cause}"
+        ))
+    }
+
+    /// Corrects a store that has missed restores or promotions. Returns what the operator should know.
+    pub(crate) async fn learn_from_repository(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        let learn = async {
+            if self.store.snapshot().backups.setting.is_none() {
+                return Ok(());
+            }
+            let repository = self.repository().await?;
+            let listing = read_listing(&repository.restic).await?;
+            let lineage = Lineage::new(
+                &self.store.snapshot(),
+                &repository.setting,
+                &listing.snapshots,
+                &listing.successions,
+            );
+            loop {
+                self.store.catch_up().await;
+                let Some((transaction, note)) = lineage.next_correction(&self.store.snapshot()) else {
+                    return Ok(());
+                };
+                if self.store.write(&transaction).await == CommitOutcome::Applied {
+                    notes.push(note);
+                } else {
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+        };
+        let failure = in_time(learn).await.err();
+        let warning = failure.map(|cause| format!("a volume may have been replaced while this host was off: {cause}"));
+        notes.extend(warning);
+        notes.iter().for_each(|note| tracing::warn!("{note}"));
+        notes
     }
 
     /// If a restore has found damage, shows it in the status, unless other damage is known. The next check judges it.
@@ -51,6 +105,12 @@ impl AgentState {
             self.store.write(&store_maintenance(&before, &after)).await;
         }
     }
+}
+
+/// Bounds the work of a command that continues without the repository.
+async fn in_time(work: impl Future<Output = Result<(), ClusterError>>) -> Result<(), ClusterError> {
+    let result = timeout(OPTIONAL_WORK_TIMEOUT, Box::pin(work)).await;
+    result.unwrap_or_else(|_| Err(ClusterError::unavailable("the repository has not responded in time")))
 }
 
 /// Runs until the host leaves or the daemon exits. A change of the setting cancels a run.

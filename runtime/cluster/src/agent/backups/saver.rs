@@ -46,6 +46,20 @@ impl Jobs {
     async fn refresh(&mut self, agent: &AgentState) -> Result<Arc<View>, ClusterError> {
         agent.store.require_synced()?;
         let view = agent.store.snapshot();
+        let counts = self.saver.counts_to_note().into_iter();
+        let counts = Vec::from_iter(counts.map(|(volume, count)| (volume.name.clone(), volume.copy.clone(), count)));
+        let twins = std::mem::take(&mut self.saver.twins);
+        if !counts.is_empty() || !twins.is_empty() {
+            let engine = agent.local_engine().await;
+            // After a failure, the next call tries again.
+            let note = move || {
+                (
+                    twins.iter().try_for_each(|name| engine.renew_copy_id(name)),
+                    engine.note_saves(&counts),
+                )
+            };
+            drop(spawn_blocking(note).await);
+        }
         let copies = list_copies(agent).await?;
         let expected = ExpectedVolumes::new(&agent.identity.dir);
         self.saver.expected = expected.list();
@@ -145,6 +159,7 @@ async fn list_copies(agent: &AgentState) -> Result<Vec<LocalCopy>, ClusterError>
         kind: options.get(&volume.name).map_or(VolumeKind::Managed, VolumeKind::of),
         is_marked: marks.contains_key(&volume.name),
         users: users.remove(&volume.name).unwrap_or_default(),
+        saves: engine.noted_saves(&volume.name, &volume.copy_id),
         volume: SavedVolume {
             name: volume.name,
             copy: volume.copy_id,

@@ -7,6 +7,7 @@ use berth_scheduler::State;
 use berth_scheduler::services::agent::{LocalTask, TaskStep};
 use berth_scheduler::services::render::create_body;
 use berth_scheduler::services::{Desired, Revision, Task};
+use berth_wire::data::WAITS;
 use http::StatusCode;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -24,6 +25,8 @@ use crate::transport::engine_api::CreateOptions;
 const OVERLAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because the first tasks of a stack follow its networks at once.
 const OVERLAY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a task that waits for its data is started again. That uses none of its restart attempts.
+const DATA_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn execute(agent: Arc<AgentState>, network: Arc<NetworkAgent>, id: String, step: TaskStep) {
     if matches!(step, TaskStep::Create | TaskStep::Start) {
@@ -41,6 +44,18 @@ pub(super) async fn execute(agent: Arc<AgentState>, network: Arc<NetworkAgent>, 
         TaskStep::Remove => remove(&agent, &id).await,
     };
     let Err(error) = result else { return };
+    if let Some((_, cause)) = error
+        .to_string()
+        .split_once(WAITS)
+        .filter(|_| matches!(step, TaskStep::Start))
+    {
+        let (cause, mut is_known) = (format!("{WAITS}{cause}"), false);
+        agent.tasks.records.update(&id, |local| {
+            is_known = local.awaited_data == cause;
+            local.awaited_data = cause;
+        });
+        return sleep(if is_known { DATA_RETRY_INTERVAL } else { Duration::ZERO }).await;
+    }
     // The engine refuses a disconnect while it still cleans up after the exit.
     let is_expected = matches!(step, TaskStep::Release) && error.status() == StatusCode::CONFLICT;
     if !is_expected {

@@ -108,7 +108,7 @@ impl Restorer {
             .into_iter()
             .map(|volume| (volume.name, volume.copy_id))
             .collect_map();
-        local.resumed.retain(|id| state.restores.unfinished.contains_key(id));
+        local.resumed.retain(|id, _| state.restores.unfinished.contains_key(id));
         local.running.clear();
         if state.releases_due(&self.agent.identity.id).is_empty() {
             return Ok(());
@@ -169,8 +169,10 @@ impl Restorer {
             }
             RestoreStep::Resume(containers) => {
                 pause::wait_at("restore-resuming").await;
-                self.local.resumed.insert(id.to_owned());
-                self.resume_all(containers).await?;
+                let resumed = self.resume_all(containers).await;
+                let warning = self.agent.save_succession(&state.restores.all[id]).await;
+                self.local.resumed.insert(id.to_owned(), warning.unwrap_or_default());
+                resumed?;
             }
         }
         Ok(())

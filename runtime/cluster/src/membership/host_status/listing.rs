@@ -34,6 +34,7 @@ pub(super) struct Listing {
     crashed: Vec<String>,
     inventory: Inventory,
     more_volumes: Option<BTreeSet<u32>>,
+    pub(super) unmounted: BTreeMap<String, String>,
 }
 
 impl Listing {
@@ -61,6 +62,12 @@ impl Listing {
             self.inventory.images = list_images(agent).await?;
         }
         if changes.everything || has_other_changes || has_volume {
+            // In this order, a volume whose disk arrives meanwhile is in both lists, and not in neither.
+            let unmounted = agent.local_engine().await.unmounted_volumes().into_iter();
+            self.unmounted = unmounted
+                .filter(|(name, _)| !is_anonymous_volume(name))
+                .take(MAX_INVENTORY_ITEMS)
+                .collect();
             let mut volumes = engine.volume_names().await?;
             volumes.retain(|name| !is_anonymous_volume(name));
             self.more_volumes = hash_further_volumes(&volumes);
@@ -124,6 +131,7 @@ impl Listing {
             monitoring: monitor.collect(&containers, &self.crashed, reported),
             ..StoredStatus::default()
         };
+        status.monitoring.unmounted.clone_from(&self.unmounted);
         status.monitoring.more_volumes.clone_from(&self.more_volumes);
         // Drop the status text (`Up 5 minutes`), which would make the report change constantly.
         containers.iter_mut().for_each(|container| container.status.clear());
