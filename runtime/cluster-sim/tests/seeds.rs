@@ -366,6 +366,26 @@ fn volumes_are_restored_without_losing_a_copy() {
     simulate_workload(Workload::Backups, 24, &events);
 }
 
+#[test]
+fn each_user_gets_the_data_that_it_is_owed() {
+    let events = [
+        "abandonments",
+        "boots without a peer",
+        "clones",
+        "copies by hand",
+        "late disks",
+        "promotions",
+        "recoveries",
+        "reinstallations",
+        "rejoins",
+        "restored quorums",
+        "restores",
+        "reverts",
+        "wipes",
+    ];
+    simulate_workload(Workload::Data, 40, &events);
+}
+
 /// Like [`KNOWN_SEEDS`], in the order of [`ServiceBug::ALL`].
 const KNOWN_SERVICE_SEEDS: [u64; 24] = [
     0, 0, 20, 0, 1, 4, 4, 2, 7, 3, 22, 0, 0, 4, 13, 0, 0, 6, 0, 0, 0, 1, 5, 13,

@@ -209,7 +209,10 @@ impl World {
         );
         let scheduler = &mut self.hosts[host].daemon.scheduler;
         scheduler.set_wall_clock(wall_clock);
-        for transaction in oracle::decide(scheduler, &view, self.now) {
+        // The comparison with a full round doubles the cost.
+        let is_compared = self.workload != Workload::Data || self.now.is_multiple_of(1_000);
+        let decide = if is_compared { oracle::decide } else { Scheduler::decide };
+        for transaction in decide(scheduler, &view, self.now) {
             self.send(host, Origin::Scheduler, transaction);
         }
     }

@@ -98,7 +98,9 @@ impl World {
             self.run_until(self.now + 1_000);
         }
         let waiting = idle(self).map(|user| self.describe_wait(user));
-        self.record(check_invariant(waiting.is_none(), 24, || format!("{waiting:?}")));
+        self.record(check_invariant(waiting.is_none(), 24, || {
+            waiting.clone().unwrap_or_default()
+        }));
         self.repair_all();
     }
 
@@ -114,7 +116,7 @@ impl World {
         }
         let waiting = idle(self).map(|user| self.describe_wait(user));
         self.record(check_invariant(waiting.is_none(), 24, || {
-            format!("no order helps: {waiting:?}")
+            format!("no order helps: {}", waiting.clone().unwrap_or_default())
         }));
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use berth_scheduler::services::agent::{LocalTask, LocalTasks, Observed, TaskStep};
 use berth_scheduler::services::{Desired, Revision, Task, swarm_id};
 use berth_scheduler::{RunState, State};
+use berth_wire::data::WAITS;
 
 use super::requests::Origin;
 use super::volumes::containers::PlacedContainers;
@@ -180,6 +181,7 @@ impl World {
             }
             TaskStep::Stop { drains: true } => 300..900,
             TaskStep::Stop { drains: false } => 1..300,
+            TaskStep::Start if !machine.engine.tasks[&id].awaited_data.is_empty() => 500..1_500,
             TaskStep::Start | TaskStep::Release | TaskStep::Remove => 1..100,
         };
         machine
@@ -217,8 +219,13 @@ impl World {
                 if machine.daemon.rules_out_failover(self.now)
                     && let Some(revision) = self.prepare(host, id)
                 {
-                    if let Err(error) = self.acquire_volumes(host, id) {
-                        return self.fail_task(host, id, error);
+                    match self.acquire_volumes(host, id) {
+                        Err(error) if error.starts_with(WAITS) => {
+                            self.hosts[host].engine.task_mut(id).awaited_data = error;
+                            return;
+                        }
+                        Err(error) => return self.fail_task(host, id, error),
+                        Ok(()) => {}
                     }
                     self.check_start(host, id, &revision);
                     self.hosts[host].engine.start(id, Behavior::of(&revision), self.now);

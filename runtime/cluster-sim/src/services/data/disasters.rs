@@ -2,6 +2,7 @@
 
 use berth_scheduler::recovery::Recovery;
 use berth_scheduler::volumes::backups::Contents;
+use berth_scheduler::volumes::successions::Lineage;
 use berth_wire::data::{Standing, is_bind};
 use berth_wire::transaction::{DeleteWrite, Write};
 
@@ -55,6 +56,12 @@ impl World {
         for id in self.keyspace.head.leases.clone().keys() {
             self.write_now(Write::delete(berth_scheduler::keys::document_key("leases", id)));
         }
+        let (setting, snapshots) = (setting(), self.snapshots());
+        let lineage = Lineage::new(&self.keyspace.head, &setting, &snapshots, &self.successions());
+        while let Some((transaction, note)) = lineage.next_correction(&self.keyspace.head) {
+            assert!(self.commit(&transaction));
+            self.log("corrections", note);
+        }
         let machine = &mut self.hosts[survivor];
         (machine.down_until, machine.partitioned_until, machine.machine.booted_at) = (self.now, 0, self.now);
         self.log("restored quorums", format_args!("h{survivor} as of {time}"));
@@ -75,6 +82,7 @@ impl World {
         let recovery = Recovery {
             snapshot,
             snapshots: &snapshots,
+            successions: &self.successions(),
             host: &self.host_document(host, None),
             setting: &setting(),
             is_stopped: false,

@@ -2,17 +2,21 @@
 
 use std::rc::Rc;
 
+use berth_scheduler::volumes::evidence::{about_copy, about_start};
 use berth_scheduler::volumes::orders::{check_creation, check_replacement};
 use berth_scheduler::volumes::original_name;
-use berth_wire::data::is_bind;
+use berth_wire::data::{Cause, Evidence, Standing, is_bind};
 
 use super::users::USERS;
+use crate::services::Workload;
 use crate::services::engine::Engine;
 use crate::services::volumes::disk::{Mounts, Volume};
-use crate::services::world::World;
+use crate::services::world::{Host, World};
 
 /// Percentage of the sources that are on a disk of their own.
 const SEPARATE_DISK_PERCENT: u32 = 50;
+/// How long a host waits for a peer after a boot.
+const PEER_TIMEOUT_MS: u64 = 10_000;
 
 impl Engine {
     /// Whether a running container mounts the source.
@@ -33,6 +37,9 @@ impl World {
         let disk = &machine.engine.disk;
         if disk.volumes.contains_key(source) {
             return Ok(());
+        }
+        if disk.unmounted.contains_key(source) {
+            return Err(format!("the disk of {source} is missing"));
         }
         if !is_explicit && disk.volumes.keys().any(|other| original_name(other) == Some(source)) {
             return Err(format!("volume {source} has moved to another host"));
@@ -72,6 +79,15 @@ impl World {
     pub(in crate::services) fn prepare_mounts(&mut self, host: usize, id: &str) -> Result<(), String> {
         let sources = Vec::from_iter(self.hosts[host].engine.disk.mounts[id].values().cloned());
         for source in &sources {
+            if let Some(cause) = self.evidence(host, Some(id), source).and_then(Evidence::check) {
+                self.log(
+                    "waits for data",
+                    format_args!("h{host} {id:.8} {}", cause.describe(source)),
+                );
+                return Err(cause.explain(source));
+            }
+        }
+        for source in &sources {
             let engine = &self.hosts[host].engine;
             if !is_bind(source) && !engine.disk.volumes.contains_key(source) && engine.tasks.contains_key(id) {
                 return Err(format!("volume {source} has vanished from this host"));
@@ -86,35 +102,99 @@ impl World {
             if is_owed && self.percent_chance(SEPARATE_DISK_PERCENT) {
                 self.hosts[host].engine.disk.separate.insert(source.clone());
             }
+            let disk = &mut self.hosts[host].engine.disk;
+            let mount_point = disk.separate.contains(source).then(|| "/disk".to_owned());
+            disk.notes
+                .edit(source, &|note| note.mount_point.clone_from(&mount_point));
             self.log("starts on data", format_args!("h{host} {id:.8} {source}"));
             self.check_data_start(host, id, source);
         }
         Ok(())
     }
 
-    /// Whether the containers with data may start after a boot.
-    pub(in crate::services) fn has_waited_for_peer(&self, host: usize) -> bool {
-        self.now >= self.hosts[host].machine.booted_at
+    /// What the engine and its cluster know about a source, or about that of one container.
+    fn evidence(&self, host: usize, id: Option<&str>, source: &str) -> Option<Evidence> {
+        let Host {
+            id: host,
+            daemon,
+            engine,
+            machine,
+            ..
+        } = &self.hosts[host];
+        let (disk, volume) = (&engine.disk, engine.disk.volumes.get(source));
+        let copy = volume.filter(|_| !is_bind(source)).map_or("", |volume| &volume.copy);
+        let of_cluster = match id {
+            Some(id) => about_start(&daemon.view, host, id, source, copy)?,
+            None => about_copy(&daemon.view, host, source, copy),
+        };
+        let noted = disk
+            .notes
+            .mount_point(source)
+            .filter(|_| disk.unmounted.contains_key(source));
+        let evidence = Evidence {
+            is_empty: volume.is_none_or(|volume| volume.writes.is_empty()),
+            unmounted: noted.map(str::to_owned),
+            noted_saves: disk.notes.saves(source, copy),
+            standing: if machine.excused_until == u64::MAX {
+                Standing::Member
+            } else {
+                machine.standing
+            },
+            ..of_cluster
+        };
+        Some(evidence)
     }
 
-    /// The host boots without the disks of some sources. A volume keeps its metadata, and shows the empty mount point.
+    /// Why no container may use a source.
+    pub(in crate::services) fn check_source(&self, host: usize, source: &str) -> Option<Cause> {
+        self.evidence(host, None, source)
+            .filter(|_| self.workload == Workload::Data)?
+            .check()
+    }
+
+    /// A host's part in `berth volume abandon`. Returns whether it had anything to give up.
+    pub(super) fn accept_source(&mut self, host: usize, source: &str) -> bool {
+        if self.check_source(host, source).is_none() {
+            return false;
+        }
+        let disk = &mut self.hosts[host].engine.disk;
+        if disk.unmounted.contains_key(source) {
+            disk.remove(source);
+        }
+        self.hosts[host].daemon.is_notified = true;
+        self.renew_copy_id(host, source);
+        true
+    }
+
+    pub(in crate::services) fn renew_copy_id(&mut self, host: usize, name: &str) {
+        let copy = self.new_copy_id();
+        let Some(volume) = self.hosts[host].engine.disk.volumes.get_mut(name) else {
+            return;
+        };
+        let old = std::mem::replace(&mut volume.copy, copy.clone());
+        volume.restored_from = None;
+        let owed = self.ledger.get_mut(name);
+        if let Some(owed) = owed.filter(|owed| owed.copy == old && volume.writes == owed.writes) {
+            (owed.copy, owed.untraced_at) = (copy.clone(), self.now);
+        }
+        self.log("new copy IDs", format_args!("h{host} {name} {old} {copy}"));
+    }
+
+    /// Whether the containers with data may start after a boot.
+    pub(in crate::services) fn has_waited_for_peer(&self, host: usize) -> bool {
+        let host = &self.hosts[host];
+        host.agent().sees_own_lease(&host.daemon.view) || self.now >= host.machine.booted_at + PEER_TIMEOUT_MS
+    }
+
+    /// The host boots without the disks of some sources. The engine lists no volume that is empty for that reason.
     pub(super) fn detach_disks(&mut self, host: usize, until: u64) {
         let disk = &mut self.hosts[host].engine.disk;
         disk.late_until = until;
         for source in disk.separate.clone() {
-            let is_there = disk.volumes.get(&source).is_some_and(|one| one.mark.is_none());
-            if !is_there || disk.unmounted.contains_key(&source) {
-                continue;
+            if disk.volumes.get(&source).is_some_and(|one| one.mark.is_none()) {
+                let volume = disk.volumes.remove(&source).expect("a volume");
+                disk.unmounted.insert(source, volume);
             }
-            let real = disk.volumes.remove(&source).expect("a volume");
-            if !is_bind(&source) {
-                let empty = Volume {
-                    writes: Vec::new(),
-                    ..real.clone()
-                };
-                disk.volumes.insert(source.clone(), empty);
-            }
-            disk.unmounted.insert(source, real);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use berth_scheduler::keys;
+use berth_scheduler::services::binds::before_host_removal;
 use berth_scheduler::volumes::orders::record_removal;
 use berth_wire::data::Standing;
 use berth_wire::transaction::Write;
@@ -112,7 +113,12 @@ impl World {
                 Some(old) => {
                     owed.replaced.contains_key(&old) && [&REPLICA, &PLAIN].iter().any(|one| one.source == source)
                 }
-                None => source == REPLICA.source,
+                None => {
+                    source == REPLICA.source
+                        && state
+                            .recorded_copy(&self.hosts[host].id, source)
+                            .is_some_and(|one| one.was_reported)
+                }
             };
             let was_here = later.disk.volumes.get(source).is_some_and(|one| one.copy == owed.copy);
             if (was_here || owed.copy.is_empty()) && !is_noticed {
@@ -126,6 +132,9 @@ impl World {
     /// `berth hosts rm --force`. Another machine takes the host's name, or later the same one joins again.
     pub(super) fn remove_host(&mut self, host: usize) {
         let (state, id) = (Rc::clone(&self.keyspace.head), self.hosts[host].id.clone());
+        for transaction in before_host_removal(&state, &id) {
+            self.commit(&transaction);
+        }
         let mut removal = record_removal(&state, &id).unwrap_or_default();
         removal.writes.extend(state.status_removal(&id));
         removal.writes.push(Write::delete(keys::document_key("hosts", &id)));

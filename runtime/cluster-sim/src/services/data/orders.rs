@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use berth_scheduler::services::binds::abandon_path;
 use berth_scheduler::volumes::mover::Mark;
 use berth_scheduler::volumes::orders::abandon_volume;
 use berth_scheduler::volumes::original_name;
@@ -195,8 +196,13 @@ impl World {
         owed.replace(&volume.copy, &volume.writes, now);
         owed.untraced_at = if is_saved { owed.untraced_at } else { now };
         self.log("promotions", format_args!("{old} on h{host} as {}", volume.copy));
+        let copy = volume.copy.clone();
         self.hosts[host].engine.disk.volumes.insert(name.to_owned(), volume);
         self.write_status(host);
+        if let Some((transaction, record)) = plan.record(&self.keyspace.head, &copy, self.unix_time()) {
+            self.commit(&transaction);
+            self.save_succession(&record);
+        }
     }
 
     fn abandon(&mut self, source: &str) {
@@ -205,12 +211,22 @@ impl World {
             .rng
             .choice(Vec::from_iter(state.slot_volumes.keys()))
             .filter(|_| self.rng.bool());
-        let order = abandon_volume(&state, source, on.map(String::as_str));
-        if !order.is_ok_and(|transaction| self.commit(&transaction)) {
+        let order = if is_bind(source) {
+            abandon_path(&state, source)
+        } else {
+            abandon_volume(&state, source, on.map(String::as_str)).ok()
+        };
+        let mut has_effect = order.is_some_and(|transaction| self.commit(&transaction));
+        for host in 0..self.hosts.len() {
+            has_effect |= self.is_up(host) && self.accept_source(host, source);
+        }
+        if !has_effect {
             return;
         }
         self.log("abandonments", format_args!("{source} on {on:?}"));
-        if self.intact_host(source).is_none() {
+        if self.intact_host(source).is_none()
+            || !self.runs(USERS.iter().find(|one| one.source == source).expect("a user"))
+        {
             self.owed(source).lose_track(now);
         }
     }

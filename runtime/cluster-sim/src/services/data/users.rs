@@ -7,7 +7,9 @@ use berth_scheduler::report::docker::task_document;
 use berth_scheduler::services::binds::{current_record, store_record};
 use berth_scheduler::services::commands::{Deploy, create_service, update_service};
 use berth_scheduler::services::parse::parse_spec;
+use berth_scheduler::services::stopping::set_stopped;
 use berth_scheduler::volumes::commands::check_not_moving;
+use berth_scheduler::volumes::evidence::{check_own_copy, is_used_by};
 use berth_scheduler::volumes::orders::check_not_lost;
 use berth_scheduler::{
     Container, Image, LocalResource, Request, ResourceLocation, State, StoredStatus, force_remove_container,
@@ -23,7 +25,7 @@ use crate::keyspace::transaction_command;
 use crate::services::volumes::checks::Expectation;
 use crate::services::volumes::disk::long_id;
 use crate::services::volumes::load::IMAGE_ID;
-use crate::services::world::World;
+use crate::services::world::{FAULTS_END_MS, World};
 use crate::world::host_index;
 
 /// The host with this name has the label that the global service needs, also after a reinstallation.
@@ -86,6 +88,13 @@ fn spec_of(user: &User, host_name: &str) -> Value {
     spec
 }
 
+fn plain_request(service: &str) -> Request {
+    Request {
+        create: json!({ "Labels": { COMPOSE_PROJECT_LABEL: PLAIN.name, COMPOSE_SERVICE_LABEL: service } }),
+        ..Request::default()
+    }
+}
+
 pub(super) fn plain_containers(state: &State) -> Vec<(&String, &Container)> {
     state
         .containers
@@ -129,11 +138,18 @@ impl World {
         let service = state.services.live().find(|service| service.name == user.name);
         let tasks = service.into_iter().flat_map(|one| state.services.tasks_of(&one.id));
         let tasks = tasks.filter(|one| !one.task.is_retired());
-        let mut states = Vec::from_iter(tasks.map(|one| task_document(state, one)["Status"].to_string()));
+        let mut states = Vec::from_iter(tasks.map(|one| {
+            let status = &task_document(state, one)["Status"];
+            format!("{} {}", status["State"], status["Err"]).replace('"', "")
+        }));
         let containers = plain_containers(state).into_iter().filter(|_| *user == PLAIN);
         states.extend(containers.map(|(_, one)| format!("{:?} {:?}", one.host(), state.wait_reason(one))));
         let owed = self.ledger.get(user.source).map(|owed| (&owed.copy, owed.writes.len()));
-        format!("{} does not run: {states:?}, and is owed {owed:?}", user.name)
+        format!(
+            "{} does not run: {}, and is owed {owed:?}",
+            user.name,
+            states.join("; ")
+        )
     }
 
     /// Deploys what is missing, as a script would at any time.
@@ -144,6 +160,17 @@ impl World {
         let is_missing = |user: &&User| state.services.live().all(|service| service.name != user.name);
         for user in USERS.into_iter().filter(|user| **user != PLAIN).filter(is_missing) {
             self.deploy_service(user, host);
+        }
+        // A recovery stops the services whose data it cannot bring back, until the operator starts them.
+        let starts = self.percent_chance(25) || self.now >= FAULTS_END_MS;
+        for user in USERS.into_iter().filter(|_| starts) {
+            let (head, now) = (Rc::clone(&self.keyspace.head), self.now);
+            if head.services.find(user.name).is_ok_and(|service| service.is_stopped) {
+                self.commit(&set_stopped(&head, user.name, false, self.wall_clock()).expect("a service"));
+                if is_bind(user.source) {
+                    self.owed(user.source).lose_track(now);
+                }
+            }
         }
         if plain_containers(&state).is_empty() {
             self.bring_up_project(None);
@@ -193,7 +220,7 @@ impl World {
     fn locate_volume(&mut self, state: &State, wanted: Option<usize>) -> Result<Vec<String>, String> {
         let name = PLAIN.source;
         check_not_moving(state, name).map_err(|error| error.message)?;
-        let mut holders = Vec::new();
+        let (mut holders, request) = (Vec::new(), plain_request("db"));
         for host in state.hosts.keys().filter(|host| !state.is_replaced(host, name)) {
             let (index, listed) = (host_index(host), state.status.get(host));
             let volume = self.hosts[index].engine.disk.volumes.get(name);
@@ -202,7 +229,11 @@ impl World {
             } else {
                 listed.filter(|one| one.inventory.volumes.contains(name)).map(|_| 0)
             };
-            holders.extend(rank.map(|rank| (wanted != Some(index), rank, self.rng.u8(..), index)));
+            let is_unused = !is_used_by(state, &request, host, name);
+            holders.extend(rank.map(|rank| (wanted != Some(index), is_unused, rank, self.rng.u8(..), index)));
+        }
+        if holders.iter().all(|(_, _, rank, ..)| *rank == 2) {
+            check_own_copy(state, &request, name).map_err(|error| error.message)?;
         }
         match holders.into_iter().min() {
             None => check_not_lost(state, name)
@@ -231,12 +262,10 @@ impl World {
         };
         for service in ["db", "cron"] {
             let id = long_id(self.next_serial());
-            let labels = json!({ COMPOSE_PROJECT_LABEL: PLAIN.name, COMPOSE_SERVICE_LABEL: service });
             let mut request = Request {
                 name: StoredStatus::short_id(&id).to_owned(),
                 asked: hosts[0].clone(),
-                create: json!({ "Labels": labels }),
-                ..Request::default()
+                ..plain_request(service)
             };
             request.image.id = IMAGE_ID.to_owned();
             request.requirements.bound = Some(format!("volume {}", PLAIN.source));

@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use berth_scheduler::volumes::backups::saver::{LocalCopy, SaveJob, Saver};
 use berth_scheduler::volumes::backups::{
-    BackupFailure, BackupSuccess, CLUSTER, Contents, Keep, RepositoryEntry, SavedVolume, Setting, Snapshot,
-    complete_snapshots, expired_snapshots, key,
+    BackupFailure, BackupSuccess, CLUSTER, Contents, Keep, RepositoryEntry, SavedVolume, Setting, Snapshot, Succession,
+    complete_snapshots, expired_snapshots, key, succession_tags, successions,
 };
 use berth_scheduler::volumes::restores::plan::plan_restores;
 use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, start_restore};
@@ -73,6 +73,7 @@ fn local_copies(disk: &Disk) -> Vec<LocalCopy> {
             kind: VolumeKind::Managed,
             is_marked: volume.mark.is_some(),
             users,
+            saves: disk.notes.saves(&name, &volume.copy),
             volume: SavedVolume {
                 name,
                 copy: volume.copy.clone(),
@@ -112,6 +113,9 @@ impl World {
         for (_, job, snapshot, files) in own.uploads.extract_if(.., |(end, ..)| *end <= now) {
             own.saver.finish(&job, &self.finish_upload(snapshot, files));
         }
+        for (SavedVolume { name, copy, .. }, count) in own.saver.counts_to_note() {
+            self.hosts[host].engine.disk.notes.raise_saves(name, copy, count);
+        }
         let machine = &self.hosts[host];
         own.saver.expected.clone_from(&machine.engine.disk.expected);
         let transactions = own
@@ -121,12 +125,26 @@ impl World {
             let expected = own.saver.volumes_to_expect(&view, machine.agent());
             self.hosts[host].engine.disk.expected = expected;
         }
+        for name in &own.saver.twins {
+            self.renew_copy_id(host, name);
+        }
         for transaction in transactions {
             self.send(host, Origin::Saver, transaction);
         }
         if now < RECOVERY_END_MS
             && let Some(job) = own.saver.start_next(&view, time)
         {
+            if let Some(message) = job.obstacle.clone() {
+                self.log("snapshots refused", &message);
+                let failure = BackupFailure {
+                    time,
+                    message,
+                    ..BackupFailure::default()
+                };
+                own.saver.finish(&job, &Err(failure));
+                self.hosts[host].daemon.saver = own;
+                return;
+            }
             let Host { id, engine, .. } = &self.hosts[host];
             let read = |one: &SavedVolume| Some((one.name.clone(), engine.disk.volumes.get(&one.name)?.writes.clone()));
             let files = job.volumes.iter().filter_map(read).collect();
@@ -198,6 +216,21 @@ impl World {
         let mut snapshots = self.all_snapshots();
         snapshots.retain(|one| one.cluster == CLUSTER_ID);
         snapshots
+    }
+
+    pub(in crate::services) fn successions(&self) -> Vec<Succession> {
+        successions(&self.repository.entries)
+    }
+
+    pub(in crate::services) fn save_succession(&mut self, restore: &VolumeRestore) {
+        if let Some(tags) = succession_tags(&setting(), restore, self.unix_time()) {
+            let host_name = self.keyspace.head.host_name(&restore.target).to_owned();
+            self.repository.entries.push(RepositoryEntry {
+                host_name,
+                tags,
+                ..RepositoryEntry::default()
+            });
+        }
     }
 
     fn all_snapshots(&self) -> Vec<Snapshot> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_scheduler::volumes::mover::Mark;
 use berth_scheduler::volumes::{old_copy_name, original_name};
-use berth_wire::data::is_bind;
+use berth_wire::data::{Notes, is_bind};
 
 /// The names of a container's volumes, by mount point.
 pub(in crate::services) type Mounts = BTreeMap<String, String>;
@@ -45,6 +45,7 @@ pub(in crate::services) struct Disk {
     pub(in crate::services) late_until: u64,
     /// The saver's list of the volumes that have a snapshot.
     pub(in crate::services) expected: BTreeSet<String>,
+    pub(in crate::services) notes: Notes,
 }
 
 /// An ID for a container, or the name of an anonymous volume.
@@ -120,6 +121,7 @@ impl Disk {
         self.separate.remove(name);
         self.unmounted.remove(name);
         self.expected.remove(name);
+        self.notes.0.remove(name);
         self.volumes.remove(name)
     }
 

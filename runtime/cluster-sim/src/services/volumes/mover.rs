@@ -104,6 +104,7 @@ impl Host {
         LocalVolumes {
             marks: marks.map(|(name, mark)| (name.clone(), mark.clone())).collect(),
             transfer: sender.map(|sender| (sender.moving.id.clone(), sender.transfer.clone())),
+            obstacle: None,
         }
     }
 }
@@ -117,7 +118,16 @@ impl World {
         }
         if machine.daemon.mover.steps.is_empty() {
             let view = self.mover_view(host);
-            let steps = plan_steps(&view, machine.agent(), &machine.local_volumes());
+            let mut names = view
+                .volume_moves
+                .get(&machine.id)
+                .into_iter()
+                .flat_map(|one| &one.volumes);
+            let local = LocalVolumes {
+                obstacle: names.find_map(|name| Some(self.check_source(host, name)?.describe(name))),
+                ..machine.local_volumes()
+            };
+            let steps = plan_steps(&view, machine.agent(), &local);
             let planned_move = view.volume_moves.get(&machine.id).map(|one| Arc::clone(&one.value));
             let mover = &mut self.hosts[host].daemon.mover;
             (mover.steps, mover.planned_move) = (steps.into(), planned_move);

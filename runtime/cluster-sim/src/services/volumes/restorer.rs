@@ -133,10 +133,13 @@ impl World {
                     .and_then(|all| all.remove(name))
                     .ok_or("nothing is staged")?;
                 volume.dataset = Some(self.history.volumes.add_dataset(volume.writes.clone()));
+                disk.remove(name);
                 disk.volumes.insert(name.clone(), volume);
             }
             RestoreStep::Resume(containers) => {
-                memory.resumed.insert(id.to_owned());
+                memory.resumed.insert(id.to_owned(), String::new());
+                let restore = daemon.view.restores.all[id].clone();
+                self.save_succession(&restore);
                 let results = Vec::from_iter(containers.iter().map(|(one, _)| self.start_container(host, one)));
                 return results.into_iter().collect();
             }

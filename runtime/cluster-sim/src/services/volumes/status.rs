@@ -2,6 +2,7 @@
 
 use berth_scheduler::services::swarm_id;
 use berth_scheduler::{StoredStatus, keys};
+use berth_wire::data::is_bind;
 use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::transaction::Write;
 use serde_json::json;
@@ -51,6 +52,8 @@ impl World {
             .collect();
         status.host.inventory.images = local.images.iter().map(|id| (id.clone(), Vec::new())).collect();
         status.host.inventory.volumes = engine.disk.inventory();
+        let unmounted = engine.disk.unmounted.keys().filter(|source| !is_bind(source));
+        status.monitoring.unmounted = unmounted.map(|name| (name.clone(), "/disk".to_owned())).collect();
         let is_current = self
             .keyspace
             .head
