@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use berth_wire::binds::{BindUse, PathKind, PathQueries, SurveyedHost};
+use berth_wire::binds::{BindUse, PathKind, PathQueries, PathState, SurveyedHost};
 use berth_wire::cluster::HostDocument;
+use berth_wire::data::{Evidence, WAITS};
 use berth_wire::host_paths::docker_data_subpath;
 use berth_wire::maps::CollectMap as _;
 
@@ -132,10 +133,39 @@ fn on_all_hosts(
     own.peek().is_some() && own.all(test)
 }
 
+fn is_empty(found: &PathState) -> bool {
+    matches!(
+        found.kind,
+        PathKind::Missing | PathKind::EmptyDirectory | PathKind::EmptyFile
+    )
+}
+
+/// Fails if a path that the deployment writes is on a disk that one of its hosts has not mounted.
+fn check_disks(state: &State, deployment: &Deployment, hosts: &[SurveyedHost]) -> Result<(), String> {
+    let own = |host: &&SurveyedHost| host.is_available && allows_host(state, deployment, &host.id);
+    for path in data_sources(state, deployment).into_values() {
+        for host in hosts.iter().filter(own) {
+            let evidence = host.paths.get(&path).map(|found| Evidence {
+                is_empty: is_empty(found),
+                unmounted: found.unmounted.clone(),
+                ..Evidence::default()
+            });
+            if let Some(cause) = evidence.and_then(Evidence::check) {
+                return Err(format!(
+                    "on {}, {}",
+                    host.name,
+                    cause.explain(&path).trim_start_matches(WAITS)
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Whether the host has nothing at the path `now`, or the same files at `then`.
 fn is_empty_or_same(host: &SurveyedHost, now: &str, then: &str) -> bool {
     host.paths.get(now).is_some_and(|now| {
-        matches!(now.kind, PathKind::Missing | PathKind::EmptyDirectory)
+        is_empty(now) && now.unmounted.is_none()
             || host
                 .paths
                 .get(then)
@@ -177,6 +207,7 @@ impl Stack<'_> {
         if !(is_where_it_worked && present.is_some_and(|service| has_never_worked(state, service))) {
             check_return(state, earlier, loses_nothing).map_err(|error| error.message)?;
         }
+        check_disks(state, earlier, hosts)?;
         let is_gone = |path: &String| {
             let lacks = |host: &SurveyedHost| {
                 host.paths

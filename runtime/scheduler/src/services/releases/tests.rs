@@ -360,10 +360,12 @@ fn return_to_mount(then: &str, (image, now): (&str, &str), is_read_only: bool) -
         shop.release(image == "v1", |shop| shop.deploy("web", image, &fields));
     }
     let paths = paths_to_survey(&shop.0, "shop", 1).into_keys().map(|path| {
-        let found = json!({ "kind": path.rsplit('/').next(), "identity": path.replace("link", "a") });
+        let found = json!({ "kind": path.rsplit('/').next(), "identity": path.replace("link", "a"),
+            "unmounted": path.starts_with("/disk").then_some("/disk") });
         (path, found)
     });
-    let host = serde_json::from_value(json!({ "id": "id-a", "paths": BTreeMap::from_iter(paths) })).unwrap();
+    let host = json!({ "id": "id-a", "is_available": true, "paths": BTreeMap::from_iter(paths) });
+    let host = serde_json::from_value(host).unwrap();
     let plan = plan_rollback(&shop.0, "shop", 1, &[host], |_, _| Vec::new());
     plan.map(|plan| plan.warnings.concat()).map_err(|error| error.message)
 }
@@ -381,6 +383,12 @@ fn a_rollback_leaves_only_a_source_that_has_no_data_of_its_own() {
     for now in ["/b/empty-directory", "/link/directory"] {
         return_to_mount("/a/directory", ("v2", now), false).unwrap();
     }
+    for now in ["/b/missing", "/b/empty-directory", "/b/empty-file"] {
+        return_to_mount("volume", ("v2", now), false).unwrap();
+    }
+    return_to_mount("volume", ("v2", "/disk/missing"), false).unwrap_err();
+    let message = return_to_mount("/disk/empty-directory", ("v2", "/b/missing"), false).unwrap_err();
+    assert!(message.contains("at /disk, which is not mounted"), "{message}");
 }
 
 #[test]
