@@ -524,7 +524,13 @@ paths:
       summary: Describe what this host has at the sources of bind mounts
       requestBody:
         required: true
-        content: {application/json: {schema: {$ref: '#/components/schemas/PathQueries'}}}
+        content:
+          application/json:
+            schema:
+              type: object
+              description: By absolute path, a value as in PathQueries or a TreeQuery.
+              additionalProperties:
+                oneOf: [{type: [string, 'null']}, {$ref: '#/components/schemas/TreeQuery'}]
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/PathStates'}}}}
         '400': {$ref: '#/components/responses/Rejected'}
@@ -583,6 +589,7 @@ paths:
               properties:
                 paths: {$ref: '#/components/schemas/PathQueries'}
                 constraints: {type: array, items: {type: string}}
+                trees: {type: object, additionalProperties: {$ref: '#/components/schemas/TreeQuery'}}
       responses:
         '200':
           description: A host that is down or too old has no paths.
@@ -1968,6 +1975,12 @@ components:
       type: object
       description: By absolute path. One with an identity gets a digest, unless it has that identity.
       additionalProperties: {type: [string, 'null']}
+    TreeQuery:
+      type: object
+      description: Asks when a file or tree has changed, without `.git` and `__pycache__`.
+      properties:
+        covered: {type: array, items: {type: string}, description: Relative paths to leave out.}
+        successor: {type: string, description: The tree in which to look for the same names.}
     PathStates:
       type: object
       description: By path. Those that take more than 10 s to read are omitted.
@@ -1980,10 +1993,23 @@ components:
           digest: {type: string}
           is_remote: {type: boolean, description: On a network file system.}
           resembles_data: {type: boolean, description: A binary or private file.}
+          unmounted: {type: string, description: 'Its noted mount point, if nothing is mounted there.'}
+          time: {type: integer, description: The host's clock in Unix nanoseconds.}
+          tree:
+            type: object
+            description: For a TreeQuery, unless the tree is unreadable or has more than 500,000 entries.
+            properties:
+              changed: {type: integer, description: The latest ctime in Unix nanoseconds.}
+              written: {type: integer, description: The same without directories.}
+              newest_file: {type: string}
+              extra_file: {type: string, description: 'A file that the successor lacks, or empty.'}
+              outline: {type: string, description: A hash of the files' names and sizes.}
     BindRecord:
       type: object
       properties:
         copies_binds: {type: boolean}
+        is_named_by_files: {type: boolean, description: Its name is not from `-p` or a variable.}
+        is_retired: {type: boolean, description: '`down -v` has removed the project.'}
         binds:
           type: array
           items:
@@ -1997,6 +2023,14 @@ components:
               usage: {type: string, enum: [written, read, copied]}
               hosts: {type: object, additionalProperties: {type: string}, description: Names by ID.}
               began_empty: {type: boolean}
+              since:
+                type: object
+                additionalProperties: {type: integer}
+                description: When it first became writable at this path, by host ID and on that host's clock.
+              copied_at:
+                type: object
+                additionalProperties: {type: integer}
+                description: Likewise, when it moved between copies with equal names and sizes.
     Stacks:
       type: object
       required: [host_id, former_host_ids, is_cluster_socket, has_network, unsupported, services]

@@ -1,30 +1,38 @@
 //! Decides for each bind mount whether it is copied, stays live at a host and path, or is refused.
 //!
 //! ```text
-//!   files, record ──► survey of the hosts ──► a service's hosts ──► a verdict per bind ──► project, record
+//!   survey ──► a service's hosts ──► facts ──► class, history, risks ──► verdict ──► project, record
 //! ```
 //!
 //! The result is an ordinary [`Project`], so stacks, plain containers and `run` need no rules of their own.
 
+mod class;
 mod content;
 mod declared;
+mod facts;
 mod hosts;
+mod messages;
 mod record;
 mod rewrite;
+mod risks;
+mod takeover;
+mod trees;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use berth_wire::binds::{BindRecord, BindUse, PathState, SurveyRequest, SurveyedHost};
-use berth_wire::docker::{ContainerSummary, ImageInspect, Mount};
+use berth_wire::docker::{ContainerSummary, ImageInspect, Mount, VolumeResource};
 
 use crate::error::{ComposeError, Result};
 use crate::plan::UpOptions;
 use crate::project::Project;
 use crate::stack::{HostRequirements, StackStatus};
 use declared::{Bind, Origin};
+use facts::Facts;
 use hosts::Placement;
+use trees::Release;
 use verdict::Verdict;
 
 pub use record::record_before_removal;
@@ -86,6 +94,10 @@ pub struct BindRequest<'a> {
     pub engine_record: Option<&'a BindRecord>,
     /// The project's current containers.
     pub containers: &'a [ContainerSummary],
+    /// All containers of its tasks, including replaced ones.
+    pub tasks: &'a [ContainerSummary],
+    /// The existing volumes.
+    pub volumes: &'a [VolumeResource],
     /// By the names that services use.
     pub images: &'a BTreeMap<String, ImageInspect>,
 }
@@ -99,7 +111,7 @@ pub struct BindPlan {
     pub record: Option<BindRecord>,
     /// Where a service gets something else than the files suggest.
     pub warnings: Vec<String>,
-    /// Whether a read-only bind keeps the path of another checkout.
+    /// Whether a bind without written files keeps the path of another checkout.
     pub reads_other_checkout: bool,
 }
 
@@ -115,6 +127,8 @@ pub struct BindPlanner<'a> {
     /// The same, with a name for each bind.
     record: BindRecord,
     binds: Vec<Bind>,
+    /// The containers of projects that the same files have named before.
+    rivals: Vec<ContainerSummary>,
 }
 
 /// Everything that the decision depends on.
@@ -154,6 +168,7 @@ impl<'a> BindPlanner<'a> {
             observed: record::observe(&request),
             record: BindRecord::default(),
             binds: Vec::new(),
+            rivals: Vec::new(),
         };
         planner.find_binds();
         planner.recall()?;
@@ -181,13 +196,20 @@ impl<'a> BindPlanner<'a> {
                 survey.paths.entry(known.source.clone()).or_default();
                 survey.paths.entry(self.resolve(&known.name)).or_default();
             }
+            for (_, volume) in self.volumes_at(&bind.service, &bind.target) {
+                survey.paths.entry(volume.source.clone()).or_default();
+            }
             let required = self.requirements.get(&bind.service).into_iter();
             survey
                 .constraints
                 .extend(required.flat_map(|one| one.constraints.clone()));
         }
-        for known in self.displaced() {
-            survey.paths.entry(known.source.clone()).or_default();
+        for source in self
+            .displaced()
+            .map(|known| &known.source)
+            .chain(self.forgotten_sources())
+        {
+            survey.paths.entry(source.clone()).or_default();
         }
         if !survey.paths.is_empty() && !self.request.status.is_cluster_socket {
             survey.paths.entry(self.resolve(".")).or_default();
@@ -195,27 +217,28 @@ impl<'a> BindPlanner<'a> {
         survey
     }
 
-    /// Decides, given the responses to [`Self::survey`]. A single engine, or a cluster that cannot be surveyed, is one
+    /// What else to ask the hosts, given their responses to [`Self::survey`]. Mostly it has no trees.
+    #[must_use]
+    pub fn second_survey(&self, hosts: &[SurveyedHost], checkout: &dyn Checkout) -> SurveyRequest {
+        let mut survey = SurveyRequest::default();
+        // Hosts that report no time read no trees either.
+        let mut states = hosts.iter().flat_map(|host| host.paths.values());
+        if states.any(|state| state.time.is_some()) && self.binds.iter().any(|bind| bind.was(BindUse::Written)) {
+            let decided = Decider::new(self, hosts, checkout).decide_services();
+            let verdicts = decided.into_iter().flat_map(|one| one.verdicts);
+            survey.trees.extend(verdicts.filter_map(|(_, verdict)| verdict.scan));
+        }
+        survey
+    }
+
+    /// Decides, given the responses to both surveys. A single engine, or a cluster that cannot be surveyed, is one
     /// host without an ID.
     ///
     /// # Errors
     /// If a selected service would start without files that it should have. The message covers all such binds.
     pub fn decide(&self, hosts: &[SurveyedHost], checkout: &dyn Checkout) -> Result<BindPlan> {
-        let directory = self.resolve(".");
-        let identity = checkout.state(&directory).identity;
-        let mut states = hosts.iter().filter_map(|host| host.paths.get(&directory));
-        let decider = Decider {
-            planner: self,
-            is_local: !self.request.status.is_cluster_socket
-                && states.any(|state| !identity.is_empty() && state.identity == identity),
-            hosts,
-            checkout,
-        };
-        let mut decided = Vec::new();
-        for service in self.decision_order() {
-            let next = decider.decide_service(service, &decided);
-            decided.push(next);
-        }
+        let decider = Decider::new(self, hosts, checkout);
+        let decided = decider.decide_services();
         let (mut warnings, mut errors) = (Vec::new(), Vec::new());
         let selected = decided.iter().filter(|one| self.selected.contains(one.service));
         for (bind, verdict) in selected.flat_map(|one| &one.verdicts) {
@@ -235,8 +258,9 @@ impl<'a> BindPlanner<'a> {
             .or(self.request.engine_record)
             .is_some();
         let mut verdicts = decided.iter().flat_map(|one| &one.verdicts);
-        let reads_other_checkout =
-            verdicts.any(|(bind, verdict)| verdict.usage == BindUse::Read && verdict.source != bind.source);
+        let reads_other_checkout = verdicts.any(|(bind, verdict)| {
+            verdict.usage == BindUse::Read && verdict.source != bind.source || verdict.release == Some(Release::Equal)
+        });
         Ok(BindPlan {
             reads_other_checkout,
             project: decider.rewrite(&decided),
@@ -266,12 +290,38 @@ impl<'a> BindPlanner<'a> {
 }
 
 impl<'a> Decider<'a> {
+    fn new(planner: &'a BindPlanner<'a>, hosts: &'a [SurveyedHost], checkout: &'a dyn Checkout) -> Self {
+        let directory = planner.resolve(".");
+        let identity = checkout.state(&directory).identity;
+        let mut states = hosts.iter().filter_map(|host| host.paths.get(&directory));
+        Self {
+            planner,
+            is_local: !planner.request.status.is_cluster_socket
+                && states.any(|state| !identity.is_empty() && state.identity == identity),
+            hosts,
+            checkout,
+        }
+    }
+
+    fn decide_services(&self) -> Vec<Decided<'a>> {
+        let mut decided = Vec::new();
+        for service in self.planner.decision_order() {
+            let next = self.decide_service(service, &decided);
+            decided.push(next);
+        }
+        decided
+    }
+
     /// Each kind of bind is judged on the hosts that remain possible after the kinds before it.
     fn decide_service(&self, service: &'a str, earlier: &[Decided<'a>]) -> Decided<'a> {
         let (planner, required) = (self.planner, &self.planner.requirements[service]);
         let mut placement = self.place(service, earlier);
         let judge = |binds: Vec<&'a Bind>, placement: &Placement<'a>| {
-            Vec::from_iter(binds.into_iter().map(|bind| (bind, self.judge(bind, placement))))
+            Vec::from_iter(
+                binds
+                    .into_iter()
+                    .map(|bind| (bind, Facts::gather(self, bind, placement).judge())),
+            )
         };
         let is_stored_file = |bind: &&Bind| planner.request.is_stack && bind.origin == Origin::File;
         let (files, mounts): (Vec<_>, Vec<_>) = planner.binds_of(service).partition(is_stored_file);

@@ -110,6 +110,7 @@ const OVERRIDE_FILE_NAMES: [&str; 4] = [
 pub(crate) struct LoadedFiles {
     pub(crate) top: Map,
     pub(crate) name: String,
+    pub(crate) is_named_by_files: bool,
     pub(crate) directory: PathBuf,
     pub(crate) files: Vec<PathBuf>,
     pub(crate) profiles: Vec<String>,
@@ -201,6 +202,10 @@ impl<'a> Loader<'a> {
             trees.extend(self.parse(file)?);
         }
         let name = self.resolve_project_name(options, &trees, &directory, &file_vars)?;
+        let variable = file_vars.get(self.environment, "COMPOSE_PROJECT_NAME");
+        let declared = trees.iter().rev().find_map(|tree| tree.get("name")?.as_text());
+        let is_named_by_files = options.name.clone().or(variable).is_none_or(|given| given.is_empty())
+            && declared.is_none_or(|text| !text.contains('$'));
         file_vars.set("COMPOSE_PROJECT_NAME", &name);
         let top = self.merge_files(trees, &directory, &file_vars, &mut Vec::new())?;
         let env_profiles = file_vars.get(self.environment, "COMPOSE_PROFILES").unwrap_or_default();
@@ -219,6 +224,7 @@ impl<'a> Loader<'a> {
             },
             top: self.apply_legacy_defaults(top),
             name,
+            is_named_by_files,
             directory,
             profiles,
             files,

@@ -6,7 +6,7 @@ mod existing;
 pub(crate) mod leftovers;
 mod network_changes;
 mod one_off;
-mod renames;
+pub(crate) mod renames;
 mod up;
 
 use std::fmt;

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::maps::CollectMap as _;
+
 /// Records outlive their projects. Beyond this number, a new one replaces another or is refused.
 pub const MAX_RECORDS: usize = 1_000;
 /// Enough for about a thousand binds. A larger record is refused.
@@ -65,6 +67,48 @@ pub struct PathState {
     /// The mount point under which the host has noted it, if nothing is mounted there now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unmounted: Option<String>,
+    /// The host's clock before it read the path, in Unix nanoseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<i64>,
+    /// The result of a [`TreeQuery`], unless the tree is too large or unreadable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tree: Option<TreeState>,
+}
+
+/// Asks when a file or tree has changed. `.git` and `__pycache__` never count.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TreeQuery {
+    /// Further paths to leave out, relative to the tree.
+    pub covered: BTreeSet<String>,
+    /// The tree in which to look for the same names; empty for none.
+    pub successor: String,
+}
+
+/// When a file or tree has changed. Times are ctimes in Unix nanoseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TreeState {
+    /// The last change of any entry.
+    pub changed: i64,
+    /// The same without directories, which a new mount point changes too.
+    pub written: i64,
+    /// The path of the file that changed at `written`.
+    pub newest_file: String,
+    /// The path of a file that the successor lacks; empty if there is none.
+    pub extra_file: String,
+    /// A hash of the files' names and sizes.
+    pub outline: String,
+}
+
+/// A question about one path in the request of `/berth/paths`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum PathQuery {
+    /// As in [`PathQueries`].
+    Identity(Option<String>),
+    /// Hosts that do not know this form reject the whole request.
+    Tree(TreeQuery),
 }
 
 /// The request of `/berth/paths`. A path with an identity gets a digest, unless it has that identity.
@@ -80,6 +124,20 @@ pub struct SurveyRequest {
     pub paths: PathQueries,
     /// Those of services, and those of containers with their prefix `constraint:`.
     pub constraints: BTreeSet<String>,
+    /// The trees to read. They replace the same `paths`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub trees: BTreeMap<String, TreeQuery>,
+}
+
+impl SurveyRequest {
+    /// The request of `/berth/paths` for each host.
+    #[must_use]
+    pub fn queries(&self) -> BTreeMap<&String, PathQuery> {
+        let (paths, trees) = (self.paths.iter(), self.trees.iter());
+        let paths = paths.map(|(path, identity)| (path, PathQuery::Identity(identity.clone())));
+        let trees = trees.map(|(path, query)| (path, PathQuery::Tree(query.clone())));
+        paths.chain(trees).collect_map()
+    }
 }
 
 /// An item of the response of `/berth/surveys`.
@@ -134,7 +192,16 @@ pub struct RecordedBind {
     pub hosts: BTreeMap<String, String>,
     /// Whether it began as an empty file, so that a service has written all that it holds.
     pub began_empty: bool,
+    /// When it first became writable at `source`. Files that have not changed since were shipped.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub since: HostTimes,
+    /// When it last moved from or to each host, if that was between copies with equal names and sizes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub copied_at: HostTimes,
 }
+
+/// By a host's ID, a time on its own clock in Unix nanoseconds.
+pub type HostTimes = BTreeMap<String, i64>;
 
 /// What a cluster or a single engine remembers of a project's binds, also after `down`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +211,12 @@ pub struct BindRecord {
     pub copies_binds: bool,
     /// Oldest first, with at most one for each service and non-empty target.
     pub binds: Vec<RecordedBind>,
+    /// Whether the project's name came from its files or directory, and not from `-p` or a variable.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_named_by_files: bool,
+    /// Whether `down -v` has removed the project, so that the next one of its name may be unrelated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_retired: bool,
 }
 
 impl BindRecord {
@@ -173,6 +246,7 @@ impl BindRecord {
             }
             seen.name.clone_from(&known.name);
             seen.directory.clone_from(&known.directory);
+            (seen.since, seen.copied_at) = (known.since.clone(), known.copied_at.clone());
             (seen.usage, seen.began_empty) = (seen.usage.min(known.usage), known.began_empty);
         }
         if is_copy {

@@ -7,17 +7,17 @@ use std::path::Path;
 
 use berth_archive::{path_digest, path_state};
 use berth_compose::{
-    BindPlanner, BindRequest, Checkout, CopyRequest, EngineCall, Plan, Project, UpOptions, record_before_removal,
-    service_name_of,
+    BindPlanner, BindRequest, Checkout, CopyRequest, EngineCall, Plan, Project, UpOptions, names,
+    record_before_removal, service_name_of,
 };
-use berth_sdk::{Endpoint, EngineClient, SdkError};
-use berth_wire::binds::{BindRecord, PathState, SurveyRequest, SurveyedHost};
+use berth_sdk::{Endpoint, EngineClient, ListOptions, SdkError};
+use berth_wire::binds::{BindRecord, BindUse, PathState, SurveyRequest, SurveyedHost};
 use berth_wire::docker::{ContainerSummary, Mount};
 use berth_wire::maps::CollectMap as _;
 use serde_json::json;
 
 use super::pack::{self, CopySource, MountPoint, PackedCopy};
-use super::state::{ProjectState, lacks_route, percent_encode};
+use super::state::{ProjectState, lacks_route, percent_encode, stack_status};
 use crate::args::ContainerCreationArgs;
 use crate::exit::Failure;
 use crate::terminal::print_diagnostic;
@@ -32,6 +32,8 @@ pub(super) struct Binds {
     pub(super) reads_other_checkout: bool,
     record: Option<BindRecord>,
     is_cluster: bool,
+    /// The forgotten paths for whose disks a host may wait.
+    abandoned: Vec<String>,
     warnings: Vec<String>,
     /// Those that the hosts may lack.
     copies: Vec<PackedCopy>,
@@ -211,7 +213,7 @@ pub(super) async fn for_one_off(
     Ok(binds.project)
 }
 
-/// Decides with at most one request. The result depends on the volumes of the images, so a pull or build outdates it.
+/// Mostly decides with one request. The result depends on the volumes of the images, so a pull or build outdates it.
 async fn resolve(
     client: &EngineClient,
     project: &Project,
@@ -234,9 +236,15 @@ async fn resolve(
         forgotten: &args.forget_bind,
         status: &state.stack,
         containers: &containers,
+        tasks: &state.tasks,
+        volumes: &state.plain.volumes,
         images: &state.images,
     };
-    let planner = BindPlanner::new(project, request)?;
+    let mut planner = BindPlanner::new(project, request)?;
+    if planner.may_have_rivals() {
+        // A cluster that cannot list its containers has no evidence against this project.
+        drop(find_rivals(client, &mut planner).await);
+    }
     let survey = planner.survey(&LocalCheckout::default());
     let mut hosts = ask_hosts(client, state, &survey).await?;
     let is_blind = !survey.paths.is_empty() && hosts.iter().all(|host| host.id.is_empty() && host.paths.is_empty());
@@ -251,6 +259,7 @@ async fn resolve(
     if let Some(host) = hosts.first_mut().filter(|_| is_blind && is_local) {
         host.paths.insert(directory.clone(), checkout.state(&directory));
     }
+    add_trees(client, state, &planner.second_survey(&hosts, &checkout), &mut hosts).await;
     let mut plan = planner.decide(&hosts, &checkout)?;
     if is_blind && !is_local {
         let paths = Vec::from_iter(survey.paths.into_keys()).join(", ");
@@ -264,9 +273,53 @@ async fn resolve(
         reads_other_checkout: plan.reads_other_checkout,
         record: plan.record,
         is_cluster: state.stack.is_cluster_socket,
+        abandoned: maybe_unmounted(planner.forgotten_sources(), &hosts),
         warnings: plan.warnings,
         copies: copies.filter(|copy| !is_in_use(state, copy)).collect(),
     })
+}
+
+async fn find_rivals(client: &EngineClient, planner: &mut BindPlanner<'_>) -> Result<(), Failure> {
+    let options = ListOptions {
+        filters: vec![("label".to_owned(), names::PROJECT_LABEL.to_owned())],
+        ..ListOptions::default()
+    };
+    let containers = client.list(&options).await?;
+    for name in planner.sharers(&containers) {
+        let status = stack_status(client, name).await.unwrap_or_default();
+        let record = match status.bind_record().filter(|record| !record.binds.is_empty()) {
+            Some(record) => record.clone(),
+            None => engine_record(client, name).await?.unwrap_or_default(),
+        };
+        planner.add_rivals(name, &status, &record, &containers);
+    }
+    Ok(())
+}
+
+/// A tree that cannot be read is no evidence, and does not fail the command.
+async fn add_trees(client: &EngineClient, state: &ProjectState, survey: &SurveyRequest, hosts: &mut [SurveyedHost]) {
+    for mut scanned in ask_hosts(client, state, survey).await.unwrap_or_default() {
+        let own = hosts.iter_mut().filter(|host| host.id == scanned.id);
+        for (path, found) in own.flat_map(|host| &mut host.paths) {
+            found.tree = scanned.paths.remove(path).and_then(|scanned| scanned.tree);
+        }
+    }
+}
+
+/// Those of the paths whose disk a host lacks, or about which one has not said.
+fn maybe_unmounted(paths: BTreeSet<&String>, hosts: &[SurveyedHost]) -> Vec<String> {
+    let is_mounted = |path: &String| {
+        let mut states = hosts.iter().map(|host| host.paths.get(path));
+        !hosts.is_empty() && states.all(|state| state.is_some_and(|state| state.unmounted.is_none()))
+    };
+    paths.into_iter().filter(|path| !is_mounted(path)).cloned().collect()
+}
+
+/// Ends the hosts' wait for the disks of these paths. If that fails, a waiting container names the command itself.
+async fn abandon(client: &EngineClient, paths: &[String]) {
+    for path in paths {
+        drop(client.post_value("/berth/abandonments", &json!({ "name": path })).await);
+    }
 }
 
 async fn ask_hosts(
@@ -274,7 +327,7 @@ async fn ask_hosts(
     state: &ProjectState,
     survey: &SurveyRequest,
 ) -> Result<Vec<SurveyedHost>, Failure> {
-    if survey.paths.is_empty() {
+    if survey.paths.is_empty() && survey.trees.is_empty() {
         return Ok(Vec::new());
     }
     if state.stack.bind_record().is_some() {
@@ -287,7 +340,7 @@ async fn ask_hosts(
         is_available: true,
         ..SurveyedHost::default()
     };
-    match client.post_value("/berth/paths", &json!(survey.paths)).await {
+    match client.post_value("/berth/paths", &json!(survey.queries())).await {
         Ok(document) => host.paths = serde_json::from_value(document)?,
         Err(error) if lacks_route(&error) => {}
         Err(error) => return Err(error.into()),
@@ -317,16 +370,18 @@ impl Binds {
         pack::upload(client, &Vec::from_iter(&self.copies)).await
     }
 
-    /// Stores the record if it has changed. This belongs after all checks, and before a service changes.
+    /// Stores the record if it has changed. This belongs after all checks, and before a service changes, since engines
+    /// check its containers against the record.
     pub(super) async fn remember(&self, client: &EngineClient) -> Result<(), Failure> {
-        let Some(record) = &self.record else {
-            return Ok(());
-        };
-        match store(client, &self.project.name, record, self.is_cluster).await {
-            // The containers show their binds, and `down` tries again.
-            Err(error) if !self.is_cluster && lacks_route(&error) => Ok(()),
-            stored => Ok(stored?),
+        if let Some(record) = &self.record {
+            match store(client, &self.project.name, record, self.is_cluster).await {
+                // The containers show their binds, and `down` tries again.
+                Err(error) if !self.is_cluster && lacks_route(&error) => {}
+                stored => stored?,
+            }
         }
+        abandon(client, &self.abandoned).await;
+        Ok(())
     }
 }
 
@@ -346,6 +401,25 @@ pub(super) async fn before_down(client: &EngineClient, project: &str, state: &Pr
         return None;
     }
     Some(record)
+}
+
+/// After `down -v`, adds to the record from [`before_down`] that the next project of this name may be unrelated.
+pub(super) async fn retire(client: &EngineClient, project: &str, state: &ProjectState, record: Option<&BindRecord>) {
+    let Some(record) = record.filter(|record| written_sources(record).next().is_some()) else {
+        return;
+    };
+    let retired = BindRecord {
+        is_retired: true,
+        ..record.clone()
+    };
+    if let Err(error) = store(client, project, &retired, state.stack.is_cluster_socket).await {
+        print_diagnostic(&format!("warning: cannot record that the project is removed: {error}"));
+    }
+}
+
+fn written_sources(record: &BindRecord) -> impl Iterator<Item = &String> {
+    let written = record.binds.iter().filter(|bind| bind.usage == BindUse::Written);
+    written.map(|bind| &bind.source)
 }
 
 /// Removes copies of secrets at once. One that cannot be removed yet goes later, like any unused copy.
@@ -396,7 +470,19 @@ pub(super) fn outdated_secret_copies<'a>(
 
 /// `down --forget-binds`. A cluster would otherwise take over the engine's record.
 pub(super) async fn forget(client: &EngineClient, project: &str, state: &ProjectState) -> Result<(), Failure> {
-    let empty = BindRecord::default();
+    let (empty, local) = (
+        BindRecord::default(),
+        engine_record(client, project).await.ok().flatten(),
+    );
+    let shown = record_before_removal(&empty, &state.plain.containers, false);
+    let records = [state.stack.bind_record(), local.as_ref(), shown.as_ref()];
+    let paths = BTreeSet::from_iter(records.into_iter().flatten().flat_map(written_sources));
+    let survey = SurveyRequest {
+        paths: paths.iter().map(|&path| (path.clone(), None)).collect_map(),
+        ..SurveyRequest::default()
+    };
+    let hosts = ask_hosts(client, state, &survey).await.unwrap_or_default();
+    abandon(client, &maybe_unmounted(paths, &hosts)).await;
     if state.stack.bind_record().is_some() {
         store(client, project, &empty, true).await?;
     }

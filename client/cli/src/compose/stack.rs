@@ -69,6 +69,8 @@ pub(super) async fn up(
 
     binds.upload(client).await?;
     PlanExecutor::new(client).execute(plan.networks).await?;
+    // New data of a secret already updates services.
+    binds.remember(client).await?;
     secrets::store(client, &project.name, &plan.files).await?;
     if verdict.forecast.is_some() && !plan.files.is_empty() {
         // New data updates the services that mount it.
@@ -88,7 +90,6 @@ pub(super) async fn up(
             deploy.add(service.target, Some(service.spec));
         }
     }
-    binds.remember(client).await?;
     let is_settled = deploy.changes_nothing(&state.stack) && state.stack.services().all(StackService::is_well);
     let is_whole = options.services.is_empty() && verdict.stuck.is_empty();
     let release = releases::deploy(deploy, &state.stack, orphans, is_whole, timeout).await?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyedHost};
+use berth_wire::docker::ContainerSummary;
 use berth_wire::host_paths::holds_files;
 use berth_wire::labels::SWARM_EXPRESSION_KINDS;
 use berth_wire::maps::CollectMap as _;
@@ -11,6 +12,7 @@ use super::declared::{Bind, Origin};
 use super::{Decided, Decider};
 use crate::names;
 use crate::paths::overlaps;
+use crate::plan::renames::allows_overlap;
 use crate::project::Project;
 use crate::service::Service;
 use crate::stack::HostRequirements;
@@ -46,9 +48,14 @@ pub(super) fn has_content(kind: PathKind) -> bool {
     matches!(kind, PathKind::File | PathKind::Directory)
 }
 
-/// `None` if the host has not said.
+/// `None` if the host has not said, or the path's disk is missing.
 pub(super) fn kind_on(host: &SurveyedHost, path: &str) -> Option<PathKind> {
-    host.paths.get(path).map(|state| state.kind)
+    let state = host.paths.get(path)?;
+    (state.unmounted.is_none() || has_content(state.kind)).then_some(state.kind)
+}
+
+pub(super) fn is_on(container: &ContainerSummary, host: &SurveyedHost) -> bool {
+    host.id.is_empty() || container.labels.get(names::HOST_LABEL) == Some(&host.name)
 }
 
 /// The hard classic constraints of each service.
@@ -66,6 +73,7 @@ pub(super) fn plain_requirements(project: &Project) -> BTreeMap<String, HostRequ
         HostRequirements {
             chooses_hosts: !constraints.is_empty(),
             constraints,
+            allows_overlap: allows_overlap(&service.config.labels),
             ..HostRequirements::default()
         }
     };

@@ -1,15 +1,16 @@
 //! Relates the binds of this checkout to those that were deployed, and computes the next record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use berth_wire::binds::{BindRecord, BindUse, PathKind, RecordedBind};
+use berth_wire::binds::{BindRecord, BindUse, HostTimes, PathKind, RecordedBind, SurveyedHost};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::host_paths::holds_files;
 use berth_wire::maps::CollectMap as _;
 
 use super::declared::{Bind, Origin, is_inside};
 use super::hosts::{has_content, kind_on};
+use super::trees::{Release, times_at};
 use super::verdict::Verdict;
 use super::{BindPlanner, BindRequest, Decided, Decider};
 use crate::error::{ComposeError, Result};
@@ -29,6 +30,7 @@ pub(super) fn observe(request: &BindRequest<'_>) -> BindRecord {
         let data = earlier.binds.iter().filter(|known| known.usage == BindUse::Written);
         record.binds.extend(data.map(|known| RecordedBind {
             hosts: BTreeMap::from([(host.to_owned(), host.to_owned())]),
+            since: known.since.values().map(|time| (host.to_owned(), *time)).collect_map(),
             ..known.clone()
         }));
     }
@@ -118,6 +120,7 @@ impl BindPlanner<'_> {
     /// The entries that a removed service leaves behind can wait for the next change.
     pub(super) fn is_worth_storing(&self, next: &BindRecord) -> bool {
         next.copies_binds != self.observed.copies_binds
+            || next.is_retired != self.observed.is_retired
             || next.binds.iter().any(|bind| !self.observed.binds.contains(bind))
             || !self.request.forgotten.is_empty()
     }
@@ -136,6 +139,18 @@ impl BindPlanner<'_> {
             let is_bind = self.binds.iter().any(|bind| bind.source == source);
             self.is_within(name, path) && !(is_bind && self.binds.iter().any(spares))
         })
+    }
+
+    /// The host paths of the written binds that `--forget-bind` gives up.
+    #[must_use]
+    pub fn forgotten_sources(&self) -> BTreeSet<&String> {
+        let declared = self.binds.iter().filter(|bind| bind.is_forgotten && !bind.is_read_only);
+        let recorded = self.record.binds.iter().filter(|known| {
+            let is_affected = self.selected.contains(&known.service) || !self.is_deployed(&known.service);
+            known.usage == BindUse::Written && is_affected && self.forgets(&known.name)
+        });
+        let declared = declared.map(|bind| &bind.source);
+        declared.chain(recorded.map(|known| &known.source)).collect()
     }
 
     /// The written binds at whose targets this command would mount volumes.
@@ -261,6 +276,10 @@ impl Decider<'_> {
             is_useful && former <= MAX_FORMER_BINDS
         });
         record.binds.reverse();
+        // A record without data must be able to become empty, which deletes it.
+        let has_data = record.binds.iter().any(|known| known.usage == BindUse::Written);
+        record.is_named_by_files = has_data && planner.project.is_named_by_files;
+        record.is_retired = has_data && planner.is_namesake();
         record
     }
 
@@ -297,12 +316,7 @@ impl Decider<'_> {
             .into_iter()
             .chain(&bind.memory);
         let last = known.find(|known| known.source == *source && !bind.is_forgotten);
-        let hosts = match (&service.placement.hosts[..], last) {
-            _ if verdict.copy.is_some() => BTreeMap::new(),
-            (_, Some(last)) if self.includes_host_of(&service.placement, last) => last.hosts.clone(),
-            ([host], _) => BTreeMap::from([(host.id.clone(), host.name.clone())]),
-            _ => last.map(|last| last.hosts.clone()).unwrap_or_default(),
-        };
+        let copied_at = verdict.copied_at.as_ref().or(last.map(|last| &last.copied_at));
         let mut states = service.placement.hosts.iter().filter_map(|host| host.paths.get(source));
         let is_empty = verdict.usage == BindUse::Written && states.any(|state| state.kind == PathKind::EmptyFile)
             || verdict.copy.is_some() && self.checkout.state(&bind.source).kind == PathKind::EmptyDirectory;
@@ -316,8 +330,56 @@ impl Decider<'_> {
             directory: last.map_or_else(|| self.planner.resolve("."), |last| last.directory.clone()),
             source: source.clone(),
             usage: verdict.usage,
-            hosts,
+            hosts: self.next_hosts(verdict, service, last),
             began_empty: is_empty || last.is_some_and(|last| last.began_empty),
+            since: self.since(bind, verdict, service),
+            copied_at: copied_at.cloned().unwrap_or_default(),
+        }
+    }
+
+    /// An engine does not start a container on an empty written bind if the entry names only other hosts. So it names
+    /// each host to which this deploy sends the service. One that the scheduler is free to choose is added by its task.
+    fn next_hosts(
+        &self,
+        verdict: &Verdict,
+        service: &Decided<'_>,
+        last: Option<&RecordedBind>,
+    ) -> BTreeMap<String, String> {
+        let (placement, is_written) = (&service.placement, verdict.usage == BindUse::Written);
+        let entry = |host: &&SurveyedHost| (host.id.clone(), host.name.clone());
+        let mut hosts = last.map(|last| last.hosts.clone()).unwrap_or_default();
+        if verdict.copy.is_some() {
+            hosts.clear();
+        } else if last.is_some_and(|last| self.includes_host_of(placement, last)) {
+            let is_sent = placement.is_narrowed || self.planner.requirements[service.service].is_global;
+            let is_new = |host: &&&SurveyedHost| {
+                let is_known = host
+                    .former_ids
+                    .iter()
+                    .chain([&host.id, &host.name])
+                    .any(|id| hosts.contains_key(id));
+                let is_empty = kind_on(host, &verdict.source).is_some_and(|kind| !has_content(kind));
+                is_written && is_sent && is_empty && host.is_available && !is_known
+            };
+            let new = Vec::from_iter(placement.hosts.iter().filter(is_new).map(entry));
+            hosts.extend(new);
+        } else if placement.hosts.len() == 1 || is_written && !hosts.is_empty() && !placement.hosts.is_empty() {
+            hosts = placement.hosts.iter().map(entry).collect_map();
+        }
+        hosts
+    }
+
+    /// Files that stay or move keep their time, even if it is unknown. Otherwise written ones would pass for shipped.
+    fn since(&self, bind: &Bind, verdict: &Verdict, service: &Decided<'_>) -> HostTimes {
+        let is_written = |known: &&RecordedBind| known.usage == BindUse::Written;
+        let mut recorded = self.planner.record.binds.iter().filter(is_written);
+        let memory = bind.memory.as_ref().filter(is_written);
+        let memory = memory.filter(|_| verdict.release != Some(Release::Taken));
+        let own = memory.filter(|known| known.source == verdict.source);
+        match own.or(recorded.find(|known| known.source == verdict.source)).or(memory) {
+            _ if verdict.usage != BindUse::Written => HostTimes::new(),
+            Some(known) => known.since.clone(),
+            None => times_at(&service.placement.hosts, &verdict.source),
         }
     }
 }

@@ -1,27 +1,41 @@
 //! Runs the scenarios of `tests.txt`, which also describes their format.
 
+mod sequences;
+
 use std::io;
 
-use berth_wire::binds::PathKind;
+use berth_wire::binds::{PathKind, TreeQuery, TreeState};
 use berth_wire::docker::service::ServiceSpec;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{ExistingResources, LoadEnvironment, LoadOptions, names};
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 struct World {
     /// The content by `MACHINE:PATH`.
     files: BTreeMap<String, String>,
+    /// The tick at which each of them last changed.
+    ticks: BTreeMap<String, i64>,
+    tick: i64,
     yaml: String,
     client: String,
-    /// The hosts that are `silent`, `old`, `drained`, `removed` or `rejoined`.
+    /// The hosts that are `silent`, `old`, `drained`, `removed` or `rejoined`, and those that are `timeless`
+    /// like 0.2.0.
     fates: BTreeMap<String, String>,
     record: BindRecord,
     engine_record: BindRecord,
     services: Vec<Value>,
     containers: Vec<ContainerSummary>,
 }
+
+/// In Unix seconds. The clocks are hours apart, in both directions.
+fn clock(machine: &str, tick: i64) -> i64 {
+    let hours = ["b", "a", "c"].iter().position(|name| *name == machine);
+    i64::try_from(hours.unwrap()).unwrap() * 3600 + tick * 2
+}
+
+const SECOND: i64 = 1_000_000_000;
 
 impl LoadEnvironment for World {
     fn variable(&self, _name: &str) -> Option<String> {
@@ -79,7 +93,7 @@ impl World {
         }
         PathState {
             kind: match content.trim_end_matches(char::is_numeric) {
-                "hollow" => PathKind::EmptyDirectory,
+                "hollow" | "unmounted" => PathKind::EmptyDirectory,
                 "blank" => PathKind::EmptyFile,
                 "text" | "binary" => PathKind::File,
                 _ => PathKind::Directory,
@@ -88,14 +102,52 @@ impl World {
             digest: if with_digest { content.clone() } else { String::new() },
             is_remote: content == "nfs",
             resembles_data: content == "binary",
+            unmounted: (content == "unmounted").then(|| "/disk".to_owned()),
             ..PathState::default()
         }
+    }
+
+    fn write(&mut self, place: String, content: String) {
+        self.tick += 1;
+        self.ticks.insert(place.clone(), self.tick);
+        self.files.insert(place, content);
+    }
+
+    /// The names in a directory's content have its time, and entries below it their own.
+    fn tree_on(&self, machine: &str, root: &str, query: &TreeQuery) -> TreeState {
+        let mut tree = TreeState::default();
+        for (place, content) in self.files.iter().filter(|(_, content)| !content.is_empty()) {
+            let Ok(name) = Path::new(place).strip_prefix(format!("{machine}:{root}")) else {
+                continue;
+            };
+            if query.covered.iter().any(|covered| name.starts_with(covered)) {
+                continue;
+            }
+            let (time, file) = (clock(machine, self.ticks[place]) * SECOND, place[2..].to_owned());
+            let successor = format!("{machine}:{}/{}", query.successor, name.display());
+            if name != Path::new("") && !self.files.contains_key(&successor) {
+                tree.extra_file.clone_from(&file);
+            }
+            if time > tree.written {
+                (tree.changed, tree.written, tree.newest_file) = (time, time, file);
+            }
+            tree.outline += &format!("{}={} ", name.display(), content.len());
+        }
+        tree
     }
 
     fn host(&self, name: &str, survey: &SurveyRequest) -> Option<SurveyedHost> {
         let fate = self.fates.get(name).map_or("", String::as_str);
         let is_unmet = |text: &&String| text.ends_with(name) == text.contains("!=");
         let paths = survey.paths.iter().filter(|_| !matches!(fate, "silent" | "old"));
+        let state = |(path, query): (&String, &Option<String>)| {
+            let mut state = self.state_on(name, path, query.is_some());
+            if fate != "timeless" {
+                state.time = Some(clock(name, self.tick) * SECOND);
+                state.tree = survey.trees.get(path).map(|query| self.tree_on(name, path, query));
+            }
+            (path.clone(), state)
+        };
         (fate != "removed").then(|| SurveyedHost {
             id: if fate == "rejoined" {
                 "new".to_owned()
@@ -106,9 +158,7 @@ impl World {
             former_ids: Vec::from_iter((fate == "rejoined").then(|| name.to_uppercase())),
             is_available: !matches!(fate, "silent" | "drained"),
             unmet: survey.constraints.iter().filter(is_unmet).cloned().collect(),
-            paths: paths
-                .map(|(path, query)| (path.clone(), self.state_on(name, path, query.is_some())))
-                .collect(),
+            paths: paths.map(state).collect(),
         })
     }
 
@@ -129,12 +179,44 @@ impl World {
         hosts
     }
 
+    fn decide(&self, verb: &str, mut planner: BindPlanner<'_>) -> Result<BindPlan> {
+        if planner.may_have_rivals() {
+            for name in planner.sharers(&self.containers) {
+                let record = BindRecord {
+                    is_named_by_files: name == "named",
+                    ..BindRecord::default()
+                };
+                planner.add_rivals(name, &StackStatus::default(), &record, &self.containers);
+            }
+        }
+        let mut survey = planner.survey(self);
+        survey.trees = planner.second_survey(&self.hosts(verb, &survey), self).trees;
+        planner.decide(&self.hosts(verb, &survey), self)
+    }
+
+    fn set_container(&mut self, arguments: &[&str]) {
+        let mut labels = json!({ names::SERVICE_LABEL: arguments[0], names::HOST_LABEL: arguments[1] });
+        if let [_, _, _, project, files] = arguments {
+            (labels[names::PROJECT_LABEL], labels[names::CONFIG_FILES_LABEL]) = (json!(project), json!(files));
+        }
+        let mounts = Vec::from_iter(arguments.get(2).map(|mount| match mount.split_once(':') {
+            Some((name, target)) => {
+                let source = format!("/v/{name}");
+                json!({ "Type": "volume", "Name": name, "Source": source, "Destination": target, "RW": true })
+            }
+            None => json!({ "Type": "bind", "Source": mount, "RW": true }),
+        }));
+        let created = clock(arguments[1], self.tick);
+        let containers = json!([{ "Labels": labels, "Mounts": mounts, "State": "running", "Created": created }]);
+        self.containers = serde_json::from_value(containers).unwrap();
+    }
+
     fn command(&mut self, verb: &str, arguments: &[&str]) -> Result<String> {
         let (client, directory) = arguments[0].split_once(':').unwrap();
         self.client = client.to_owned();
         let load = LoadOptions {
             current_dir: directory.into(),
-            name: Some("p".to_owned()),
+            name: (!arguments.contains(&"unnamed=yes")).then(|| "p".to_owned()),
             profiles: Vec::from_iter((verb == "run").then(|| "inactive".to_owned())),
             ..LoadOptions::default()
         };
@@ -157,6 +239,8 @@ impl World {
             follows_checkout: !values("follow=").is_empty(),
             ..UpOptions::default()
         };
+        let mut own = self.containers.clone();
+        own.retain(|one| !one.labels.contains_key(names::PROJECT_LABEL));
         let request = BindRequest {
             is_stack: matches!(verb, "up" | "run"),
             engine_record: Some(&self.engine_record),
@@ -165,11 +249,12 @@ impl World {
             copies: values("copy=").first().map(|value| value == "yes"),
             forgotten: &forgotten,
             status: &status,
-            containers: &self.containers,
+            containers: &own,
+            tasks: &[],
+            volumes: &[serde_json::from_value(json!({ "Name": "p_named" })).unwrap()],
             images: &images,
         };
-        let planner = BindPlanner::new(&project, request)?;
-        let plan = planner.decide(&self.hosts(verb, &planner.survey(&*self)), &*self)?;
+        let plan = self.decide(verb, BindPlanner::new(&project, request)?)?;
         let mut output = Vec::from_iter(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
         if let Some(record) = plan.record {
             let stored = if verb == "single" {
@@ -177,8 +262,12 @@ impl World {
             } else {
                 &mut self.record
             };
+            let hosts = record
+                .binds
+                .iter()
+                .map(|bind| Vec::from_iter(bind.hosts.keys().cloned()).join(","));
+            output.push(format!("recorded on {}.", Vec::from_iter(hosts).join(" ")));
             *stored = record;
-            output.push("recorded".to_owned());
         }
         output.extend(describe(&plan.project, verb));
         if verb == "up" {
@@ -227,6 +316,8 @@ impl World {
                     "global" => service["deploy"]["mode"] = json!(key),
                     "twice" => service["scale"] = json!(2),
                     "inactive" => service["profiles"] = json!([key]),
+                    "overlap" => service["deploy"]["labels"] = json!({ "berth.overlap": "true" }),
+                    "stateless" => service["deploy"]["labels"] = json!({ "berth.stateless": "true" }),
                     "port" => service["ports"] = json!(["80:80"]),
                     "secret" => service["secrets"] = json!(["key"]),
                     _ => service["deploy"]["placement"] = json!({ "constraints": [format!("node.hostname{key}")] }),
@@ -272,15 +363,15 @@ fn scenarios() {
         let pairs = pairs.map(|(key, value)| (key.to_owned(), value.to_owned()));
         match verb {
             "" | "#" => world = World::default(),
-            "files" => world.files.extend(pairs),
+            "files" => pairs.for_each(|(place, content)| world.write(place, content)),
             "hosts" => world.fates.extend(pairs),
             "define" => world.define(rest),
-            "down" => world.services.clear(),
-            "container" => {
-                let labels = json!({ names::SERVICE_LABEL: arguments[0], names::HOST_LABEL: arguments[1] });
-                let mounts = Vec::from_iter(arguments.get(2).map(|path| json!({ "Type": "bind", "Source": path })));
-                world.containers = serde_json::from_value(json!([{ "Labels": labels, "Mounts": mounts }])).unwrap();
+            "down" => {
+                world.services.clear();
+                world.containers.clear();
+                world.record.is_retired = rest == "-v";
             }
+            "container" => world.set_container(&arguments),
             "unnamed" => {
                 for bind in &mut world.record.binds {
                     (bind.name, bind.directory) = (String::new(), rest.to_owned());

@@ -12,6 +12,11 @@ use crate::service::Service;
 
 const OVERLAP_LABEL: &str = "berth.overlap";
 
+pub(crate) fn allows_overlap(labels: &BTreeMap<String, String>) -> bool {
+    let overlap = labels.get(OVERLAP_LABEL);
+    overlap.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
 impl Project {
     /// Refuses to create `service` beside an orphan among `containers`, unless `labels` allow that.
     pub(crate) fn check_rename<'a>(
@@ -20,8 +25,7 @@ impl Project {
         labels: &BTreeMap<String, String>,
         containers: impl Iterator<Item = &'a ContainerSummary>,
     ) -> Result<()> {
-        let overlap = labels.get(OVERLAP_LABEL);
-        if service.scale == 0 || overlap.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        if service.scale == 0 || allows_overlap(labels) {
             return Ok(());
         }
         for container in containers.filter(|one| !is_one_off(one)) {

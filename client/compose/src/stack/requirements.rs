@@ -10,6 +10,7 @@ use super::storage::{VolumeGroup, hardware, has_movable_volume, inherited_constr
 use crate::error::Result;
 use crate::interpolate::Warnings;
 use crate::names;
+use crate::plan::renames::allows_overlap;
 use crate::project::Project;
 
 /// What the decision on a service's binds needs to know of its placement.
@@ -20,6 +21,7 @@ pub(crate) struct HostRequirements {
     pub(crate) chooses_hosts: bool,
     pub(crate) is_global: bool,
     pub(crate) is_stateless: bool,
+    pub(crate) allows_overlap: bool,
     pub(crate) replicas: u32,
     /// Whether the scheduler keeps its tasks with a volume.
     pub(crate) has_volume: bool,
@@ -66,6 +68,7 @@ impl Project {
                 chooses_hosts: deployment.chooses_hosts(),
                 is_global: deployment.mode.is_global,
                 is_stateless: deployment.is_stateless(),
+                allows_overlap: allows_overlap(&deployment.labels),
                 replicas: service.scale,
                 has_volume: has_movable_volume(self, deployment, &image.unwrap_or_default()),
                 partners: group

@@ -37,7 +37,7 @@ pub(super) async fn survey_hosts(
     joined: &JoinedHost,
     request: &SurveyRequest,
 ) -> Result<Vec<SurveyedHost>, ClusterError> {
-    let (view, paths) = (joined.store.services_view().await?, Arc::new(json!(request.paths)));
+    let (view, paths) = (joined.store.services_view().await?, Arc::new(json!(request.queries())));
     let mut calls = JoinSet::new();
     for host in view.hosts.values() {
         let mut host = surveyed_host(&view, host, &request.constraints);

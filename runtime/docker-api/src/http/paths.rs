@@ -1,11 +1,14 @@
 //! Reports what this host has at the sources of bind mounts.
 
+mod tree;
+
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::body::Body;
 use berth_engine::{path_digest, path_state};
-use berth_wire::binds::{PathQueries, PathStates};
+use berth_wire::binds::{PathQuery, PathState, PathStates};
 use http::{Request, StatusCode};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -21,17 +24,14 @@ const MAX_PROBES: usize = 8;
 static PROBES: Semaphore = Semaphore::const_new(MAX_PROBES);
 
 pub(super) async fn probe(request: Request<Body>) -> ApiResult {
-    let queries: PathQueries = read_json(request).await?;
+    let queries: BTreeMap<String, PathQuery> = read_json(request).await?;
     let mut states = PathStates::new();
     let collect = async {
         let (permit, (sender, mut results)) = (PROBES.acquire().await, mpsc::channel(1));
         // Unlike a blocking task, a thread that hangs does not delay the daemon's exit.
         std::thread::spawn(move || {
-            for (path, identity) in queries.into_iter().filter(|(path, _)| path.starts_with('/')) {
-                let mut state = path_state(Path::new(&path));
-                if identity.is_some_and(|identity| identity != state.identity) {
-                    state.digest = path_digest(Path::new(&path));
-                }
+            for (path, query) in queries.into_iter().filter(|(path, _)| path.starts_with('/')) {
+                let state = read(Path::new(&path), query);
                 if sender.blocking_send((path, state)).is_err() {
                     break;
                 }
@@ -46,4 +46,16 @@ pub(super) async fn probe(request: Request<Body>) -> ApiResult {
         tracing::warn!("reading the sources of bind mounts timed out");
     }
     json(StatusCode::OK, &states)
+}
+
+fn read(path: &Path, query: PathQuery) -> PathState {
+    let now = UNIX_EPOCH.elapsed().ok();
+    let mut state = path_state(path);
+    state.time = now.and_then(|now| i64::try_from(now.as_nanos()).ok());
+    match query {
+        PathQuery::Identity(Some(identity)) if identity != state.identity => state.digest = path_digest(path),
+        PathQuery::Identity(_) => {}
+        PathQuery::Tree(query) => state.tree = tree::scan(path, &query).ok(),
+    }
+    state
 }

@@ -1,0 +1,167 @@
+//! Finds what a service would lack or leave behind if its bind stayed live.
+
+use berth_wire::binds::{BindUse, PathKind, PathState, RecordedBind};
+use berth_wire::data::{Cause, Evidence};
+use berth_wire::docker::{ContainerSummary, MountPoint};
+
+use super::class::History;
+use super::declared::Origin;
+use super::facts::{Facts, Found, names};
+use super::hosts::is_on;
+
+/// The input of the table, besides class and history. Hosts are given as by [`names`].
+pub(super) struct Risks<'a> {
+    /// The path that it would have.
+    pub(super) path: &'a str,
+    pub(super) found: &'a [Found<'a>],
+    /// Whether a flag, or a host that lacks the path, asks for a copy.
+    pub(super) wants_copy: bool,
+    /// The hosts that lack the path.
+    pub(super) lacking: String,
+    /// Whether a deployed bind stays despite those: they run nothing, or a copy would replace what another has.
+    pub(super) works_without: bool,
+    /// Whether the client has files that those hosts need.
+    pub(super) lacks_files: bool,
+    /// Unlike the source of a bind, the device of a volume is not created.
+    pub(super) lacks_device: bool,
+    /// Whether this checkout lacks what was copied.
+    pub(super) lacks_copied: bool,
+    /// Whether the hosts have other source code or configuration than the client.
+    pub(super) is_undeployed: bool,
+    /// The hosts on which a container has mounted the path, and that no longer have it.
+    pub(super) vanished: String,
+    /// The target's former source, if that has files. A variable or `~` may be the only cause of the change.
+    pub(super) former: Option<&'a RecordedBind>,
+    /// The volume with files whose place it would take while it is empty.
+    pub(super) volume: Option<(&'a ContainerSummary, &'a MountPoint)>,
+    /// Whether it is empty, and no flag or working copy explains why it replaces one of those two.
+    pub(super) empties_target: bool,
+    /// The record of the service's own files, if it leaves their hosts.
+    pub(super) left: Option<&'a RecordedBind>,
+    /// Whether that move is not the user's choice.
+    pub(super) strays: bool,
+    /// A host on which better data is known to exist, or to have existed, elsewhere.
+    pub(super) cause: Option<(&'a str, Cause)>,
+    /// The project that writes the path, and that the same files have named before.
+    pub(super) rival: Option<&'a str>,
+    /// Whether the record is of an unrelated project with the same name.
+    pub(super) is_namesake: bool,
+}
+
+impl<'a> Facts<'a> {
+    pub(super) fn risks(&'a self, history: History) -> Risks<'a> {
+        let (decider, planner, bind) = (self.decider, self.decider.planner, self.bind);
+        let (path, found) = if history == History::Earlier {
+            (bind.earlier_source.as_str(), &self.earlier)
+        } else {
+            (bind.source.as_str(), &self.here)
+        };
+        let lacking = names(found, |one| one.lacks);
+        let are_idle = found.iter().all(|one| !one.lacks || !one.host.is_available);
+        let works_without = self.is_deployed
+            && self.last.is_some_and(|last| last.source == path)
+            && found.iter().any(|one| one.is_filled && (are_idle || !one.is_equal));
+        let lacks = !lacking.is_empty() && !works_without;
+        let replaces_copy = lacks && self.last.is_some_and(|last| last.usage == BindUse::Copied);
+        let left = decider
+            .own_data(bind)
+            .filter(|known| self.has_data && !found.is_empty() && !decider.includes_host_of(self.placement, known));
+        let former = self.former_source(path);
+        let is_meant = bind.is_forgotten || former.is_some_and(|former| planner.forgets(&former.name)) || !self.is_up;
+        let is_empty = found.iter().all(Found::is_empty);
+        Risks {
+            path,
+            found,
+            wants_copy: planner.copies_binds() || lacks,
+            lacking,
+            works_without,
+            lacks_files: lacks && self.has_files() && !self.may_start_empty(path, found),
+            lacks_device: lacks
+                && matches!(bind.origin, Origin::Volume(_))
+                && bind.writer.is_none()
+                && !self.is_deployed
+                && found.iter().all(|one| one.is(PathKind::Missing)),
+            lacks_copied: (self.was_copied || replaces_copy)
+                && self.local.kind == PathKind::Missing
+                && self.empty_copy.is_none(),
+            is_undeployed: self.is_undeployed(path, found),
+            vanished: names(found, |one| self.has_vanished(path, one)),
+            former,
+            volume: self.replaced_volume().filter(|_| is_empty && !is_meant),
+            empties_target: is_empty && !is_meant && !decider.is_local,
+            left,
+            strays: left.is_some() && !self.placement.is_chosen,
+            cause: found.iter().find_map(|one| {
+                let cause = self.evidence(path, one, left).check()?;
+                Some((one.host.name.as_str(), cause))
+            }),
+            rival: self.rival(path),
+            is_namesake: self.written.is_some() && self.has_data && planner.is_namesake(),
+        }
+    }
+
+    fn evidence(&self, path: &str, found: &Found<'_>, left: Option<&RecordedBind>) -> Evidence {
+        let (decider, bind) = (self.decider, self.bind);
+        let is_exempt = bind.is_read_only || decider.planner.requirements[&bind.service].is_stateless;
+        let is_checked = self.is_up && !is_exempt && !bind.is_forgotten && found.host.is_available;
+        let state = found.state.filter(|_| is_checked);
+        Evidence {
+            is_empty: found.is_empty() && !path.contains("{{"),
+            unmounted: state.and_then(|state| state.unmounted.clone()),
+            holder: left.map(|known| decider.holders(known)),
+            copied_to: left.and_then(|known| decider.later_copy(known, found.host, path)),
+            ..Evidence::default()
+        }
+    }
+
+    /// Whether the client's files are probably not meant for the service: they are those of its own machine, or of a
+    /// local run beside data that the hosts already keep.
+    fn may_start_empty(&self, path: &str, found: &[Found<'_>]) -> bool {
+        let (bind, observed) = (self.bind, &self.decider.planner.observed);
+        let is_prepared = found.iter().all(|one| !one.lacks || one.is(PathKind::EmptyDirectory));
+        let is_established = self.written.is_some_and(|known| {
+            let stored = observed.find(&known.service, &known.target);
+            known.source == path && (self.has_data || stored.is_some_and(|stored| !stored.name.is_empty()))
+        });
+        let is_data = is_established && !(bind.is_inside() && self.has_sources) || !bind.is_inside() && is_prepared;
+        self.local.kind == PathKind::Directory && bind.is_writable() && is_data
+            || !bind.is_inside() && found.iter().any(|one| !one.lacks)
+    }
+
+    fn is_undeployed(&self, path: &str, found: &[Found<'_>]) -> bool {
+        let (bind, planner) = (self.bind, self.decider.planner);
+        let began_empty = bind.memory.as_ref().is_some_and(|known| known.began_empty);
+        let will_do = |one: &Found<'_>| {
+            one.is_equal
+                || bind.is_writable() && one.has(|state| began_empty || state.resembles_data)
+                || path == bind.source && one.is_filled && one.has(|state| state.digest.is_empty())
+        };
+        self.is_up
+            && planner.request.copies != Some(false)
+            && self.has_sources
+            && (bind.is_inside() || bind.earlier_source != bind.source)
+            && found.iter().any(Found::differs)
+            && !found.iter().any(will_do)
+            && !self.was_copied
+    }
+
+    /// After `down`, deleting the path is also the way to start afresh. A missing disk is a [`Cause`].
+    fn has_vanished(&self, path: &str, found: &Found<'_>) -> bool {
+        let (decider, host) = (self.decider, found.host);
+        let is_missing = |state: &PathState| state.kind == PathKind::Missing && state.unmounted.is_none();
+        let has_used = decider.planner.containers_of(&self.bind.service).any(|one| {
+            one.state != "created" && is_on(one, host) && one.mounts.iter().any(|mount| mount.source == path)
+        });
+        has_used && found.has(is_missing) && found.lacks && self.is_up && self.written.is_some() && !decider.is_local
+    }
+
+    fn former_source(&self, path: &str) -> Option<&'a RecordedBind> {
+        let (decider, bind, placement) = (self.decider, self.bind, self.placement);
+        let renamed = bind.memory.as_ref().filter(|known| known.name == bind.name);
+        let former = decider.planner.record.find(&bind.service, &bind.target).or(renamed)?;
+        let has_left = bind.is_forgotten && !decider.includes_host_of(placement, former);
+        let is_other = has_left || !self.is_one_place(&former.source, path);
+        let is_data = former.usage == BindUse::Written && bind.origin != Origin::CommandLine;
+        (is_data && is_other && decider.may_have_files(former, placement)).then_some(former)
+    }
+}
