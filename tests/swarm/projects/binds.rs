@@ -1,5 +1,7 @@
 //! A project's files travel with it, and its data stays where it is.
 
+mod guards;
+
 use std::process::{Command, Stdio};
 
 use berth_harness::run;
