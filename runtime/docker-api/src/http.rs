@@ -189,7 +189,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["version"]) => system::version(&api),
         ("GET", ["metrics"]) => metrics::metrics(&api).await,
         ("GET", ["berth", "crashed"]) => metrics::crashed_containers(&api).await,
-        ("POST", ["berth", "paths"]) => paths::probe(request).await,
+        ("POST", ["berth", "paths"]) => paths::probe(&api, request).await,
         ("GET" | "POST", ["berth", "binds", name, "local"]) => binds::handle(&api, name, request).await,
         ("GET", ["system", "df"]) => disk::usage(&api).await,
         ("POST", ["build"]) => build::build(&api, &params, request).await,

@@ -59,6 +59,8 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     if args.forget_binds {
         binds::forget(&context.client, &context.name, &state).await?;
         record = None;
+    } else if args.volumes && args.services.is_empty() {
+        binds::retire(&context.client, &context.name, &state, record.as_ref()).await;
     }
     let removed = removed_containers(context, &state, args);
     binds::remove_copies(

@@ -144,7 +144,9 @@ impl World {
         }
         if std::mem::take(&mut self.hosts[host].daemon.is_notified) {
             self.run_agent(host);
-            self.run_announcer(host);
+            if self.workload != Workload::Data {
+                self.run_announcer(host);
+            }
         }
         self.poll_waits(host);
     }
@@ -188,7 +190,7 @@ impl World {
         };
         if let Some(view) = self.keyspace.state_at(position) {
             // One host is enough, since they are all alike.
-            if host == 0 {
+            if host == 0 && self.workload != Workload::Data {
                 let own = &self.hosts[host];
                 oracle::check_task_agent(&own.daemon.view, view, own.agent(), &own.engine.tasks, &own.saved);
             }

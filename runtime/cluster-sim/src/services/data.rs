@@ -40,6 +40,7 @@ pub(super) struct Machine {
     pub(super) name: String,
     pub(super) standing: Standing,
     booted_at: u64,
+    is_destroyed: bool,
     /// Until this time it may run what it has started without a peer.
     excused_until: u64,
     /// An earlier state of its disks, with the time.

@@ -69,11 +69,7 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
             view.host_name(holder)
         ));
     }
-    // An older host does not name the new copy.
-    if let Some(copy) = send_step(&joined, &plan.host, &old_copy, Step::Promote { force }).await? {
-        let warning = record_promotion(&joined, &plan, &copy).await;
-        plan.notes.extend(warning);
-    }
+    let copy = send_step(&joined, &plan.host, &old_copy, Step::Promote { force }).await?;
     let is_recorded = |view: &View| is_volume_reported(view, &plan.host, &plan.volume).then_some(());
     if joined
         .store
@@ -83,6 +79,11 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
     {
         plan.notes
             .push("the cluster's store has not yet recorded where the volume is".to_owned());
+    }
+    // An older host does not name the new copy.
+    if let Some(copy) = copy {
+        let warning = record_promotion(&joined, &plan, &copy).await;
+        plan.notes.extend(warning);
     }
     json_response(&json!({ "volume": plan.volume, "host": view.host_name(&plan.host), "notes": plan.notes }))
 }

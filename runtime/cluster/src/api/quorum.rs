@@ -25,5 +25,5 @@ pub(super) async fn restore(
 ) -> ApiResult {
     let request: RestoreRequest = parse(&body)?;
     let warnings = Box::pin(cluster.restore_quorum(&joined, &request.survivors)).await?;
-    json_response(&serde_json::json!({ "warnings": warnings }))
+    json_response(&(!warnings.is_empty()).then(|| serde_json::json!({ "warnings": warnings })))
 }

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::body::read_json;
-use super::{ApiResult, json};
+use super::{Api, ApiResult, json};
 
 /// A file system may hang. After this time, the response omits the paths that have not been read.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ const MAX_PROBES: usize = 8;
 
 static PROBES: Semaphore = Semaphore::const_new(MAX_PROBES);
 
-pub(super) async fn probe(request: Request<Body>) -> ApiResult {
+pub(super) async fn probe(api: &Api, request: Request<Body>) -> ApiResult {
     let queries: BTreeMap<String, PathQuery> = read_json(request).await?;
     let mut states = PathStates::new();
     let collect = async {
@@ -38,7 +38,8 @@ pub(super) async fn probe(request: Request<Body>) -> ApiResult {
             }
             drop(permit);
         });
-        while let Some((path, state)) = results.recv().await {
+        while let Some((path, mut state)) = results.recv().await {
+            state.unmounted = api.engine.volumes().unmounted(&path);
             states.insert(path, state);
         }
     };

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::State;
 use crate::model::backups::{BackupRecord, BackupSuccess};
+use crate::model::restores::VolumeRestore;
 use crate::model::slot_volumes::VolumeCopy;
 use crate::model::volumes::MovePhase;
+use crate::model::{State, Stored};
 
 /// What has become of a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -178,24 +179,17 @@ impl State {
     /// Whether another copy has taken the place of the one with this ID, wherever that turns up.
     #[must_use]
     pub fn is_superseded(&self, copy: &str) -> bool {
-        self.host_of_successor(copy).is_some()
+        self.superseding(copy).is_some()
     }
 
-    /// The host that got the copy which supersedes this one. A copy that is still recorded was only a restore's source.
-    pub(crate) fn host_of_successor(&self, copy: &str) -> Option<&str> {
+    /// The restore or promotion that has superseded a copy. One that is still recorded was only a restore's source.
+    pub(crate) fn superseding(&self, copy: &str) -> Option<&Stored<VolumeRestore>> {
         let record = self.backups.records.get(copy);
         if copy.is_empty() || record.is_some_and(|record| !self.is_replaced(&record.host, &record.volume)) {
             return None;
         }
         let committed = self.restores.all.values().filter(|restore| restore.is_committed());
-        let mentions = committed.filter_map(|restore| {
-            let mut volumes = restore.volumes.values();
-            let new = volumes.find(|new| new.copy == copy || new.supersedes(copy))?;
-            Some((restore.index, new.copy != copy, restore.value.target.as_str()))
-        });
-        // On a full disk, a promoted copy keeps its ID.
-        mentions
-            .max()
-            .and_then(|(_, is_superseded, host)| is_superseded.then_some(host))
+        let superseding = committed.filter(|restore| restore.volumes.values().any(|new| new.supersedes(copy)));
+        superseding.max_by_key(|restore| restore.index)
     }
 }

@@ -12,16 +12,16 @@ use crate::services::{ServiceError, error};
 pub fn about_copy(state: &State, host: &str, name: &str, copy: &str) -> Evidence {
     let due = state.releases_due(host);
     let replacing = due.iter().find(|(_, restore)| restore.volumes.contains_key(name));
-    let successor = replacing.map(|(_, restore)| restore.target.as_str());
+    let successor = replacing
+        .map(|(_, restore)| *restore)
+        .or_else(|| state.superseding(copy));
     let record = state
         .backups
         .records
         .get(copy)
         .filter(|record| state.is_same_machine(host, &record.host));
     Evidence {
-        successor: successor
-            .or_else(|| state.host_of_successor(copy))
-            .map(|host| state.host_name(host).to_owned()),
+        successor: successor.map(|restore| state.host_name(&restore.target).to_owned()),
         recorded_saves: record.map_or(0, |record| record.saves),
         ..Evidence::default()
     }

@@ -41,6 +41,10 @@ pub(super) fn hand_over(
     last: Option<BackupSuccess>,
 ) -> Transaction {
     let mut records = Records::after_restore(state, restore);
+    // Until its host reports it, the new copy must not pass for one that was pruned.
+    if records.get(&new.host, &new.name).is_some() && state.reports_volume(&new.host, &new.name) != Some(true) {
+        records.edit(&new.host, &new.name).has_vanished = true;
+    }
     records.name_host(&new.host, &new.host_name);
     let mut writes = TransactionBuilder(
         records

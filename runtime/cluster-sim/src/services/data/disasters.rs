@@ -8,6 +8,7 @@ use berth_wire::transaction::{DeleteWrite, Write};
 
 use super::users::USERS;
 use crate::keyspace::Keyspace;
+use crate::services::engine::Engine;
 use crate::services::volumes::backups::setting;
 use crate::services::world::World;
 
@@ -30,14 +31,13 @@ impl World {
         for host in (0..self.hosts.len()).filter(|host| Some(*host) != survivor) {
             self.cut_power(host, u64::MAX);
             let machine = &mut self.hosts[host];
-            machine.engine = Default::default();
+            (machine.engine, machine.machine.is_destroyed) = (Engine::default(), true);
             if machine.machine.standing != Standing::Clone {
                 let is_member = survivor.is_some() && store.head.hosts.contains_key(&machine.id);
                 machine.machine.standing = if is_member { Standing::Member } else { Standing::Removed };
             }
         }
         self.in_flight.clear();
-        self.history.volumes.containers.clear();
         let is_settled = store.head.volume_moves.is_empty();
         self.keyspace.restore(store);
         for source in USERS.map(|user| user.source) {

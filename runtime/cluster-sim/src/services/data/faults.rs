@@ -8,7 +8,9 @@ use berth_scheduler::volumes::orders::record_removal;
 use berth_wire::data::Standing;
 use berth_wire::transaction::Write;
 
-use super::users::{PLAIN, REPLICA, USERS};
+use super::users::{REPLICA, USERS};
+use crate::services::engine::Engine;
+use crate::services::volumes::disk::Disk;
 use crate::services::world::{Host, World};
 use crate::world::host_index;
 
@@ -93,40 +95,37 @@ impl World {
         self.cut_power(host, boot);
         engine.power_off();
         let later = std::mem::replace(&mut self.hosts[host].engine, engine);
-        let seconds = self.unix_time() - i64::try_from((now - time) / 1_000).expect("a short run");
         for source in USERS.map(|user| user.source) {
-            let old = self.hosts[host]
-                .engine
-                .disk
-                .volumes
-                .get(source)
-                .map(|one| one.copy.clone());
-            let owed = self.ledger.entry(source.to_owned()).or_default();
-            let record = state
-                .backups
-                .records
-                .get(&owed.copy)
-                .filter(|one| host_index(&one.host) == host);
-            let last = record.and_then(|one| one.last.as_ref());
-            let is_noticed = match old {
-                Some(old) if old == owed.copy => last.is_some_and(|last| last.time > seconds),
-                Some(old) => {
-                    owed.replaced.contains_key(&old) && [&REPLICA, &PLAIN].iter().any(|one| one.source == source)
-                }
-                None => {
-                    source == REPLICA.source
-                        && state
-                            .recorded_copy(&self.hosts[host].id, source)
-                            .is_some_and(|one| one.was_reported)
-                }
-            };
-            let was_here = later.disk.volumes.get(source).is_some_and(|one| one.copy == owed.copy);
-            if (was_here || owed.copy.is_empty()) && !is_noticed {
-                owed.lose_track(now);
+            if self.is_revert_unnoticed(host, source, &later.disk, time) {
+                self.owed(source).lose_track(now);
             }
         }
         (self.hosts[host].saved, self.hosts[host].machine.store) = (saved, None);
         self.log("reverts", format_args!("h{host} to {time}"));
+    }
+
+    /// The manual's limit: only a later snapshot, or a record of the volume, shows that a disk has gone back to `time`.
+    fn is_revert_unnoticed(&self, host: usize, source: &str, later: &Disk, time: u64) -> bool {
+        let (state, Host { id, engine, .. }) = (&self.keyspace.head, &self.hosts[host]);
+        let Some(owed) = self.ledger.get(source) else {
+            return false;
+        };
+        let old = engine.disk.volumes.get(source);
+        if later.volumes.get(source).is_none_or(|one| one.copy != owed.copy) {
+            return old.is_some() && self.intact_host(source).is_none();
+        }
+        let seconds = self.unix_time() - i64::try_from((self.now - time) / 1_000).expect("a short run");
+        let record = state.backups.records.get(&owed.copy).filter(|one| one.host == *id);
+        let is_saved_since = record
+            .and_then(|one| one.last.as_ref())
+            .is_some_and(|last| last.time > seconds);
+        match old {
+            Some(old) if old.copy == owed.copy => {
+                !is_saved_since || engine.disk.notes.saves(source, &old.copy).is_none()
+            }
+            Some(old) => !owed.replaced.contains_key(&old.copy) || !state.is_superseded(&old.copy),
+            None => source != REPLICA.source || state.recorded_copy(id, source).is_none_or(|one| !one.was_reported),
+        }
     }
 
     /// `berth hosts rm --force`. Another machine takes the host's name, or later the same one joins again.
@@ -157,7 +156,7 @@ impl World {
         if keeps_disks {
             self.cut_power(old, u64::MAX);
             let mut disk = std::mem::take(&mut self.hosts[old].engine.disk);
-            self.hosts[old].engine = Default::default();
+            (self.hosts[old].engine, self.hosts[old].machine.is_destroyed) = (Engine::default(), true);
             disk.mounts.clear();
             disk.expected.clear();
             self.hosts[new].engine.disk = disk;

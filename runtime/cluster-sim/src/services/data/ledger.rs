@@ -72,14 +72,14 @@ impl World {
 
     /// The premise of invariant 24.
     pub(super) fn must_run(&self, user: &User) -> bool {
-        let Some(owed) = self.ledger.get(user.source) else {
-            return true;
-        };
+        let nothing = Owed::default();
+        let owed = self.ledger.get(user.source).unwrap_or(&nothing);
         let fits = |host: usize| self.fits(user, host) && !self.hosts[host].is_gone();
         let state = &self.keyspace.head;
         // An order may still be under way that needs a host which is gone.
         let is_all_there = state.hosts.keys().all(|host| state.is_host_ready(host));
-        !owed.is_unclear
+        let has_majority = 2 * state.leases.len() > state.hosts.len();
+        has_majority && !owed.is_unclear
             && (owed.copy.is_empty() && is_all_there && (0..self.hosts.len()).any(fits)
                 || self.intact_host(user.source).is_some_and(fits))
     }
@@ -181,15 +181,23 @@ impl World {
             let best = saved.filter(|one| owed.writes.starts_with(one)).map(Vec::len).max();
             let chosen = &self.repository.files[&volume.snapshot][name];
             // The operator may mean an unused namesake on another host.
-            let replaces = |host: &String| {
-                let disk = &self.hosts[crate::world::host_index(host)].engine.disk;
-                let other = disk.volumes.get(name).filter(|one| one.copy != owed.copy);
-                other.is_none_or(|other| owed.replaced.contains_key(&other.copy))
+            let is_meant = |copy: &String| {
+                let is_known = self.keyspace.head.backups.records.contains_key(&owed.copy);
+                *copy == owed.copy || owed.replaced.contains_key(copy) && !is_known
             };
-            if best.unwrap_or(0) == 0 || !volume.replaced.keys().any(replaces) {
+            let holder = self.intact_host(name).map(|host| &self.hosts[host].id);
+            let is_replaced = holder.map_or(volume.replaced.values().any(is_meant), |id| {
+                volume.replaced.contains_key(id)
+            });
+            if best.unwrap_or(0) == 0 || !is_replaced {
                 continue;
             }
-            let is_branch = !owed.writes.starts_with(chosen) && !chosen.starts_with(&owed.writes);
+            let is_branch = owed
+                .replaced
+                .get(&volume.saved_copy)
+                .is_some_and(|time| *time > owed.untraced_at)
+                && !owed.writes.starts_with(chosen)
+                && !chosen.starts_with(&owed.writes);
             let result = check_invariant(Some(chosen.len()) >= best && !is_branch, 23, || {
                 let has = chosen.len();
                 format!("the default for {name} has {has} writes, and {best:?} of those owed are saved: {volume:?}")

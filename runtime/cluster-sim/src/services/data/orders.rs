@@ -33,7 +33,7 @@ impl World {
             }
             30..44 => {
                 if let Some(old) = self.vacancies().pop() {
-                    let keeps_disks = self.percent_chance(30);
+                    let keeps_disks = self.percent_chance(30) && !self.hosts[old].machine.is_destroyed;
                     self.replace_host(old, keeps_disks);
                 }
             }
@@ -42,7 +42,11 @@ impl World {
             62..76 => self.promote(),
             76..83 => {
                 let source = self.pick(&[user.source, user.source, STACK.source]);
-                self.abandon(source);
+                let on = self
+                    .rng
+                    .choice(Vec::from_iter(state.slot_volumes.keys()))
+                    .filter(|_| self.rng.bool());
+                self.abandon(source, on.map(String::as_str));
             }
             83..91 => self.bring_down_project(),
             91..94 => self.wipe(),
@@ -65,7 +69,8 @@ impl World {
         }
         for user in USERS.into_iter().filter(|_| round > 1) {
             if !self.runs(user) {
-                self.abandon(user.source);
+                self.abandon(user.source, None);
+                (0..self.hosts.len()).for_each(|host| self.abandon(user.source, Some(&format!("h{host}"))));
                 self.clear_way(user);
             }
         }
@@ -205,16 +210,12 @@ impl World {
         }
     }
 
-    fn abandon(&mut self, source: &str) {
+    fn abandon(&mut self, source: &str, on: Option<&str>) {
         let (state, now) = (Rc::clone(&self.keyspace.head), self.now);
-        let on = self
-            .rng
-            .choice(Vec::from_iter(state.slot_volumes.keys()))
-            .filter(|_| self.rng.bool());
         let order = if is_bind(source) {
             abandon_path(&state, source)
         } else {
-            abandon_volume(&state, source, on.map(String::as_str)).ok()
+            abandon_volume(&state, source, on).ok()
         };
         let mut has_effect = order.is_some_and(|transaction| self.commit(&transaction));
         for host in 0..self.hosts.len() {

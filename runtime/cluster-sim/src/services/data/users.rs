@@ -12,7 +12,7 @@ use berth_scheduler::volumes::commands::check_not_moving;
 use berth_scheduler::volumes::evidence::{check_own_copy, is_used_by};
 use berth_scheduler::volumes::orders::check_not_lost;
 use berth_scheduler::{
-    Container, Image, LocalResource, Request, ResourceLocation, State, StoredStatus, force_remove_container,
+    Container, Image, LocalResource, Request, ResourceLocation, RunState, State, StoredStatus, force_remove_container,
     submit_create_request,
 };
 use berth_wire::binds::{BindRecord, RecordedBind};
@@ -171,6 +171,15 @@ impl World {
                     self.owed(user.source).lose_track(now);
                 }
             }
+        }
+        for (id, _) in plain_containers(&state)
+            .into_iter()
+            .filter(|(_, one)| one.run_state() == RunState::Created)
+        {
+            self.history
+                .volumes
+                .containers
+                .insert(id.clone(), Expectation::Requested);
         }
         if plain_containers(&state).is_empty() {
             self.bring_up_project(None);

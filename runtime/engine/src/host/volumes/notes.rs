@@ -145,7 +145,9 @@ impl Volumes {
     /// Reads the volumes again once a disk has arrived, since that may hold whole volumes.
     pub(super) fn read_late_disks(&self) {
         let mut awaited = lock(&self.notes.awaited);
-        if awaited.extract_if(.., |point| !is_unmounted(point)).count() == 0 {
+        let count = awaited.len();
+        awaited.retain(|point| is_unmounted(point));
+        if awaited.len() == count {
             return;
         }
         let mut by_name = self.lock_volume_map();
@@ -221,5 +223,47 @@ impl Volumes {
         self.renew_copy_id(source)?;
         self.notes.forget(source);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(directory: &Path) -> Volumes {
+        let volumes = Volumes::open(&directory.join("volumes")).expect("opened");
+        volumes.with_notes(&directory.join("notes.json"))
+    }
+
+    #[test]
+    fn stored_notes_hold_back_only_an_empty_source_without_its_disk() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (point, text) = (directory.path().display().to_string(), str::to_owned);
+        let (empty, filled) = (format!("{point}/empty"), format!("{point}/filled"));
+        fs::write(&filled, "rows").expect("written");
+        let note = serde_json::json!({"mount_point": point});
+        let file = serde_json::json!({&empty: note, &filled: note, "data": {"saves": ["copy", 3]}});
+        fs::write(directory.path().join("notes.json"), file.to_string()).expect("written");
+
+        let volumes = open(directory.path());
+        let check = |volumes: &Volumes, source: &str| volumes.check(source, Evidence::default());
+        assert_eq!(check(&volumes, &empty), Some(Cause::DiskMissing(text(&point))));
+        assert_eq!(check(&volumes, &filled), None);
+        volumes.accept(&empty).expect("accepted");
+        let volumes = open(directory.path());
+        assert_eq!(check(&volumes, &empty), None);
+        let counts = ["copy", "other"].map(|copy| volumes.noted_saves("data", copy));
+        assert_eq!(counts, [Some(3), None]);
+    }
+
+    #[test]
+    fn damaged_notes_prove_nothing() {
+        let directory = tempfile::tempdir().expect("a directory");
+        fs::write(directory.path().join("notes.json"), r#"{"data": {"sav"#).expect("written");
+        let evidence = Evidence {
+            recorded_saves: 3,
+            ..Evidence::default()
+        };
+        assert_eq!(open(directory.path()).check("data", evidence), None);
     }
 }

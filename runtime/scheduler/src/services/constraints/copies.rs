@@ -4,7 +4,7 @@ use berth_wire::reasons::Wait;
 
 use super::volumes::pinning_volumes;
 use crate::model::State;
-use crate::model::data::DataCopy;
+use crate::model::data::CopyStatus;
 use crate::model::slot_volumes::{VolumeCopy, user_key};
 use crate::services::template::expand;
 use crate::services::{Service, Task};
@@ -14,6 +14,11 @@ struct Located<'a> {
     host: &'a str,
     name: String,
     copy: &'a VolumeCopy,
+}
+
+/// The record of a host that has joined again counts as lost until it is handed on.
+fn is_lost(state: &State, host: &str, name: &str) -> bool {
+    state.is_copy_lost(host, name) || !state.hosts.contains_key(host)
 }
 
 /// The recorded copies, as one replica sees them.
@@ -79,38 +84,50 @@ impl<'a> SlotCopies<'_, 'a> {
     /// Why the task cannot have the data that it would use, on any host.
     pub(crate) fn obstacle(&self) -> Option<String> {
         let state = self.state;
-        // The record of a host that has joined again is about to be handed on.
-        let is_lost =
-            |one: &Located<'_>| state.is_copy_lost(one.host, &one.name) || !state.hosts.contains_key(one.host);
         self.volumes().into_iter().find_map(|volume| {
             let needed = self.own(volume).or_else(|| {
                 // A new slot takes a copy that another service has filled, but not that of another slot.
                 let mut others = self.all(volume);
                 others.retain(|one| !one.copy.users.contains_key(&user_key(self.service)));
-                others.iter().all(is_lost).then_some(others)?.pop()
+                others
+                    .iter()
+                    .all(|one| is_lost(state, one.host, &one.name))
+                    .then_some(others)?
+                    .pop()
             });
-            let needed = needed.or_else(|| self.last_of_global(volume))?;
-            if is_lost(&needed) {
-                return Some(state.describe_lost_copy(needed.host, &needed.name));
+            match needed {
+                Some(needed) => self.describe_wait(needed.host, &needed.name),
+                None => self.obstacle_of_global(volume),
             }
-            let wait = Wait::LostVolume(state.host_name(needed.host), &needed.name);
-            state.is_host_lost(needed.host).then(|| wait.to_string())
         })
     }
 
-    /// For a global task whose host lacks the volume, a copy with a snapshot, if all of the service's are out of reach.
-    fn last_of_global(&self, volume: &str) -> Option<Located<'a>> {
-        let (state, home) = (self.state, self.task.home.as_str());
-        let name = expand(volume, state, self.service, self.task, home);
-        if self.task.slot != 0 || state.reports_volume(home, &name) == Some(true) {
-            return None;
+    fn describe_wait(&self, host: &str, name: &str) -> Option<String> {
+        let state = self.state;
+        if is_lost(state, host, name) {
+            return Some(state.describe_lost_copy(host, name));
         }
-        let (mut copies, key) = (state.copies_of(&name), user_key(self.service));
-        copies.retain(|one| one.users.is_some_and(|users| users.users.contains_key(&key)));
-        copies.iter().all(DataCopy::is_out_of_reach).then_some(())?;
-        let saved = copies.into_iter().find(DataCopy::awaits_restore)?;
-        let (host, copy) = (saved.host, saved.users?);
-        Some(Located { host, name, copy })
+        let wait = Wait::LostVolume(state.host_name(host), name);
+        state.is_host_lost(host).then(|| wait.to_string())
+    }
+
+    /// A global task gets no new volume while no host has a current one, and one has a snapshot.
+    fn obstacle_of_global(&self, volume: &str) -> Option<String> {
+        (self.task.slot == 0).then_some(())?;
+        let name = expand(volume, self.state, self.service, self.task, &self.task.home);
+        let copies = self.state.copies_of(&name);
+        copies
+            .iter()
+            .all(|copy| copy.status != CopyStatus::Current)
+            .then_some(())?;
+        let mut saved = copies.iter().filter(|copy| copy.last_snapshot.is_some()).peekable();
+        saved.peek()?;
+        let in_transit = || format!("waits for its volume {name}, which is changing its host");
+        Some(
+            saved
+                .find_map(|copy| self.describe_wait(copy.host, &name))
+                .unwrap_or_else(in_transit),
+        )
     }
 
     /// Describes the copies of the slot's volumes that no slot uses.

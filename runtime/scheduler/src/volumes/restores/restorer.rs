@@ -220,6 +220,9 @@ impl Restorer<'_> {
                 .keys()
                 .all(|name| is_volume_reported(self.state, self.agent.host, name));
             is_listed.then(|| self.advance(RestorePhase::Arrived, ""))
+        } else if missing.iter().any(|name| self.local.copies.contains_key(name)) {
+            // Its disk was missing when this host set the others aside.
+            Some(self.write(|next| next.unreleased.extend([self.agent.host.to_owned()])))
         } else if self.local.staged.contains(&self.restore.id) {
             Some(RestoreStep::Install(missing))
         } else {

@@ -8,6 +8,7 @@ use berth_wire::transaction::Transaction;
 use super::{Entry, HOST_OFFSET_SECS, LocalCopy, Saver};
 use crate::model::backups::{BackupMode, BackupRecord, CLUSTER, Exemption, SavedVolume, cluster_job_host, record_key};
 use crate::model::{Agent, State};
+use crate::volumes::restores::{RestorePhase, VolumeRestore, update};
 use crate::volumes::{CopyStatus, VolumeCopy};
 
 /// A new volume is first saved after this time, when it has its containers and its first files.
@@ -25,9 +26,10 @@ impl Saver {
         mut copies: Vec<LocalCopy>,
         now: i64,
     ) -> Vec<Transaction> {
-        copies.retain(|local| {
-            !state.is_replaced(agent.host, &local.volume.name) && !state.is_superseded(&local.volume.copy)
-        });
+        copies.retain(|local| !state.is_replaced(agent.host, &local.volume.name));
+        let superseded = copies.extract_if(.., |local| state.is_superseded(&local.volume.copy));
+        let mut transactions =
+            Vec::from_iter(superseded.filter_map(|local| release_again(state, agent, &local.volume)));
         let twins = copies.extract_if(.., |local| keeper(state, agent.host, local) == Some(Keeper::Other));
         self.twins = twins.map(|local| local.volume.name).collect();
         if cluster_job_host(state) == Some(agent.host) {
@@ -58,11 +60,9 @@ impl Saver {
         let earlier_hosts = state.hosts.keys().filter(|id| id.as_str() < agent.host);
         self.offset = earlier_hosts.map(|_| HOST_OFFSET_SECS).sum();
         self.reject_impossible_requests();
-        if agent.sees_own_lease(state) {
-            self.writes(state, agent)
-        } else {
-            Vec::new()
-        }
+        transactions.extend(self.writes(state, agent));
+        transactions.retain(|_| agent.sees_own_lease(state));
+        transactions
     }
 
     /// The counts of snapshots that the host's notes lack, each with its volume. Records repeat only what is noted.
@@ -172,6 +172,24 @@ impl Saver {
         let is_in_transit = state.move_of_volume(name).is_some() || state.restore_of_volume(name).is_some();
         !is_in_transit && (own.is_some() || !(has_slots || has_moved || is_still_listed))
     }
+}
+
+/// Has the host set aside a superseded copy that is back, as after a revert. In its successor's place it stays.
+fn release_again(state: &State, agent: Agent<'_>, volume: &SavedVolume) -> Option<Transaction> {
+    let stored = state.superseding(&volume.copy).filter(|one| one.target != agent.host)?;
+    let (mut restore, mut writes) = (VolumeRestore::clone(stored), agent.new_transaction());
+    let replaced = &mut restore.volumes.get_mut(&volume.name)?.replaced;
+    replaced.insert(agent.host.to_owned(), volume.copy.clone());
+    // The host's namesakes of the other volumes are not meant.
+    for other in restore.volumes.values_mut() {
+        other
+            .replaced
+            .entry(agent.host.to_owned())
+            .or_insert_with(|| other.saved_copy.clone());
+    }
+    restore.unreleased.insert(agent.host.to_owned());
+    update(&mut writes, stored, &restore);
+    (stored.phase == RestorePhase::Done).then(|| writes.build())
 }
 
 /// Which of two hosts keeps a copy ID that both have. Otherwise they would take its record from each other for ever.
