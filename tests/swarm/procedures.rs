@@ -4,6 +4,7 @@
 mod advice;
 mod alternatives;
 mod copies;
+mod data;
 mod deploys;
 mod disks;
 mod edits;

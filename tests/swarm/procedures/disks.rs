@@ -6,7 +6,7 @@ use super::moves::{finish_moves, move_to_spare};
 use super::*;
 
 /// What a copy of a disk consists of here. The engine's other files name the bridge and cgroup of one simulated host.
-const DISK: &str = "cluster former-cluster store* engine/volumes";
+pub(super) const DISK: &str = "cluster former-cluster store* engine/volumes";
 
 #[test]
 fn no_row_is_lost_by_repairs() {
@@ -145,7 +145,7 @@ fn free_a_full_disk(site: &mut Site) {
 }
 
 /// Waits until a machine knows that it is a clone, and returns the error with which it rejects commands.
-fn expect_clone(site: &Site, index: u8) -> String {
+pub(super) fn expect_clone(site: &Site, index: u8) -> String {
     expect_eq(|| site.hosts.path(index, "data/cluster/duplicate").exists(), true);
     site.fails(index, "berth hosts label host0 key=value")
 }

@@ -31,6 +31,7 @@ use users::{GLOBAL, PLAIN, REPLICA, USERS};
 const EVENTS_START_MS: u64 = 2_000;
 /// Longer than a lease, the scheduler's wait after a restore, and a move.
 const SETTLE_MS: u64 = 40_000;
+const REDEPLOY_MS: u64 = 15_000;
 /// How often the operator follows the advice of a user that waits. One order may uncover the next cause.
 const MAX_REPAIRS: usize = 8;
 
@@ -96,6 +97,10 @@ impl World {
         let deadline = self.now + SETTLE_MS;
         while idle(self).is_some() && self.now < deadline && self.violation.is_none() {
             self.end_stalled_transfers();
+            // A placed container stays where it was created, so only a deploy takes it to its data.
+            if idle(self) == Some(&PLAIN) && (deadline - self.now) % REDEPLOY_MS < 1_000 {
+                self.bring_down_project();
+            }
             self.run_until(self.now + 1_000);
         }
         let waiting = idle(self).map(|user| self.describe_wait(user));

@@ -62,7 +62,9 @@ impl Cluster {
         if joined.agent.tasks.is_stateless(id) {
             return None;
         }
-        about_start(&joined.store.snapshot(), &joined.identity.id, id, source, copy)
+        let record = joined.agent.records.get(id);
+        let container = (id, record.as_ref().map(|record| &*record.request));
+        about_start(&joined.store.snapshot(), &joined.identity.id, container, source, copy)
     }
 
     /// Why a client of this host's own socket must not give a Compose project a container with this volume.

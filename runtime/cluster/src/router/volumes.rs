@@ -303,9 +303,8 @@ impl Router {
         let mut warning = None;
         let location = self.locate_volume(name).await?;
         let is_filled = |(_, volume): &(String, Verbatim<VolumeResource>)| volume.json()["BerthIsEmpty"] != true;
-        if !matches!(&location, VolumeLocation::Hosts(holders) if holders.iter().any(is_filled)) {
-            check_own_copy(&self.store.snapshot(), request, name)?;
-        }
+        let has_files = matches!(&location, VolumeLocation::Hosts(holders) if holders.iter().any(is_filled));
+        check_own_copy(&self.store.snapshot(), request, name, has_files)?;
         let (hosts, template, is_soft) = match location {
             VolumeLocation::Nowhere => {
                 check_not_lost(&self.store.snapshot(), name)?;

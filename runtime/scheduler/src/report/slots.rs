@@ -318,7 +318,7 @@ impl<'a> SlotView<'a> {
                 .or_else(|| Some(Wait::PlacementRetry(&newest.task.pending_reason).to_string()))
         } else if has_given_up(self.service, newest) {
             exit_reason(newest).map(|reason| format!("has a replacement that is not restarted: {reason}"))
-        } else if newest.is_on_lost_host(state) {
+        } else if newest.is_on_lost_host(state) || !newest.awaited_data().is_empty() {
             Some(wait_reason(state, newest))
         } else if let Some(reason) = self.failure(newest) {
             Some(Wait::TaskRetry(reason).to_string())

@@ -54,10 +54,10 @@ impl<'a> SchedulingRound<'a, '_> {
         wall_clock: i64,
     ) -> Vec<Transaction> {
         let state = self.state;
-        let mut transactions = Vec::new();
         if !Feature::Services.is_used(state) {
             *agenda = Agenda::default();
-            return transactions;
+            // Placed containers have records of their volumes too.
+            return Vec::from_iter(Records::current(state).into_transaction(self.new_transaction()));
         }
         let is_current = state.restored.is_empty() || self.timers.has_elapsed(Timer::WriteBack, WRITE_BACK_TIMEOUT_MS);
         let begin = self.new_transaction();
@@ -71,7 +71,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let records = agenda.is_shared_data_due.then(|| Records::current(state));
         let records = records.and_then(|records| records.into_transaction(begin.clone()));
         let are_records_stale = records.is_some();
-        transactions.extend(records);
+        let mut transactions = Vec::from_iter(records);
         for id in due {
             let mut timers = agenda.start_visit(&id, now);
             let Some(service) = state.services.all.get(&id) else {

@@ -120,8 +120,9 @@ pub fn abandon_path(state: &State, path: &str) -> Option<Transaction> {
 #[must_use]
 pub fn before_host_removal(state: &State, host: &str) -> Vec<Transaction> {
     let mut records = BTreeMap::<&str, BindRecord>::new();
-    let started = state.services.tasks_on(host).filter(|one| one.has_run());
-    for service in started.filter_map(|one| state.services.all.get(&one.task.service)) {
+    // Any task counts, since the host may have been lost before it could report a start.
+    let tasks = state.services.tasks_on(host);
+    for service in tasks.filter_map(|one| state.services.all.get(&one.task.service)) {
         let is_tied = state
             .hosts
             .keys()

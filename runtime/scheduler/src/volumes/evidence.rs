@@ -27,25 +27,30 @@ pub fn about_copy(state: &State, host: &str, name: &str, copy: &str) -> Evidence
     }
 }
 
-/// The evidence about a writable volume or bind of the container with this ID; `None` if it keeps no data.
+/// The evidence about a writable volume or bind of the container with this ID; `None` if it keeps no data. A placed one
+/// comes with the request that its host has kept, since a reverted disk has containers that the store has forgotten.
 #[must_use]
-pub fn about_start(state: &State, host: &str, id: &str, source: &str, copy: &str) -> Option<Evidence> {
+pub fn about_start(
+    state: &State,
+    host: &str,
+    (id, request): (&str, Option<&Request>),
+    source: &str,
+    copy: &str,
+) -> Option<Evidence> {
     let task = state.services.tasks.get(id);
     let service = task.and_then(|task| state.services.all.get(&task.service));
     if service.is_some_and(|service| service.current.settings.is_stateless) {
         return None;
     }
     let mut evidence = about_copy(state, host, source, copy);
-    let placed = state.containers.get(id);
     let name = |host: &str| state.host_name(host).to_owned();
     if !is_bind(source) {
-        let moved = placed.and_then(|one| moved_to(state, host, one, source));
+        let moved = request.and_then(|request| moved_to(state, host, (id, request), source));
         evidence.successor = evidence.successor.or(moved.map(name));
     }
     if !Feature::DataMap.is_everywhere(state) {
         return Some(evidence);
     }
-    let request = placed.and_then(|one| one.request.as_deref());
     evidence.holder = match (task.zip(service), request.and_then(container_key)) {
         (Some((_, service)), _) if is_bind(source) => foreign_holder(state, service, source, host),
         (Some((task, service)), _) if task.slot != 0 => {
@@ -79,29 +84,29 @@ pub fn is_used_by(state: &State, request: &Request, host: &str, name: &str) -> b
         .is_some_and(|(users, key)| users.containers.contains(&key))
 }
 
-/// Checks that the copy which the predecessor of `request` has used is not lost, before it gets an empty namesake.
+/// Checks that the copy which the predecessor of `request` has used is not lost, before it gets a namesake. One with
+/// files may have been put in its place, unless only a disk is missing.
 ///
 /// # Errors
 /// 409 otherwise.
-pub fn check_own_copy(state: &State, request: &Request, name: &str) -> Result<(), ServiceError> {
-    let mut lost = state.lost_copies(name).into_iter();
-    let own = lost.find(|copy| is_used_by(state, request, copy.host, name));
+pub fn check_own_copy(state: &State, request: &Request, name: &str, has_files: bool) -> Result<(), ServiceError> {
+    let lost = state.lost_copies(name).into_iter();
+    let mut awaited = lost.filter(|copy| !has_files || state.missing_disk(copy.host, name).is_some());
+    let own = awaited.find(|copy| is_used_by(state, request, copy.host, name));
     own.map_or(Ok(()), |copy| {
         Err(error(409, state.describe_lost_copy(copy.host, name)))
     })
 }
 
 /// The host on which this container, or its replacement, now uses the volume. A reverted disk still has the old one.
-fn moved_to<'a>(state: &'a State, host: &str, own: &'a Container, volume: &str) -> Option<&'a str> {
-    if let Some(other) = own
-        .host()
-        .filter(|other| *other != host && own.instance_host() != Some(host))
-    {
+fn moved_to<'a>(state: &'a State, host: &str, (id, request): (&str, &Request), volume: &str) -> Option<&'a str> {
+    let placed = state.containers.get(id).filter(|one| one.instance_host() != Some(host));
+    if let Some(other) = placed.and_then(Container::host).filter(|other| *other != host) {
         return Some(other);
     }
-    let key = container_key(own.request.as_deref()?)?;
+    let key = container_key(request)?;
     let holders = state.hosts_where(volume, &|copy| copy.containers.contains(&key));
-    holders
-        .into_iter()
-        .find(|other| *other != host && state.has_container_on(other, &key))
+    let is_restoring = state.restore_of_volume(volume).is_some();
+    let mut others = holders.into_iter().filter(|other| *other != host);
+    others.find(|other| is_restoring || state.has_container_on(other, &key))
 }

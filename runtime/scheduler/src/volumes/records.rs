@@ -1,7 +1,7 @@
 //! Keeps the [`SlotVolumes`] in step with tasks, placed containers, moves and hosts.
 //!
 //! A task that runs shows where its slot's data is. Otherwise a copy changes its host only with a move, a host that
-//! joins again, or an old copy that is made current. A volume that merely has the same name never replaces it.
+//! joins again, a restore or a promotion. A volume that merely has the same name never replaces it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,11 +95,16 @@ impl<'a> Records<'a> {
     pub(crate) fn after_restore(state: &'a State, restore: &VolumeRestore) -> Self {
         let mut records = Self::stored(state);
         for name in restore.volumes.keys() {
-            let old = records.get(&restore.source, name);
+            // A host that has joined again without the volume has its users, but not its backup record.
+            let heir = state.successor_of(&restore.source).map(|host| &host.id);
+            let heir =
+                heir.filter(|heir| records.get(&restore.source, name).is_none() && state.is_copy_lost(heir, name));
+            let source = heir.unwrap_or(&restore.source);
+            let old = records.get(source, name);
             if old.is_some_and(|old| old.has_replica() || !old.containers.is_empty() || !restore.changes_host()) {
-                records.transfer(name, &restore.source, &restore.target).was_reported = true;
+                records.transfer(name, source, &restore.target).was_reported = true;
             } else {
-                records.remove(&restore.source, name);
+                records.remove(source, name);
             }
         }
         records
@@ -163,8 +168,12 @@ impl<'a> Records<'a> {
         }
     }
 
+    /// Older versions record no promotion, so a volume that appears in place of an old copy has to count as one.
     pub(super) fn note_fallbacks(&mut self, host: &str, name: &str) {
         let state = self.state;
+        if Feature::DataMap.is_everywhere(state) {
+            return;
+        }
         for other in state
             .hosts
             .keys()

@@ -152,9 +152,38 @@ impl<'a> Lineage<'a> {
         (heir.copy != copy).then_some(heir)
     }
 
-    /// The next correction of a store that takes a superseded copy for current, with a line for the operator.
+    /// The next write that adds to a store what it has missed, perhaps with a line for the operator.
     #[must_use]
-    pub fn next_correction(&self, state: &State) -> Option<(Transaction, String)> {
+    pub fn next_correction(&self, state: &State) -> Option<(Transaction, Option<String>)> {
+        let succession = self.next_succession(state).map(|(writes, note)| (writes, Some(note)));
+        succession.or_else(|| Some((self.next_first_snapshot(state)?, None)))
+    }
+
+    /// Without its snapshot, a copy's record would end with its host.
+    fn next_first_snapshot(&self, state: &State) -> Option<Transaction> {
+        let mut unsaved = state.backups.records.iter().filter(|(_, record)| record.last.is_none());
+        let (copy, old, snapshot) =
+            unsaved.find_map(|(copy, old)| Some((copy, old, *self.newest.get(copy.as_str())?)))?;
+        let new = BackupRecord {
+            last: Some(self.as_success(snapshot)),
+            ..BackupRecord::clone(old)
+        };
+        let mut writes = TransactionBuilder::default();
+        writes.replace(record_key(copy), Some(old), Some(&new));
+        Some(writes.build())
+    }
+
+    fn as_success(&self, snapshot: &Snapshot) -> BackupSuccess {
+        BackupSuccess {
+            snapshot: snapshot.id.clone(),
+            repository: self.setting.repository.clone(),
+            time: snapshot.time,
+            ..BackupSuccess::default()
+        }
+    }
+
+    /// Corrects a store that takes a superseded copy for current.
+    fn next_succession(&self, state: &State) -> Option<(Transaction, String)> {
         let (old, record, mut new) = state.backups.records.iter().find_map(|(copy, record)| {
             let new = self.heir_of(copy).filter(|new| new.name == record.volume)?;
             Some((copy, record, new.clone()))
@@ -168,12 +197,7 @@ impl<'a> Lineage<'a> {
             (new.host, new.host_name) = (known.host.clone(), known.host_name.clone());
         }
         let origin = self.snapshots.iter().find(|one| one.id == new.snapshot);
-        let last = own.or(origin).map(|snapshot| BackupSuccess {
-            snapshot: snapshot.id.clone(),
-            repository: self.setting.repository.clone(),
-            time: snapshot.time,
-            ..BackupSuccess::default()
-        });
+        let last = own.or(origin).map(|snapshot| self.as_success(snapshot));
         let (name, from, to) = (&new.name, state.host_name(&record.host), &new.host_name);
         let note = format!("volume {name} of {from} was replaced by a copy on {to}, which its users now wait for");
         Some((hand_over(state, &new, &as_restore(&new, &record.host, old), last), note))

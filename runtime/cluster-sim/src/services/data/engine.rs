@@ -124,7 +124,10 @@ impl World {
         let (disk, volume) = (&engine.disk, engine.disk.volumes.get(source));
         let copy = volume.filter(|_| !is_bind(source)).map_or("", |volume| &volume.copy);
         let of_cluster = match id {
-            Some(id) => about_start(&daemon.view, host, id, source, copy)?,
+            Some(id) => {
+                let request = engine.placed.local.instances.get(id).map(|one| &*one.request);
+                about_start(&daemon.view, host, (id, request), source, copy)?
+            }
             None => about_copy(&daemon.view, host, source, copy),
         };
         let noted = disk

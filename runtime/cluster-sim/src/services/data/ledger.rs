@@ -1,6 +1,7 @@
 //! What each user is owed, and the checks of starts, writes and restores against that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use berth_scheduler::State;
 use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
@@ -21,12 +22,16 @@ pub(in crate::services) struct Owed {
     pub(super) writes: Vec<u64>,
     /// Whether a limit has left Berth without evidence. The next start settles what is owed.
     pub(super) is_unclear: bool,
+    /// Whether its disk has gone back behind a snapshot since the last start. Berth cannot know that nothing is missing.
+    pub(super) is_reverted: bool,
     /// The copies that an order has replaced, with its time.
     pub(super) replaced: BTreeMap<String, u64>,
     /// The copies that an operator has put in place, and which may therefore be used.
     pub(super) offered: BTreeSet<String>,
     /// The last time at which `copy` changed without a trace in the repository; `u64::MAX` during a restore.
     pub(super) untraced_at: u64,
+    /// The last time at which the cluster took the host of `copy` for ready.
+    reachable_at: u64,
     /// The value of `untraced_at` once that restore has reported success.
     untraced_before: u64,
 }
@@ -35,7 +40,7 @@ impl Owed {
     pub(super) fn replace(&mut self, copy: &str, writes: &[u64], now: u64) {
         let old = std::mem::replace(&mut self.copy, copy.to_owned());
         self.replaced.insert(old, now);
-        (self.writes, self.is_unclear) = (writes.to_vec(), false);
+        (self.writes, self.is_unclear, self.is_reverted) = (writes.to_vec(), false, false);
     }
 
     pub(super) fn give_up(&mut self, now: u64) {
@@ -79,7 +84,9 @@ impl World {
         // An order may still be under way that needs a host which is gone.
         let is_all_there = state.hosts.keys().all(|host| state.is_host_ready(host));
         let has_majority = 2 * state.leases.len() > state.hosts.len();
-        has_majority && !owed.is_unclear
+        has_majority
+            && !owed.is_unclear
+            && !owed.is_reverted
             && (owed.copy.is_empty() && is_all_there && (0..self.hosts.len()).any(fits)
                 || self.intact_host(user.source).is_some_and(fits))
     }
@@ -93,16 +100,38 @@ impl World {
         );
         let record = state.backups.records.get(&owed.copy);
         let is_saved_elsewhere = record.is_some_and(|one| one.last.is_some() && one.host != self.hosts[host].id);
+        let is_known_as_lost = self.now > owed.reachable_at + 2 * VIEW_LAG_MS;
         if owed.is_unclear {
             Some("limits: no evidence")
         } else if volume.copy == owed.copy {
             None
-        } else if source == GLOBAL.source && !(is_lost && is_saved_elsewhere && volume.writes.is_empty()) {
+        } else if source == GLOBAL.source
+            && !(is_lost && is_known_as_lost && is_saved_elsewhere && volume.writes.is_empty())
+        {
             Some("limits: a global task has the disk of its host")
         } else if source == PLAIN.source && is_lost && !volume.writes.is_empty() {
             Some("limits: files in place of lost ones")
         } else {
             None
+        }
+    }
+
+    /// A project that is removed before the cluster has heard of its start on a copy leaves no evidence of that.
+    pub(super) fn note_unheard_start(&mut self) {
+        let (state, now) = (Rc::clone(&self.keyspace.head), self.now);
+        let copy = self.owed(PLAIN.source).copy.clone();
+        let holder = self.hosts.iter().find(|host| {
+            let disk = &host.engine.disk;
+            let volume = disk.volumes.get(PLAIN.source).or(disk.unmounted.get(PLAIN.source));
+            host.machine.standing == Standing::Member && volume.is_some_and(|one| one.copy == copy)
+        });
+        let is_used = |id: &String| state.recorded_copy(id, PLAIN.source).is_some();
+        if holder.is_some_and(|host| !is_used(&host.id) && state.hosts.keys().any(is_used))
+            && state.move_of_volume(PLAIN.source).is_none()
+            && state.restore_of_volume(PLAIN.source).is_none()
+        {
+            self.log("limits: an unheard start", PLAIN.source);
+            self.owed(PLAIN.source).lose_track(now);
         }
     }
 
@@ -141,6 +170,7 @@ impl World {
             owed.untraced_at = now;
         }
         owed.replaced.remove(&volume.copy);
+        owed.is_reverted = false;
         (owed.copy, owed.writes, owed.is_unclear) = (volume.copy, volume.writes, false);
     }
 
@@ -148,6 +178,13 @@ impl World {
     pub(super) fn write_to_sources(&mut self) {
         for user in USERS {
             let (serial, mut writers) = (self.next_serial(), Vec::new());
+            if let Some(owed) = self.ledger.get_mut(user.source) {
+                let (state, copy) = (&self.keyspace.head, &owed.copy);
+                let record = state.backups.records.get(copy);
+                if record.is_none_or(|one| state.is_host_ready(&one.host)) {
+                    owed.reachable_at = self.now;
+                }
+            }
             for host in 0..self.hosts.len() {
                 let (state, machine) = (&self.keyspace.head, &mut self.hosts[host]);
                 let listed = state.status.get(&machine.id).map(|status| &status.inventory.volumes);
@@ -243,7 +280,8 @@ impl World {
             let found = disk.volumes.get(name).or(disk.unmounted.get(name));
             found.is_some_and(|one| one.copy == copy)
         };
-        let is_replaced = restore.unreleased.iter().any(is_owed_on) || volume.replaced.values().any(|id| *id == copy);
+        let is_replaced = restore.unreleased.iter().chain([&restore.target]).any(is_owed_on)
+            || volume.replaced.values().any(|id| *id == copy);
         let is_recorded = volume.replaced.values().any(|id| *id == copy);
         let is_lost = self.intact_host(name).is_none();
         let owed = self.owed(name);

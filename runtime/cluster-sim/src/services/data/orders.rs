@@ -13,7 +13,7 @@ use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::data::is_bind;
 use berth_wire::restores::RestoreOrder;
 
-use super::users::{GLOBAL, PLAIN, REPLICA, STACK, USERS, User};
+use super::users::{GLOBAL, PLAIN, REPLICA, STACK, USERS, User, plain_containers};
 use crate::services::world::World;
 use crate::world::host_index;
 
@@ -48,7 +48,10 @@ impl World {
                     .filter(|_| self.rng.bool());
                 self.abandon(source, on.map(String::as_str));
             }
-            83..91 => self.bring_down_project(),
+            83..91 => {
+                self.note_unheard_start();
+                self.bring_down_project();
+            }
             91..94 => self.wipe(),
             _ => self.copy_by_hand(host),
         }
@@ -125,7 +128,8 @@ impl World {
             format_args!("{order:?} {:?} {:?}", plan.notes, plan.errors),
         );
         for restore in &plan.restores {
-            if order.snapshot.is_none() {
+            // Whoever sends a lost copy to a host has chosen it over what is there.
+            if order.snapshot.is_none() && !(restore.is_source_lost && order.to.is_some()) {
                 self.check_default(restore);
             }
             if let Ok(transaction) = start_restore(&self.keyspace.head, restore) {
@@ -180,7 +184,14 @@ impl World {
             .hosts
             .iter()
             .any(|one| one.engine.disk.unmounted.contains_key(name));
-        if state.hosts.keys().any(is_silent) || is_current || is_late {
+        let mut users = plain_containers(&state).into_iter().filter(|_| name == PLAIN.source);
+        let has_users = |id: &String| Some(id) != plan.replaced_on.as_ref() && state.recorded_copy(id, name).is_some();
+        let is_used = users.any(|(_, one)| one.host().is_none_or(|id| state.hosts.contains_key(id)))
+            || state
+                .hosts
+                .keys()
+                .any(|id| has_users(id) && listings.get(id).is_some_and(|all| all.contains_key(name)));
+        if state.hosts.keys().any(is_silent) || is_current || is_late || is_used || self.owed(name).is_unclear {
             return;
         }
         let move_id = format!("{:012x}", self.next_serial());

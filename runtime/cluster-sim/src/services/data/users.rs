@@ -241,9 +241,8 @@ impl World {
             let is_unused = !is_used_by(state, &request, host, name);
             holders.extend(rank.map(|rank| (wanted != Some(index), is_unused, rank, self.rng.u8(..), index)));
         }
-        if holders.iter().all(|(_, _, rank, ..)| *rank == 2) {
-            check_own_copy(state, &request, name).map_err(|error| error.message)?;
-        }
+        let has_files = holders.iter().any(|(_, _, rank, ..)| *rank != 2);
+        check_own_copy(state, &request, name, has_files).map_err(|error| error.message)?;
         match holders.into_iter().min() {
             None => check_not_lost(state, name)
                 .map(|()| Vec::new())

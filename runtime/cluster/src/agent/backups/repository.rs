@@ -73,7 +73,7 @@ impl AgentState {
                     return Ok(());
                 };
                 if self.store.write(&transaction).await == CommitOutcome::Applied {
-                    notes.push(note);
+                    notes.extend(note);
                 } else {
                     sleep(RETRY_INTERVAL).await;
                 }

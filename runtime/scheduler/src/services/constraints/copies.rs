@@ -111,16 +111,15 @@ impl<'a> SlotCopies<'_, 'a> {
         state.is_host_lost(host).then(|| wait.to_string())
     }
 
-    /// A global task gets no new volume while no host has a current one, and one has a snapshot.
+    /// A global task gets no new volume while none of its hosts has a current one, and a lost one has a snapshot.
     fn obstacle_of_global(&self, volume: &str) -> Option<String> {
         (self.task.slot == 0).then_some(())?;
         let name = expand(volume, self.state, self.service, self.task, &self.task.home);
-        let copies = self.state.copies_of(&name);
-        copies
-            .iter()
-            .all(|copy| copy.status != CopyStatus::Current)
-            .then_some(())?;
-        let mut saved = copies.iter().filter(|copy| copy.last_snapshot.is_some()).peekable();
+        let copies = self.state.copies_of(&name).into_iter();
+        let (current, others): (Vec<_>, Vec<_>) = copies.partition(|copy| copy.status == CopyStatus::Current);
+        let is_usable = |host: &str| super::meets_constraints(self.state, self.service, host);
+        current.iter().all(|copy| !is_usable(copy.host)).then_some(())?;
+        let mut saved = others.iter().filter(|copy| copy.last_snapshot.is_some()).peekable();
         saved.peek()?;
         let in_transit = || format!("waits for its volume {name}, which is changing its host");
         Some(
