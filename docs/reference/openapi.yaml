@@ -945,6 +945,7 @@ paths:
                     copied_bytes: {type: integer}
                     total_bytes: {type: integer}
                     error: {type: string}
+                    warning: {type: string, description: Why the repository has no entry about the restore.}
                     old_copies:
                       type: array
                       items: {type: array, items: {type: string}}
@@ -1091,7 +1092,7 @@ paths:
       operationId: abandonVolume
       tags: [engine]
       x-role: admin
-      summary: Give up a lost volume's data (`berth volume abandon`)
+      summary: Give up what is recorded about a volume or bind (`berth volume abandon`)
       requestBody:
         required: true
         content:
@@ -1100,7 +1101,7 @@ paths:
               type: object
               required: [name]
               properties:
-                name: {type: string}
+                name: {type: string, description: A volume's name or a bind's path.}
                 host: {type: [string, 'null'], description: The host whose copy is lost.}
       responses:
         '200': {$ref: '#/components/responses/Done'}
@@ -1338,7 +1339,14 @@ paths:
               properties:
                 survivors: {type: array, items: {type: string}, description: The hosts that must still respond.}
       responses:
-        '200': {$ref: '#/components/responses/Done'}
+        '200':
+          description: The quorum is restored. The body is null unless there are warnings.
+          content:
+            application/json:
+              schema:
+                type: [object, 'null']
+                properties:
+                  warnings: {type: array, items: {type: string}}
         '400': {$ref: '#/components/responses/Rejected'}
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
@@ -1480,6 +1488,16 @@ paths:
       summary: 'Internal: run one step of a promotion'
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
+      responses:
+        default: {description: Unspecified.}
+
+  /berth/abandonments/steps:
+    post:
+      operationId: runAbandonmentStep
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: check or give up what this host has noted about data'
       responses:
         default: {description: Unspecified.}
 
