@@ -14,7 +14,7 @@ use berth_sdk::{Endpoint, EngineClient, ListOptions, SdkError};
 use berth_wire::binds::{BindRecord, BindUse, PathState, SurveyRequest, SurveyedHost};
 use berth_wire::docker::{ContainerSummary, Mount};
 use berth_wire::maps::CollectMap as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::pack::{self, CopySource, MountPoint, PackedCopy};
 use super::state::{ProjectState, lacks_route, percent_encode, stack_status};
@@ -33,7 +33,7 @@ pub(super) struct Binds {
     record: Option<BindRecord>,
     is_cluster: bool,
     /// The forgotten paths for whose disks a host may wait.
-    abandoned: Vec<String>,
+    abandoned: Vec<Value>,
     warnings: Vec<String>,
     /// Those that the hosts may lack.
     copies: Vec<PackedCopy>,
@@ -273,7 +273,7 @@ async fn resolve(
         reads_other_checkout: plan.reads_other_checkout,
         record: plan.record,
         is_cluster: state.stack.is_cluster_socket,
-        abandoned: maybe_unmounted(planner.forgotten_sources(), &hosts),
+        abandoned: abandonments(planner.forgotten_sources(), &hosts, state),
         warnings: plan.warnings,
         copies: copies.filter(|copy| !is_in_use(state, copy)).collect(),
     })
@@ -306,19 +306,29 @@ async fn add_trees(client: &EngineClient, state: &ProjectState, survey: &SurveyR
     }
 }
 
-/// Those of the paths whose disk a host lacks, or about which one has not said.
-fn maybe_unmounted(paths: BTreeSet<&String>, hosts: &[SurveyedHost]) -> Vec<String> {
-    let is_mounted = |path: &String| {
-        let mut states = hosts.iter().map(|host| host.paths.get(path));
-        !hosts.is_empty() && states.all(|state| state.is_some_and(|state| state.unmounted.is_none()))
-    };
-    paths.into_iter().filter(|path| !is_mounted(path)).cloned().collect()
+/// The orders that end the wait for the disks of these paths. Other hosts may have other projects' data at such a path.
+fn abandonments(paths: BTreeSet<&String>, hosts: &[SurveyedHost], state: &ProjectState) -> Vec<Value> {
+    let mut orders = Vec::new();
+    for path in paths {
+        let recorded = state.stack.bind_record().into_iter().flat_map(|record| &record.binds);
+        let own = recorded
+            .filter(|bind| bind.source == *path)
+            .flat_map(|bind| bind.hosts.keys());
+        let own = BTreeSet::from_iter(own);
+        for host in hosts.iter().filter(|host| own.is_empty() || own.contains(&host.id)) {
+            if host.paths.get(path).is_none_or(|state| state.unmounted.is_some()) {
+                let id = if state.stack.is_cluster_socket { &host.id } else { "" };
+                orders.push(json!({ "name": path, "host": id }));
+            }
+        }
+    }
+    orders
 }
 
-/// Ends the hosts' wait for the disks of these paths. If that fails, a waiting container names the command itself.
-async fn abandon(client: &EngineClient, paths: &[String]) {
-    for path in paths {
-        drop(client.post_value("/berth/abandonments", &json!({ "name": path })).await);
+/// If that fails, a waiting container names the command itself.
+async fn abandon(client: &EngineClient, orders: &[Value]) {
+    for order in orders {
+        drop(client.post_value("/berth/abandonments", order).await);
     }
 }
 
@@ -482,7 +492,7 @@ pub(super) async fn forget(client: &EngineClient, project: &str, state: &Project
         ..SurveyRequest::default()
     };
     let hosts = ask_hosts(client, state, &survey).await.unwrap_or_default();
-    abandon(client, &maybe_unmounted(paths, &hosts)).await;
+    abandon(client, &abandonments(paths, &hosts, state)).await;
     if state.stack.bind_record().is_some() {
         store(client, project, &empty, true).await?;
     }

@@ -16,6 +16,8 @@ pub(super) mod ledger;
 mod orders;
 mod users;
 
+use std::collections::BTreeSet;
+
 use berth_scheduler::services::restore::SavedServices;
 use berth_scheduler::volumes::backups::CLUSTER;
 use berth_wire::cluster::Availability;
@@ -44,6 +46,8 @@ pub(super) struct Machine {
     is_destroyed: bool,
     /// Until this time it may run what it has started without a peer.
     excused_until: u64,
+    /// The placed containers that a revert has brought back after their removal.
+    revived: BTreeSet<String>,
     /// An earlier state of its disks, with the time.
     image: Option<(u64, Engine, SavedServices)>,
     /// Its member's store at its last power cut, with the time.

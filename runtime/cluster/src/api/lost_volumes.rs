@@ -1,5 +1,6 @@
 //! The API handlers for `berth volume abandon`, which gives up what the store and a host have recorded about data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
@@ -8,7 +9,7 @@ use axum::extract::State as Shared;
 use axum::routing::post;
 use berth_scheduler::State;
 use berth_scheduler::services::ServiceError;
-use berth_scheduler::services::binds::abandon_path;
+use berth_scheduler::services::binds::{abandon_path, hosts_to_abandon};
 use berth_scheduler::volumes::commands::check_not_moving;
 use berth_scheduler::volumes::evidence::about_copy;
 use berth_scheduler::volumes::orders::abandon_volume;
@@ -36,6 +37,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
 struct Order {
     /// A volume's name or a host path.
     name: String,
+    /// A name or ID; empty for this host.
     host: Option<String>,
 }
 
@@ -66,10 +68,17 @@ async fn abandon(Shared(cluster): Shared<Arc<Cluster>>, body: Bytes) -> ApiResul
     };
     // The view may lack a removal that another host has just acknowledged. Without a majority, the write fails.
     joined.store.confirm_view().await;
+    let host = host.map(|host| {
+        if host.is_empty() {
+            joined.identity.id.clone()
+        } else {
+            host
+        }
+    });
     let held = find_held(&joined, &name, host.as_deref()).await?;
     let decide = |state: &State| {
         if is_bind(&name) {
-            abandon_path(state, &name).ok_or_else(|| nothing_waits(&name))
+            abandon_path(state, &name, host.as_deref()).ok_or_else(|| nothing_waits(&name))
         } else {
             abandon_volume(state, &name, held.as_deref().or(host.as_deref()))
         }
@@ -83,7 +92,7 @@ async fn abandon(Shared(cluster): Shared<Arc<Cluster>>, body: Bytes) -> ApiResul
     json_response(&())
 }
 
-/// The host whose own evidence keeps containers off the source.
+/// The host whose own evidence keeps containers off the source. Fails if the order could mean several copies.
 async fn find_held(joined: &Arc<JoinedHost>, name: &str, on: Option<&str>) -> Result<Option<String>, ClusterError> {
     let (view, mut calls) = (joined.store.snapshot(), JoinSet::new());
     let mut hosts = Vec::from_iter(
@@ -105,11 +114,17 @@ async fn find_held(joined: &Arc<JoinedHost>, name: &str, on: Option<&str>) -> Re
         calls.spawn(async move { send_step(&joined, &id, &step).await.ok()?.then_some(id) });
     }
     let mut held = Vec::from_iter(calls.join_all().await.into_iter().flatten());
-    if held.len() > 1 {
-        let names = Vec::from_iter(held.iter().map(|id| view.host_name(id))).join(", ");
+    let mut names = BTreeSet::from_iter(held.iter().map(|id| view.host_name(id)));
+    if on.is_none() && is_bind(name) {
+        names.extend(hosts_to_abandon(&view, name));
+    } else if on.is_none() && !held.is_empty() {
+        names.extend(view.lost_copies(name).iter().map(|copy| view.host_name(copy.host)));
+    }
+    if names.len() > 1 {
+        let names = Vec::from_iter(names).join(", ");
         let command = format!("berth volume abandon {} --on HOST", shell_word(name));
         return Err(ClusterError::Conflict(format!(
-            "{name} is awaited on {names}, so choose one: {command}"
+            "the data of {name} is missed on {names}, so choose one: {command}"
         )));
     }
     if !held.is_empty() {

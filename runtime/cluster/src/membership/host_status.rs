@@ -119,10 +119,11 @@ impl Reporter {
         let result = self.listing.refresh(&self.agent, &changes, has_other_changes).await;
         if result.is_err() {
             self.due = Instant::now();
-        } else if !self.listing.unmounted.is_empty() {
-            self.due = Instant::now() + DISK_POLL_INTERVAL;
         } else if changes.everything {
             self.due = Instant::now() + time_until_aligned_tick(SAMPLE_INTERVAL);
+        }
+        if !self.listing.unmounted.is_empty() {
+            self.due = self.due.min(Instant::now() + DISK_POLL_INTERVAL);
         }
         result
     }

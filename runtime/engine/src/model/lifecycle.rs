@@ -199,6 +199,8 @@ pub(crate) struct Lifecycle {
     run_number: u64,
     /// Whether the container is being started on behalf of a restart request.
     launch_is_restart: bool,
+    /// Whether a client's start has interrupted the wait for the container's data or cluster, which a failure resumes.
+    resumes_wait: bool,
     restarts: RestartState,
     /// Whether the current launch is a restart or was triggered by the restart policy. If so, the policy
     /// decides whether to retry a failure.
@@ -243,6 +245,7 @@ impl Lifecycle {
             auto_remove,
             run_number: 0,
             launch_is_restart: false,
+            resumes_wait: false,
             restarts: RestartState::new(Policy::Never),
             automatic: false,
             restart_after_exit: false,
@@ -295,7 +298,7 @@ impl Lifecycle {
 
     /// Whether the restart policy retries the current launch if that fails.
     pub(crate) fn retries_launch(&self) -> bool {
-        self.automatic
+        self.automatic || self.resumes_wait
     }
 
     /// Whether no client has asked for the current launch.
@@ -352,6 +355,7 @@ impl Lifecycle {
         match self.phase {
             Phase::Idle | Phase::Waiting => {
                 self.pending_starts.push(ticket);
+                self.resumes_wait = self.phase == Phase::Waiting && self.restarts.is_fenced();
                 self.restarts.reset();
                 self.launch(effects);
             }
@@ -532,7 +536,7 @@ impl Lifecycle {
             return;
         }
         self.phase = Phase::Running;
-        self.automatic = false;
+        (self.automatic, self.resumes_wait) = (false, false);
         effects.push(Effect::Emit(LifecycleEvent::Started));
         if std::mem::take(&mut self.launch_is_restart) {
             effects.push(Effect::Emit(LifecycleEvent::Restarted));
@@ -551,7 +555,9 @@ impl Lifecycle {
         self.pending_signals.clear();
         self.launch_is_restart = false;
         let will_be_removed = self.auto_remove || !self.pending_removals.is_empty();
-        if std::mem::take(&mut self.automatic) && (will_be_removed || !self.schedule_restart(effects)) {
+        let is_retried = self.retries_launch();
+        (self.automatic, self.resumes_wait) = (false, false);
+        if is_retried && (will_be_removed || !self.schedule_restart(effects)) {
             effects.push(Effect::CancelRestart);
         }
         complete_requests(&mut self.pending_stops, Outcome::Done, effects);

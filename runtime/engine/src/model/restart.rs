@@ -130,6 +130,10 @@ impl RestartState {
         self.fenced = fenced;
     }
 
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.fenced
+    }
+
     pub(crate) fn should_restart(&self) -> bool {
         let wanted = match self.policy {
             Policy::Never => false,

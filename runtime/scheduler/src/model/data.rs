@@ -163,6 +163,11 @@ impl State {
         self.copy_is(host, name, |copy| copy.is_lost())
     }
 
+    /// Whether a recorded copy is lost, or has yet to be handed on from a removed host.
+    pub(crate) fn is_copy_unusable(&self, host: &str, name: &str) -> bool {
+        self.is_copy_lost(host, name) || !self.hosts.contains_key(host)
+    }
+
     /// The last snapshot of a host's volume, even if the host has just ceased to report that.
     pub(crate) fn last_backup(&self, host: &str, name: &str) -> Option<&BackupSuccess> {
         let mut records = self.backups.records_of(name).filter(|(_, record)| record.host == host);

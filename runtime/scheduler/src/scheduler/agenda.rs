@@ -126,11 +126,18 @@ fn concern_shared_data(changes: Changes<'_>, services: &BTreeSet<&str>) -> bool 
         let requests = changes.versions(|state| state.containers.get(id)?.request.as_deref());
         requests.iter().any(|request| request.named_volumes().next().is_some())
     };
+    let changes_status = |id: &String| {
+        let [old, new] = [changes.old, changes.new].map(|state| {
+            let record = state.backups.records.get(id)?;
+            Some((&record.host, record.last.is_some(), record.has_vanished))
+        });
+        old != new
+    };
     touches_volumes
         || changes.touch_secrets()
         || changes.touch(|state| &state.services.released)
         || changes.touch(|state| &state.slot_volumes)
-        || changes.touch(|state| &state.backups.records)
+        || changes.keys(|state| &state.backups.records).into_iter().any(changes_status)
         || changes.containers().into_iter().any(has_volume)
         // A record may name a service that mounts nothing any more.
         || !changes.new.slot_volumes.is_empty() && !changes.specs().is_empty()

@@ -54,11 +54,6 @@ impl<'a> SchedulingRound<'a, '_> {
         wall_clock: i64,
     ) -> Vec<Transaction> {
         let state = self.state;
-        if !Feature::Services.is_used(state) {
-            *agenda = Agenda::default();
-            // Placed containers have records of their volumes too.
-            return Vec::from_iter(Records::current(state).into_transaction(self.new_transaction()));
-        }
         let is_current = state.restored.is_empty() || self.timers.has_elapsed(Timer::WriteBack, WRITE_BACK_TIMEOUT_MS);
         let begin = self.new_transaction();
         let now = self.timers.now;
@@ -72,6 +67,11 @@ impl<'a> SchedulingRound<'a, '_> {
         let records = records.and_then(|records| records.into_transaction(begin.clone()));
         let are_records_stale = records.is_some();
         let mut transactions = Vec::from_iter(records);
+        // Placed containers have records of their volumes too.
+        if !Feature::Services.is_used(state) {
+            agenda.is_shared_data_due = are_records_stale;
+            return transactions;
+        }
         for id in due {
             let mut timers = agenda.start_visit(&id, now);
             let Some(service) = state.services.all.get(&id) else {

@@ -15,6 +15,7 @@ use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::{Condition, Transaction};
 
 use super::constraints::SlotId;
+use super::constraints::copies::SlotCopies;
 use super::parse::DEFAULT_GRACE_NANOS;
 use super::writers::{may_overlap, written_by};
 use super::{Desired, Port, Revision, Task, TaskRef, TaskReport, TaskState, keys};
@@ -320,7 +321,7 @@ impl AssignedTask<'_> {
             (None, None) => self.stored.report.and(shutdown),
             // A power loss can make the engine forget a start, and a task starts only once.
             (None, Some(container)) if container.run_state == RunState::Created => {
-                shutdown.filter(|_| self.stored.state() > TaskState::Ready)
+                shutdown.filter(|_| self.stored.state() > TaskState::Ready || self.is_misplaced())
             }
             (None, Some(_))
                 if self
@@ -336,6 +337,14 @@ impl AssignedTask<'_> {
                 Some((TaskState::Failed, format!("task: non-zero exit ({exit_code}){cause}")))
             }
         }
+    }
+
+    /// Whether the task waits for a volume that a promotion has since put on another host. Its successor goes there.
+    fn is_misplaced(&self) -> bool {
+        let (state, task) = (self.state, self.stored.task);
+        let service = state.services.all.get(&task.service);
+        !self.stored.awaited_data().is_empty()
+            && service.is_some_and(|service| SlotCopies { state, service, task }.is_elsewhere())
     }
 
     /// The step for a task that is yet to start.

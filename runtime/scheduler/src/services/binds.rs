@@ -97,17 +97,51 @@ pub(crate) fn foreign_holder(state: &State, service: &Service, source: &str, hos
         .then(|| format!("{earlier}{name}"))
 }
 
-/// Forgets the hosts of the written binds of a path, where those are gone or a task waits for them.
+/// The hosts of a bind that are gone, or that a task waits for, by ID and name.
+fn missed_hosts<'a>(state: &State, project: &str, bind: &'a RecordedBind) -> Vec<(&'a String, &'a String)> {
+    let service = state.services.find(&format!("{project}_{}", bind.service)).ok();
+    let mut tasks = service.into_iter().flat_map(|one| state.services.tasks_of(&one.id));
+    let is_awaited = tasks.any(|one| !one.task.is_retired() && !one.awaited_data().is_empty());
+    Vec::from_iter(
+        bind.hosts
+            .iter()
+            .filter(|(id, _)| is_awaited || find_host(state, id).is_none()),
+    )
+}
+
+/// The names of the hosts whose data at a path [`abandon_path`] could give up.
 #[must_use]
-pub fn abandon_path(state: &State, path: &str) -> Option<Transaction> {
+pub fn hosts_to_abandon<'a>(state: &'a State, path: &str) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for (project, record) in &state.services.binds {
+        for bind in record.binds.iter().filter(|bind| bind.source == path) {
+            names.extend(
+                missed_hosts(state, project, bind)
+                    .into_iter()
+                    .map(|(_, name)| name.as_str()),
+            );
+        }
+    }
+    names
+}
+
+/// Forgets the missed hosts of the written binds of a path, or the one with the name or ID `on`.
+#[must_use]
+pub fn abandon_path(state: &State, path: &str, on: Option<&str>) -> Option<Transaction> {
     let mut writes = TransactionBuilder::default();
     for (project, stored) in &state.services.binds {
         let mut record = BindRecord::clone(stored);
-        for bind in record.binds.iter_mut().filter(|bind| bind.source == path) {
-            let service = state.services.find(&format!("{project}_{}", bind.service)).ok();
-            let mut tasks = service.into_iter().flat_map(|one| state.services.tasks_of(&one.id));
-            let is_awaited = tasks.any(|one| !one.task.is_retired() && !one.awaited_data().is_empty());
-            bind.hosts.retain(|id, _| !is_awaited && find_host(state, id).is_some());
+        for (old, new) in stored
+            .binds
+            .iter()
+            .zip(&mut record.binds)
+            .filter(|(old, _)| old.source == path)
+        {
+            for (id, name) in missed_hosts(state, project, old) {
+                if on.is_none_or(|on| on == id || on == name) {
+                    new.hosts.remove(id);
+                }
+            }
         }
         if record != **stored {
             writes.replace(keys::binds(project), Some(stored), Some(&record));

@@ -105,6 +105,9 @@ pub fn plan_promotion(
     let lacks_volume = |host: &str| listings.get(host).is_some_and(|names| !names.contains_key(volume));
     let mut lost = state.copies_of(volume);
     lost.retain(|copy| copy.is_lost() || lacks_volume(copy.host));
+    if lost.iter().any(super::DataCopy::has_users) {
+        lost.retain(super::DataCopy::has_users);
+    }
     let superseded = match (replaced_on, &lost[..]) {
         (Some(other), _) => state.copy_on(other, volume),
         (None, [only]) if holders.is_empty() => Some(*only),

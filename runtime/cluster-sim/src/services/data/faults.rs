@@ -5,10 +5,10 @@ use std::rc::Rc;
 use berth_scheduler::keys;
 use berth_scheduler::services::binds::before_host_removal;
 use berth_scheduler::volumes::orders::record_removal;
-use berth_wire::data::{Cause, Standing};
+use berth_wire::data::Standing;
 use berth_wire::transaction::Write;
 
-use super::users::{PLAIN, REPLICA, USERS};
+use super::users::{REPLICA, USERS};
 use crate::services::engine::Engine;
 use crate::services::volumes::disk::Disk;
 use crate::services::world::{Host, World};
@@ -94,11 +94,18 @@ impl World {
         let (boot, now) = (self.fault_end(100..1_500), self.now);
         self.cut_power(host, boot);
         engine.power_off();
+        let revived = engine
+            .placed
+            .local
+            .instances
+            .keys()
+            .filter(|id| !state.containers.contains_key(*id));
+        self.hosts[host].machine.revived.extend(revived.cloned());
         let later = std::mem::replace(&mut self.hosts[host].engine, engine);
         for source in USERS.map(|user| user.source) {
             if self.is_revert_unnoticed(host, source, &later.disk, time) {
                 self.owed(source).lose_track(now);
-            } else if self.check_source(host, source) == Some(Cause::Reverted) {
+            } else if later.disk.volumes.get(source).map(|one| &one.copy) == Some(&self.owed(source).copy) {
                 self.owed(source).is_reverted = true;
             }
         }
@@ -114,10 +121,7 @@ impl World {
         };
         let old = engine.disk.volumes.get(source);
         if later.volumes.get(source).is_none_or(|one| one.copy != owed.copy) {
-            // With the disk, containers return that were removed since. Only their successors hold them back.
-            let mut instances = engine.placed.local.instances.keys();
-            let is_revived = source == PLAIN.source && instances.any(|id| !state.containers.contains_key(id));
-            return old.is_some() && (is_revived || self.intact_host(source).is_none());
+            return old.is_some() && self.intact_host(source).is_none();
         }
         let seconds = self.unix_time() - i64::try_from((self.now - time) / 1_000).expect("a short run");
         let record = state.backups.records.get(&owed.copy).filter(|one| one.host == *id);

@@ -7,7 +7,7 @@ use berth_scheduler::State;
 use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
 use berth_wire::data::{Standing, is_bind};
 
-use super::users::{GLOBAL, PLAIN, USERS, User};
+use super::users::{GLOBAL, PLAIN, USERS, User, plain_containers};
 use crate::invariants::check_invariant;
 use crate::services::world::World;
 
@@ -135,10 +135,24 @@ impl World {
         }
     }
 
+    /// Whether the cluster knows that the plain project has its containers and its volume on another host.
+    fn has_successor_elsewhere(&self, host: usize) -> bool {
+        let (state, own) = (&self.hosts[host].daemon.view, &self.hosts[host].id);
+        let hosts = plain_containers(state).into_iter().filter_map(|(_, one)| one.host());
+        let others = hosts.filter(|id| id != own && state.recorded_copy(id, PLAIN.source).is_some());
+        state.recorded_copy(own, PLAIN.source).is_none() && others.count() > 1
+    }
+
     /// Invariant 21.
     pub(super) fn check_data_start(&mut self, host: usize, id: &str, source: &str) {
         if USERS.iter().all(|user| user.source != source || !user.is_owed) {
             return;
+        }
+        if self.hosts[host].machine.revived.contains(id) && !self.has_successor_elsewhere(host) {
+            let now = self.now;
+            self.hosts[host].machine.excused_until = u64::MAX - 1;
+            self.owed(source).lose_track(now);
+            return self.log("limits: a removed container on a reverted disk", host);
         }
         let (now, machine) = (self.now, &self.hosts[host]);
         let (volume, disk) = (machine.engine.disk.volumes[source].clone(), &machine.engine.disk);
@@ -289,9 +303,10 @@ impl World {
             owed.replace(&volume.copy, &writes, now);
             owed.untraced_before = if is_recorded { owed.untraced_at } else { now };
             owed.untraced_at = u64::MAX;
-        } else if is_lost {
-            owed.lose_track(now);
         } else {
+            if is_lost {
+                owed.lose_track(now);
+            }
             owed.offered.insert(volume.copy.clone());
         }
     }

@@ -48,10 +48,7 @@ impl World {
                     .filter(|_| self.rng.bool());
                 self.abandon(source, on.map(String::as_str));
             }
-            83..91 => {
-                self.note_unheard_start();
-                self.bring_down_project();
-            }
+            83..91 => self.bring_down_project(),
             91..94 => self.wipe(),
             _ => self.copy_by_hand(host),
         }
@@ -224,7 +221,7 @@ impl World {
     fn abandon(&mut self, source: &str, on: Option<&str>) {
         let (state, now) = (Rc::clone(&self.keyspace.head), self.now);
         let order = if is_bind(source) {
-            abandon_path(&state, source)
+            abandon_path(&state, source, None)
         } else {
             abandon_volume(&state, source, on).ok()
         };

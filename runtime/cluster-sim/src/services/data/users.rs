@@ -182,6 +182,7 @@ impl World {
                 .insert(id.clone(), Expectation::Requested);
         }
         if plain_containers(&state).is_empty() {
+            self.note_unheard_start();
             self.bring_up_project(None);
         }
     }
@@ -190,6 +191,9 @@ impl World {
     pub(super) fn deploy_service(&mut self, user: &User, host: usize) {
         let (id, name) = (self.hosts[host].id.clone(), self.hosts[host].machine.name.clone());
         if *user == STACK {
+            // The record names the host before anything is owed.
+            let owed = self.owed(user.source);
+            owed.is_unclear |= owed.copy.is_empty();
             let binds = vec![RecordedBind {
                 service: "app".to_owned(),
                 target: "/data".to_owned(),

@@ -1,6 +1,6 @@
 //! The check before every start: whether better data exists than a container would get (ADR 40).
 
-use berth_plan::MountSource;
+use berth_plan::{MountSource, Propagation};
 use berth_wire::binds::bound_directory;
 use berth_wire::data::{Evidence, Standing, is_bind};
 use berth_wire::host_paths::holds_files;
@@ -15,6 +15,8 @@ impl Actions {
     fn written_sources(&self, container: &Container) -> Vec<String> {
         let writable = container.spec.mounts.iter().filter(|mount| !mount.flags.read_only);
         let sources = writable.filter_map(|mount| match &mount.source {
+            // Such a container may be the one that mounts a file system there.
+            MountSource::Host { propagation, .. } if *propagation == Propagation::Shared => None,
             MountSource::Host { path, .. } => path.to_str().map(str::to_owned),
             MountSource::Volume(mounted) => match self.shared.volumes.get(&mounted.name) {
                 Some(volume) if !volume.options.is_empty() => bound_directory(&volume.options).cloned(),
@@ -82,9 +84,17 @@ impl Actions {
 
     /// Trusts the data of a container that an earlier engine has started. Its note stays if its disk is gone since.
     pub(crate) fn note_running(&self, container: &Container) {
-        let mut sources = self.written_sources(container);
-        sources.retain(|source| self.shared.volumes.unmounted(source).is_none());
-        self.note_data(container, &sources);
+        let (mut sources, actions) = (self.written_sources(container), self.clone());
+        sources.retain(|source| !container.host_config.auto_remove || !is_bind(source));
+        if sources.is_empty() {
+            return;
+        }
+        // A bind's server may hang, and the engine must start all the same.
+        drop(std::thread::Builder::new().spawn(move || {
+            let volumes = &actions.shared.volumes;
+            let mounted = sources.iter().filter(|source| volumes.unmounted(source).is_none());
+            mounted.for_each(|source| volumes.note_start(source));
+        }));
     }
 }
 

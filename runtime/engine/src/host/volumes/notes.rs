@@ -28,9 +28,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Does not wait for the server of a network file system.
+/// Neither triggers an automount, nor asks the server of a network file system about its mount point.
 fn mount_id(path: &Path) -> io::Result<u64> {
-    Ok(statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID)?.stx_mnt_id)
+    let flags = AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT;
+    Ok(statx(CWD, path, flags, StatxFlags::MNT_ID)?.stx_mnt_id)
 }
 
 /// An error other than a missing directory is no evidence.
@@ -45,24 +46,21 @@ fn is_unmounted(point: &str) -> bool {
 }
 
 fn is_empty(path: &Path) -> bool {
-    let kind = berth_images::path_state(path).kind;
+    has_no_files(berth_images::path_state(path).kind)
+}
+
+fn has_no_files(kind: PathKind) -> bool {
     matches!(kind, PathKind::Missing | PathKind::EmptyDirectory | PathKind::EmptyFile)
 }
 
 impl HostNotes {
-    /// Forgets the binds that were deleted from a mounted disk.
+    /// Reads no bind, since its server may hang.
     fn open(file: &Path) -> Self {
         let text = fs::read_to_string(file).unwrap_or_default();
-        let mut notes: Notes = berth_wire::json::from_str(&text).unwrap_or_default();
-        let mut awaited = BTreeSet::new();
-        notes.0.retain(|source, note| {
-            let missing = note.mount_point.clone().filter(|point| is_unmounted(point));
-            if is_bind(source) {
-                return missing.is_some() || mount_id(Path::new(source)).is_ok();
-            }
-            awaited.extend(missing);
-            true
-        });
+        let notes: Notes = berth_wire::json::from_str(&text).unwrap_or_default();
+        let volumes = notes.0.iter().filter(|(source, _)| !is_bind(source));
+        let mut awaited = BTreeSet::from_iter(volumes.filter_map(|(_, note)| note.mount_point.clone()));
+        awaited.retain(|point| is_unmounted(point));
         let directory = file.parent().and_then(|parent| parent.canonicalize().ok());
         Self {
             file: directory
@@ -92,6 +90,16 @@ impl HostNotes {
             && let Err(error) = self.update(|_| true)
         {
             tracing::warn!(source, %error, "an outdated note about data stays on disk");
+        }
+    }
+
+    /// Forgets the binds that were deleted from a mounted disk. The next update stores that.
+    fn forget_deleted_binds(&self) {
+        let notes = lock(&self.notes).clone();
+        for (source, note) in notes.0.iter().filter(|(source, _)| is_bind(source)) {
+            if mount_id(Path::new(source)).is_err() && !note.mount_point.as_deref().is_some_and(is_unmounted) {
+                lock(&self.notes).0.remove(source);
+            }
         }
     }
 
@@ -130,8 +138,8 @@ impl Volumes {
     }
 
     /// Such a volume is not listed, so that nothing saves or moves the empty directory, and a restore can replace it.
-    pub(super) fn lacks_disk(&self, name: &str) -> bool {
-        self.unmounted(name).is_some() && is_empty(&self.data_dir(name))
+    pub(super) fn lacks_disk(&self, source: &str) -> bool {
+        self.unmounted(source).is_some() && is_empty(&self.path_of(source))
     }
 
     pub(crate) fn without_disk(&self) -> BTreeMap<String, String> {
@@ -173,8 +181,12 @@ impl Volumes {
     pub(crate) fn check(&self, source: &str, mut evidence: Evidence) -> Option<Cause> {
         evidence.unmounted = self.unmounted(source);
         evidence.noted_saves = self.noted_saves(source, &self.copy_id_of(source));
-        evidence.is_empty =
-            (evidence.unmounted.is_some() || evidence.holder.is_some()) && is_empty(&self.path_of(source));
+        if evidence.unmounted.is_some() || evidence.holder.is_some() {
+            let state = berth_images::path_state(&self.path_of(source));
+            evidence.is_empty = has_no_files(state.kind);
+            // The other host's directory is then the same one.
+            evidence.holder.take_if(|_| is_bind(source) && state.is_remote);
+        }
         evidence.check()
     }
 
@@ -183,8 +195,13 @@ impl Volumes {
         let Ok(point) = self.notes.mount_point_of(&self.path_of(source)) else {
             return;
         };
-        if lock(&self.notes.notes).mount_point(source) == point.as_deref() {
+        let is_noted = lock(&self.notes.notes).mount_point(source) == point.as_deref();
+        // A container that is exempt from the check must not take the evidence from the others.
+        if is_noted || self.lacks_disk(source) {
             return;
+        }
+        if lock(&self.notes.notes).0.len() >= MAX_NOTES {
+            self.notes.forget_deleted_binds();
         }
         let noted = self.notes.update(|notes| {
             let fits = !is_bind(source) || notes.0.len() < MAX_NOTES || notes.0.contains_key(source);
@@ -249,6 +266,9 @@ mod tests {
         let check = |volumes: &Volumes, source: &str| volumes.check(source, Evidence::default());
         assert_eq!(check(&volumes, &empty), Some(Cause::DiskMissing(text(&point))));
         assert_eq!(check(&volumes, &filled), None);
+        fs::create_dir(&empty).expect("a directory");
+        volumes.note_start(&empty);
+        assert!(check(&volumes, &empty).is_some());
         volumes.accept(&empty).expect("accepted");
         let volumes = open(directory.path());
         assert_eq!(check(&volumes, &empty), None);

@@ -16,11 +16,6 @@ struct Located<'a> {
     copy: &'a VolumeCopy,
 }
 
-/// The record of a host that has joined again counts as lost until it is handed on.
-fn is_lost(state: &State, host: &str, name: &str) -> bool {
-    state.is_copy_lost(host, name) || !state.hosts.contains_key(host)
-}
-
 /// The recorded copies, as one replica sees them.
 pub(crate) struct SlotCopies<'q, 'a> {
     pub(crate) state: &'a State,
@@ -65,6 +60,12 @@ impl<'a> SlotCopies<'_, 'a> {
         self.own(volume).map(|own| own.host)
     }
 
+    /// Whether the slot's copy of a volume is on another host than its task.
+    pub(crate) fn is_elsewhere(&self) -> bool {
+        let mut holders = self.volumes().into_iter().filter_map(|volume| self.holder(volume));
+        self.task.slot != 0 && holders.any(|holder| holder != self.task.host)
+    }
+
     /// The home that a pending task should have in place of its present one; empty for none.
     pub(crate) fn current_home(&self) -> String {
         let home = self.task.home.as_str();
@@ -91,7 +92,7 @@ impl<'a> SlotCopies<'_, 'a> {
                 others.retain(|one| !one.copy.users.contains_key(&user_key(self.service)));
                 others
                     .iter()
-                    .all(|one| is_lost(state, one.host, &one.name))
+                    .all(|one| state.is_copy_unusable(one.host, &one.name))
                     .then_some(others)?
                     .pop()
             });
@@ -104,7 +105,7 @@ impl<'a> SlotCopies<'_, 'a> {
 
     fn describe_wait(&self, host: &str, name: &str) -> Option<String> {
         let state = self.state;
-        if is_lost(state, host, name) {
+        if state.is_copy_unusable(host, name) {
             return Some(state.describe_lost_copy(host, name));
         }
         let wait = Wait::LostVolume(state.host_name(host), name);
