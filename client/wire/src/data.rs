@@ -28,6 +28,8 @@ pub struct Evidence {
     pub is_empty: bool,
     /// The mount point in its [`Note`], if nothing is mounted there now.
     pub unmounted: Option<String>,
+    /// The [`Note::replaced_disk`], if something is mounted there now.
+    pub remounted: Option<String>,
     /// The host with the user's copy, if that is another one.
     pub holder: Option<String>,
     /// The host of the copy that a restore or promotion has put in place of this one.
@@ -47,6 +49,8 @@ pub struct Evidence {
 pub enum Cause {
     /// Its disk belongs at this mount point.
     DiskMissing(String),
+    /// A restore has replaced the disk at this mount point, which now hides the restored files.
+    DiskReturned(String),
     /// The user's data is on this host.
     Elsewhere(String),
     /// Its successor is on this host.
@@ -73,6 +77,7 @@ impl Evidence {
         };
         out.or(self.successor.map(Cause::Superseded))
             .or(self.unmounted.filter(|_| self.is_empty).map(Cause::DiskMissing))
+            .or(self.remounted.map(Cause::DiskReturned))
             .or(self.holder.filter(|_| self.is_empty).map(Cause::Elsewhere))
             .or(is_reverted.then_some(Cause::Reverted))
             .or(self.copied_to.map(Cause::LeftBehind))
@@ -92,6 +97,7 @@ impl Cause {
         let subject = if is_bind(source) { "" } else { "volume " };
         let state = match self {
             Self::DiskMissing(point) => format!("was on a disk at {point}, which is not mounted"),
+            Self::DiskReturned(point) => format!("was restored without the disk at {point}, which now hides it"),
             Self::Elsewhere(host) => format!("is empty here, and its data is on {host}"),
             Self::Superseded(host) => format!("was replaced by a copy on {host}"),
             Self::Reverted => "is older than its last snapshot, as after a disk was reverted".to_owned(),
@@ -114,12 +120,15 @@ impl Cause {
         let abandon = format!("berth volume abandon {}", shell_word(source));
         let advice = match self {
             Self::DiskMissing(_) => format!("mount it, or start empty with {abandon}"),
+            Self::DiskReturned(_) => format!("unmount that for good, or use its files with {abandon}"),
             Self::Elsewhere(_) => format!("bring it here, or start empty with {abandon}"),
             Self::Superseded(_) => format!("run its users there, or keep it with {abandon}"),
             Self::Reverted => format!("run berth volume restore {source}, or keep it with {abandon}"),
             Self::LeftBehind(_) => format!("copy it back, or keep it with {abandon}"),
             Self::Cloned => "berth leave makes this machine independent".to_owned(),
-            Self::Removed => "docker start runs it anyway".to_owned(),
+            Self::Removed => {
+                "berth leave --force makes this machine independent, and docker start runs it once".to_owned()
+            }
         };
         format!("{}: {advice}", self.describe(source))
     }
@@ -146,7 +155,7 @@ mod tests {
     fn only_evidence_stops_a_start() {
         let text = |text: &str| Some(text.to_owned());
         type Edit<'a> = &'a dyn Fn(&mut Evidence);
-        let rows: [(Edit<'_>, Option<Cause>, Option<Cause>); 9] = [
+        let rows: [(Edit<'_>, Option<Cause>, Option<Cause>); 10] = [
             (&|_| {}, None, None),
             (
                 &|one| one.unmounted = text("/d"),
@@ -154,6 +163,11 @@ mod tests {
                 None,
             ),
             (&|one| one.holder = text("b"), Some(Cause::Elsewhere("b".into())), None),
+            (
+                &|one| one.remounted = text("/d"),
+                Some(Cause::DiskReturned("/d".into())),
+                Some(Cause::DiskReturned("/d".into())),
+            ),
             (&|one| one.recorded_saves = 3, None, None),
             (&|one| (one.noted_saves, one.recorded_saves) = (Some(4), 3), None, None),
             (

@@ -6,7 +6,7 @@ const KEYWORDS: &str = "abandon access backup cluster compose create down drain 
 
 /// Whether a token continues a command: a keyword, a flag, or the name of a host or of something in the project.
 fn is_argument(token: &str) -> bool {
-    let has_prefix = ["-", "host0", "host1", "host2", "shop", "db"].map(|prefix| token.starts_with(prefix));
+    let has_prefix = ["-", "/", "host0", "host1", "host2", "shop", "db"].map(|prefix| token.starts_with(prefix));
     has_prefix.contains(&true) || KEYWORDS.split(' ').any(|keyword| keyword == token)
 }
 

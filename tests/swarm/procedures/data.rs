@@ -135,6 +135,63 @@ fn database_waits_for_the_disk_of_its_volume_and_no_empty_snapshot_is_taken() {
     site.ok(0, &format!("berth volume restore {VOLUME} --yes"));
     site.rows = saved_rows;
     site.check();
+
+    // It returns after all, and hides the restored files.
+    site.cut_power(0);
+    disk.mount(&site);
+    site.boot(0);
+    site.expect_waiting("which now hides it", &[0]);
+    site.fails(0, &format!("berth volume backup {VOLUME}"));
+    unmount_below(&disk.mount_point);
+    site.check();
+}
+
+#[test]
+fn volumes_without_their_disk_are_neither_replaced_nor_left_in_silence() {
+    let mut site = start_on(2, 0);
+    let device = site.file("device");
+    fs::create_dir(&device).unwrap();
+    site.stop(1);
+    let disk = SpareDisk::attach(&site, site.hosts.path(1, "data/engine/volumes"));
+    site.resume(1, &[]);
+    site.ok(
+        1,
+        &format!(
+            "berth volume create -o o=bind -o type=none -o device={} bound",
+            device.display()
+        ),
+    );
+    let users = [
+        ("writer", "own:/data"),
+        ("reader", "read:/data:ro"),
+        ("binder", "bound:/data"),
+    ];
+    for (name, mount) in users {
+        site.ok(
+            1,
+            &format!("berth run -d --name {name} --restart always --stop-signal KILL -v {mount} app sleep 9999"),
+        );
+    }
+
+    disk.boot_without(&mut site, 1);
+    site.expect_ready();
+    for ((name, _), command) in users.into_iter().zip(["start", "restart", "start"]) {
+        site.expect_message(
+            1,
+            &format!("berth inspect -f {{{{.State.Error}}}} {name}"),
+            "not mounted",
+        );
+        assert_mentions(&site.fails(1, &format!("berth {command} {name}")), "not mounted");
+    }
+    site.expect_message(0, "berth drain --volumes host1", "is not mounted");
+    assert_mentions(&site.fails(0, "docker create -v own:/data app true"), "not mounted");
+    disk.mount(&site);
+    for (name, _) in users {
+        site.expect_message(1, &format!("berth inspect -f {{{{.State.Status}}}} {name}"), "running");
+    }
+    site.ok(1, "berth exec binder touch /data/written");
+    assert!(device.join("written").exists());
+    site.ok(1, "berth rm -f writer reader binder");
 }
 
 #[test]
@@ -219,10 +276,15 @@ fn plain_project_gets_no_second_volume_until_its_own_is_given_up() {
     site.check_at(2);
 }
 
-/// Runs Docker Compose against a host's own socket, with a file that needs neither Swarm nor a free port.
+/// Runs Docker Compose against a host's own socket, with a file that needs neither Swarm nor a free port. Version 1
+/// would take the stack's task for its own container, so the service has another name.
 fn run_docker_compose(site: &Site, index: u8, line: &str) -> berth_harness::CommandOutput {
     let file = site.file("local.yaml");
-    fs::write(&file, PLAIN_PROJECT.replace("5432:5432", "5433:5432")).unwrap();
+    fs::write(
+        &file,
+        PLAIN_PROJECT.replace("5432:5432", "5433:5432").replace("db:", "main:"),
+    )
+    .unwrap();
     let socket = format!("unix://{}", site.hosts.path(index, "berth.sock").display());
     let mut command = Command::new("/usr/bin/docker-compose");
     command.args(["-H", &socket, "-p", "shop", "-f"]).arg(file);
@@ -236,7 +298,7 @@ fn docker_compose_at_a_local_socket_starts_no_second_database() {
     site.under_load(|site| {
         run_docker_compose(site, 1, "up -d").assert_fails("runs on its volume shop_data");
         run_docker_compose(site, 0, "up -d").assert_fails("has its volume shop_data on host1");
-        let listing = run_docker_compose(site, 1, "run --rm -T db busybox ls /data");
+        let listing = run_docker_compose(site, 1, "run --rm -T main busybox ls /data");
         assert_mentions(listing.ok(), "PG_VERSION");
     });
     site.check();

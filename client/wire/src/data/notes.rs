@@ -14,6 +14,9 @@ pub struct Note {
     /// The mount point under which the data lay at its last start, unless the host cannot run without that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mount_point: Option<String>,
+    /// The mount point inside the volume whose disk was missing when a restore filled it. That disk has no copy ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_disk: Option<String>,
     /// The ID of the volume's copy, and how many snapshots this host has taken of that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub saves: Option<(String, u64)>,

@@ -100,6 +100,7 @@ async fn plan_rollback(InCluster(joined): InCluster, Path((stack, number)): Path
     let view = joined.store.confirmed_services_view().await?;
     let survey = SurveyRequest {
         paths: releases::paths_to_survey(&view, &stack, number),
+        trees: releases::trees_to_survey(&view, &stack, number),
         ..SurveyRequest::default()
     };
     let hosts = if survey.paths.is_empty() {

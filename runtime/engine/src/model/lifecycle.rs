@@ -301,6 +301,10 @@ impl Lifecycle {
         self.automatic || self.resumes_wait
     }
 
+    fn is_held_back(&self) -> bool {
+        self.phase == Phase::Waiting && self.restarts.is_fenced()
+    }
+
     /// Whether no client has asked for the current launch.
     pub(crate) fn is_automatic(&self) -> bool {
         self.automatic && !self.launch_is_restart
@@ -355,7 +359,7 @@ impl Lifecycle {
         match self.phase {
             Phase::Idle | Phase::Waiting => {
                 self.pending_starts.push(ticket);
-                self.resumes_wait = self.phase == Phase::Waiting && self.restarts.is_fenced();
+                self.resumes_wait = self.is_held_back();
                 self.restarts.reset();
                 self.launch(effects);
             }
@@ -411,6 +415,7 @@ impl Lifecycle {
         match self.phase {
             Phase::Idle | Phase::Waiting => {
                 self.pending_restarts.push(ticket);
+                self.resumes_wait = self.is_held_back();
                 self.relaunch(effects);
             }
             Phase::Starting | Phase::Running if self.pending_removals.is_empty() => {

@@ -109,7 +109,7 @@ impl State {
         saved: Option<&BackupRecord>,
     ) -> Option<CopyStatus> {
         let is_listed = self.reports_volume(host, name);
-        if is_listed != Some(true) && users.is_none() && saved.is_none() {
+        if is_listed != Some(true) && users.is_none() && saved.is_none() && self.missing_disk(host, name).is_none() {
             return None;
         }
         let has_rejoined = || {
@@ -147,6 +147,19 @@ impl State {
         } else {
             (is_listed != Some(false)).then_some(CopyStatus::Current)?
         })
+    }
+
+    /// If a host has joined again, and was lost before it saved a copy, then one of its IDs has the copy's users and the
+    /// other its backup record. Returns the other half.
+    pub(crate) fn other_half(&self, host: &str, name: &str) -> Option<DataCopy<'_>> {
+        let (own, mut lost) = (self.copy_on(host, name)?, self.lost_copies(name).into_iter());
+        let is_same = |other: &DataCopy<'_>| {
+            self.host_name(other.host) == self.host_name(host) || self.is_same_machine(other.host, host)
+        };
+        let are_halves = |used: &DataCopy<'_>, saved: &DataCopy<'_>| {
+            used.has_users() && used.id.is_empty() && !saved.has_users() && !saved.id.is_empty()
+        };
+        lost.find(|other| is_same(other) && (are_halves(&own, other) || are_halves(other, &own)))
     }
 
     /// The mount point of a volume's disk, if its host reports that as missing.

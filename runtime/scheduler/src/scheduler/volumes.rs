@@ -88,6 +88,11 @@ impl<'a> SchedulingRound<'a, '_> {
             let reason = format!("a host reports only {MAX_INVENTORY_ITEMS} volumes: remove old copies");
             drain.stays.insert("(any unlisted)".to_owned(), reason);
         }
+        for (name, point) in status.into_iter().flat_map(|status| &status.monitoring.unmounted) {
+            drain
+                .stays
+                .insert(name.clone(), format!("its disk at {point} is not mounted"));
+        }
         drain.is_finished = !state
             .volume_moves
             .values()

@@ -14,7 +14,7 @@ use berth_wire::maps::CollectMap as _;
 use berth_wire::releases::{ReleaseList, ReleaseRow};
 use serde_json::Value;
 
-pub use self::mounts::paths_to_survey;
+pub use self::mounts::{paths_to_survey, trees_to_survey};
 pub use self::record::{Step, begin, delete_all, delete_unused, finish, has_unused};
 pub use self::rollback::{plan_rollback, restore_service, unreported_images};
 use super::constraints::restart::covers_exit;

@@ -42,7 +42,7 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
             let fallbacks = &mut records.edit(other, name).fallbacks;
             fallbacks.retain(|host| state.reports_volume(host, name) != Some(true));
         }
-    } else {
+    } else if state.move_of_volume(name).is_none() {
         // These wait on another host, whose volume is empty.
         for host in state.hosts_where(name, &|copy| !copy.containers.is_empty()) {
             let has_left = |key: &String| {
@@ -166,7 +166,9 @@ pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) 
         check_not_restorable(state, name)?;
     }
     if !is_for_task && !is_explicit {
-        check_none_lost(state, name, |copy| !copy.containers.is_empty())?;
+        check_none_lost(state, name, &|copy| {
+            copy.users.is_some_and(|users| !users.containers.is_empty())
+        })?;
     }
     let replaced = Records::stored(state).hosts_where(name, |holder, copy| {
         if holder == host {
@@ -206,15 +208,17 @@ pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) 
 /// Checks that a container would not get an empty volume in place of one that a slot or a project waits for.
 ///
 /// # Errors
-/// 409 if a user's copy is lost, or one that has a snapshot.
+/// 409 if a user's copy is lost, or one that has a snapshot or only lacks its disk.
 pub fn check_not_lost(state: &State, name: &str) -> Result<(), ServiceError> {
     check_not_restorable(state, name)?;
-    check_none_lost(state, name, VolumeCopy::has_users)
+    check_none_lost(state, name, &|copy| {
+        copy.has_users() || state.missing_disk(copy.host, name).is_some()
+    })
 }
 
-fn check_none_lost(state: &State, name: &str, is_needed: fn(&VolumeCopy) -> bool) -> Result<(), ServiceError> {
+fn check_none_lost(state: &State, name: &str, is_needed: &dyn Fn(&DataCopy<'_>) -> bool) -> Result<(), ServiceError> {
     let mut lost = state.lost_copies(name).into_iter();
-    let needed = lost.find(|copy| copy.users.is_some_and(is_needed));
+    let needed = lost.find(is_needed);
     needed.map_or(Ok(()), |copy| {
         Err(error(409, state.describe_lost_copy(copy.host, name)))
     })

@@ -114,7 +114,10 @@ pub fn plan_promotion(
         (None, _) => None,
     };
     Ok(Promotion {
-        superseded: superseded.map(|copy| (copy.host.to_owned(), copy.id.to_owned())),
+        superseded: superseded.map(|copy| {
+            let saved = state.other_half(copy.host, volume).filter(|_| copy.id.is_empty());
+            (copy.host.to_owned(), saved.unwrap_or(copy).id.to_owned())
+        }),
         volume: volume.to_owned(),
         host: host.clone(),
         replaced_on: replaced_on.cloned(),

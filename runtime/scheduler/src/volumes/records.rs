@@ -9,7 +9,7 @@ use std::sync::Arc;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 
-use super::{CopyStatus, MovePhase, SlotVolumes, VolumeCopy};
+use super::{CopyStatus, DataCopy, MovePhase, SlotVolumes, VolumeCopy};
 use crate::model::restores::VolumeRestore;
 use crate::model::slot_volumes::{container_key, user_key};
 use crate::model::{Container, Feature, RunState, State, Stored, TransactionBuilder};
@@ -95,11 +95,8 @@ impl<'a> Records<'a> {
     pub(crate) fn after_restore(state: &'a State, restore: &VolumeRestore) -> Self {
         let mut records = Self::stored(state);
         for name in restore.volumes.keys() {
-            // A host that has joined again without the volume has its users, but not its backup record.
-            let heir = state.successor_of(&restore.source).map(|host| &host.id);
-            let heir =
-                heir.filter(|heir| records.get(&restore.source, name).is_none() && state.is_copy_lost(heir, name));
-            let source = heir.unwrap_or(&restore.source);
+            let used = state.other_half(&restore.source, name).filter(DataCopy::has_users);
+            let source = used.map_or(restore.source.as_str(), |copy| copy.host);
             let old = records.get(source, name);
             if old.is_some_and(|old| old.has_replica() || !old.containers.is_empty() || !restore.changes_host()) {
                 records.transfer(name, source, &restore.target).was_reported = true;
@@ -157,7 +154,9 @@ impl<'a> Records<'a> {
                 copy.fallbacks.clear();
             }
         } else if let Some(holder) = new_holder(state, host, name, copy) {
-            self.transfer(name, host, holder).was_reported = true;
+            // A host that has joined again without the volume has not pruned it.
+            let copy = self.transfer(name, host, holder);
+            (copy.was_reported, copy.has_vanished) = (true, state.reports_volume(holder, name) != Some(true));
         } else if state.is_host_ready(host) && !copy.needs_order(state) && is_removed(state, host, name) {
             self.remove(host, name);
         } else {

@@ -53,7 +53,8 @@ pub(super) fn hand_over(
     );
     writes.set(keys::volume_restore(&restore.id), restore);
     for (copy, old) in state.backups.records_of(&new.name) {
-        if old.host == restore.source && copy != new.copy {
+        let is_replaced = old.host == restore.source || restore.volumes[&new.name].supersedes(copy);
+        if is_replaced && copy != new.copy {
             writes.replace(record_key(copy), Some(old), None);
         }
     }

@@ -117,8 +117,14 @@ fn release_directories_deploy_until_a_file_is_written() {
     assert_up(&second, 0, &[]);
     let web = cluster.expect_replaced("shop_web", &web);
     assert_eq!(web[0].read("/app/app.php"), "second");
+    second.compose("rollback").ok();
+    let web = cluster.expect_replaced("shop_web", &web);
+    assert_eq!(web[0].read("/app/app.php"), "first");
+    assert_up(&second, 0, &[]);
+    let web = cluster.expect_replaced("shop_web", &web);
 
     fs::write(web[0].path("/app/photo.png"), "uploaded").unwrap();
+    second.compose("rollback").assert_fails("has since written /app");
     second.compose("up -d --force-recreate").ok();
     let (web, third) = (cluster.expect_replaced("shop_web", &web), unpack("third"));
     third.compose("up -d").assert_fails("second/src/photo.png");

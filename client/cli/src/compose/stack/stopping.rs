@@ -8,6 +8,7 @@ use berth_compose::has_unknown_state;
 use berth_compose::stack::{StackService, StackStatus, Transition, removal_order};
 use berth_sdk::EngineClient;
 use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyRequest, SurveyedHost};
+use berth_wire::data::Cause;
 use berth_wire::host_paths::docker_data_subpath;
 use berth_wire::maps::CollectMap as _;
 use serde_json::{Value, json};
@@ -185,10 +186,17 @@ pub(super) async fn check_data(
             .flatten()
             .filter_map(|mount| mount.get("Source")?.as_str());
         if sources.any(|source| source == bind.source) {
-            return Err(Failure::usage(format!(
-                "service {}: its data in {} has vanished from {}: put it back, or create that path to start empty",
-                bind.service, bind.source, host.name
-            )));
+            let (service, path, name) = (&bind.service, &bind.source, &host.name);
+            return Err(Failure::usage(match host.paths[path].unmounted.clone() {
+                Some(point) => format!(
+                    "service {service}: on {name}, {}",
+                    Cause::DiskMissing(point).advise(path)
+                ),
+                None => format!(
+                    "service {service}: its data in {path} has vanished from {name}: put it back, or create that path \
+                     to start empty"
+                ),
+            }));
         }
     }
     Ok(())
@@ -198,10 +206,9 @@ fn has_lost(host: &SurveyedHost, bind: &RecordedBind) -> bool {
     let is_literal = !bind.source.contains("{{") && docker_data_subpath(Path::new(&bind.source)).is_none();
     is_literal
         && bind.hosts.contains_key(&host.id)
-        && host
-            .paths
-            .get(&bind.source)
-            .is_some_and(|found| found.kind == PathKind::Missing)
+        && host.paths.get(&bind.source).is_some_and(|found| {
+            found.kind == PathKind::Missing || found.kind == PathKind::EmptyDirectory && found.unmounted.is_some()
+        })
 }
 
 /// The `named` services, or else all. The order also holds across a dependency that is not named.

@@ -1,7 +1,6 @@
 //! What each user is owed, and the checks of starts, writes and restores against that.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 use berth_scheduler::State;
 use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
@@ -30,6 +29,8 @@ pub(in crate::services) struct Owed {
     pub(super) offered: BTreeSet<String>,
     /// The last time at which `copy` changed without a trace in the repository; `u64::MAX` during a restore.
     pub(super) untraced_at: u64,
+    /// The host to which an operator has copied it, until the cluster has recorded both of its users there.
+    pub(super) unheard_on: Option<String>,
     /// The last time at which the cluster took the host of `copy` for ready.
     reachable_at: u64,
     /// The value of `untraced_at` once that restore has reported success.
@@ -118,18 +119,8 @@ impl World {
 
     /// A project that is removed before the cluster has heard of its start on a copy leaves no evidence of that.
     pub(super) fn note_unheard_start(&mut self) {
-        let (state, now) = (Rc::clone(&self.keyspace.head), self.now);
-        let copy = self.owed(PLAIN.source).copy.clone();
-        let holder = self.hosts.iter().find(|host| {
-            let disk = &host.engine.disk;
-            let volume = disk.volumes.get(PLAIN.source).or(disk.unmounted.get(PLAIN.source));
-            host.machine.standing == Standing::Member && volume.is_some_and(|one| one.copy == copy)
-        });
-        let is_used = |id: &String| state.recorded_copy(id, PLAIN.source).is_some();
-        if holder.is_some_and(|host| !is_used(&host.id) && state.hosts.keys().any(is_used))
-            && state.move_of_volume(PLAIN.source).is_none()
-            && state.restore_of_volume(PLAIN.source).is_none()
-        {
+        let now = self.now;
+        if self.owed(PLAIN.source).unheard_on.take().is_some() {
             self.log("limits: an unheard start", PLAIN.source);
             self.owed(PLAIN.source).lose_track(now);
         }
@@ -194,6 +185,8 @@ impl World {
             let (serial, mut writers) = (self.next_serial(), Vec::new());
             if let Some(owed) = self.ledger.get_mut(user.source) {
                 let (state, copy) = (&self.keyspace.head, &owed.copy);
+                let users = |host: &str| state.recorded_copy(host, user.source).map(|one| one.containers.len());
+                owed.unheard_on.take_if(|host| users(host) > Some(1));
                 let record = state.backups.records.get(copy);
                 if record.is_none_or(|one| state.is_host_ready(&one.host)) {
                     owed.reachable_at = self.now;

@@ -280,6 +280,7 @@ impl World {
         if is_bind(source) {
             return self.deploy_service(&STACK, to);
         }
+        self.owed(source).unheard_on = Some(self.hosts[to].id.clone());
         self.write_status(to);
         self.bring_down_project();
         self.bring_up_project(Some(to));

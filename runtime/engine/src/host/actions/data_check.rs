@@ -1,5 +1,7 @@
 //! The check before every start: whether better data exists than a container would get (ADR 40).
 
+use std::collections::BTreeSet;
+
 use berth_plan::{MountSource, Propagation};
 use berth_wire::binds::bound_directory;
 use berth_wire::data::{Evidence, Standing, is_bind};
@@ -39,25 +41,37 @@ impl Actions {
         (is_placed || container.compose_project().is_some()) && !self.written_sources(container).is_empty()
     }
 
-    /// Returns the sources, for [`Self::note_data`].
-    pub(super) fn check_data(&self, container: &Container) -> Result<Vec<String>, LaunchFailure> {
-        let (sources, id) = (self.written_sources(container), container.id.as_str());
-        let (volumes, gate) = (
-            &self.shared.volumes,
-            self.shared.gate.as_ref().filter(|_| !sources.is_empty()),
-        );
+    /// Those and all other volumes, which the engine would create empty without their disk.
+    fn noted_sources(&self, container: &Container) -> BTreeSet<String> {
+        let volumes = container.spec.mounts.iter().filter_map(|mount| match &mount.source {
+            MountSource::Volume(mounted) => Some(mounted.name.clone()),
+            MountSource::Host { .. } | MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
+        });
+        volumes.chain(self.written_sources(container)).collect()
+    }
+
+    pub(super) fn check_data(&self, container: &Container) -> Result<(), LaunchFailure> {
+        let (written, id) = (self.written_sources(container), container.id.as_str());
+        let (sources, volumes) = (self.noted_sources(container), &self.shared.volumes);
+        let gate = self.shared.gate.as_ref().filter(|_| !sources.is_empty());
         let standing = gate.map_or(Standing::Member, |gate| gate.standing());
-        // At a host's own socket, and on a removed host, a client's start is an order.
+        // At a host's own socket, and on a removed host, a client's start overrides all but a missing disk.
         let is_checked = gate.is_some_and(|gate| gate.is_task(id))
             || gate.is_some_and(|gate| gate.is_cluster_scheduled(id)) && standing != Standing::Removed
             || container.run.is_automatic && self.checks_data_of(container);
-        for source in sources.iter().filter(|source| is_checked || !is_bind(source)) {
+        let checks_binds = is_checked || container.compose_project().is_some();
+        for source in sources.iter().filter(|source| checks_binds || !is_bind(source)) {
             let evidence = match gate.filter(|_| is_checked) {
-                Some(gate) => gate
-                    .evidence(id, source, &volumes.copy_id_of(source))
-                    .map(|one| Evidence { standing, ..one }),
+                Some(gate) => gate.evidence(id, source, &volumes.copy_id_of(source)),
                 None => Some(Evidence::default()),
             };
+            let evidence = evidence.map(|known| {
+                if is_checked && written.contains(source) {
+                    Evidence { standing, ..known }
+                } else {
+                    Evidence::default()
+                }
+            });
             if let Some(cause) = evidence.and_then(|evidence| volumes.check(source, evidence)) {
                 let message = cause.explain(source);
                 if container.run.error != message {
@@ -69,23 +83,26 @@ impl Actions {
                 });
             }
         }
-        Ok(sources)
+        Ok(())
     }
 
-    /// Notes the disks of the sources. A temporary container mostly has temporary ones.
-    pub(super) fn note_data(&self, container: &Container, sources: &[String]) {
-        for source in sources
-            .iter()
-            .filter(|source| !container.host_config.auto_remove || !is_bind(source))
-        {
-            self.shared.volumes.note_start(source);
+    /// A temporary container mostly has temporary binds.
+    fn lasting_sources(&self, container: &Container) -> BTreeSet<String> {
+        let mut sources = self.noted_sources(container);
+        sources.retain(|source| !container.host_config.auto_remove || !is_bind(source));
+        sources
+    }
+
+    /// Notes the disks of a container that is about to start.
+    pub(super) fn note_data(&self, container: &Container) {
+        for source in self.lasting_sources(container) {
+            self.shared.volumes.note_start(&source);
         }
     }
 
     /// Trusts the data of a container that an earlier engine has started. Its note stays if its disk is gone since.
     pub(crate) fn note_running(&self, container: &Container) {
-        let (mut sources, actions) = (self.written_sources(container), self.clone());
-        sources.retain(|source| !container.host_config.auto_remove || !is_bind(source));
+        let (sources, actions) = (self.lasting_sources(container), self.clone());
         if sources.is_empty() {
             return;
         }

@@ -53,7 +53,7 @@ impl InitProgram {
 
 impl Actions {
     pub(super) fn prepare_mounts(&self, container: &Container, root: &RootfsMount) -> Result<(), LaunchFailure> {
-        let sources = self.check_data(container)?;
+        self.check_data(container)?;
         if container.spec.init {
             self.shared.init.install().map_err(|error| LaunchFailure {
                 message: format!("installing the init program: {error}"),
@@ -106,7 +106,7 @@ impl Actions {
                 MountSource::Image(_) | MountSource::Tmpfs { .. } => {}
             }
         }
-        self.note_data(container, &sources);
+        self.note_data(container);
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use berth_wire::binds::PathKind;
 use berth_wire::data::{Cause, Evidence, Notes, is_bind};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use super::{Volume, Volumes, moves, read_volumes};
+use super::{DATA_DIR, Volume, Volumes, moves, read_volumes};
 use crate::host::atomic_write::write_atomically;
 
 /// Beyond this number of notes, no further bind gets one.
@@ -180,6 +180,11 @@ impl Volumes {
     /// Adds what this host knows to the cluster's evidence about a volume or bind, and judges that.
     pub(crate) fn check(&self, source: &str, mut evidence: Evidence) -> Option<Cause> {
         evidence.unmounted = self.unmounted(source);
+        let replaced = lock(&self.notes.notes)
+            .0
+            .get(source)
+            .and_then(|note| note.replaced_disk.clone());
+        evidence.remounted = replaced.filter(|point| !is_unmounted(point));
         evidence.noted_saves = self.noted_saves(source, &self.copy_id_of(source));
         if evidence.unmounted.is_some() || evidence.holder.is_some() {
             let state = berth_images::path_state(&self.path_of(source));
@@ -192,7 +197,17 @@ impl Volumes {
 
     /// Notes on which disk a source is. A failure only leaves the host without this evidence.
     pub(crate) fn note_start(&self, source: &str) {
-        let Ok(point) = self.notes.mount_point_of(&self.path_of(source)) else {
+        // A driver mounts its own file system, and only while the volume is used.
+        let has_driver = self
+            .lock_volume_map()
+            .get(source)
+            .is_some_and(|volume| !volume.options.is_empty());
+        let path = if has_driver {
+            self.root.join(source)
+        } else {
+            self.path_of(source)
+        };
+        let Ok(point) = self.notes.mount_point_of(&path) else {
             return;
         };
         let is_noted = lock(&self.notes.notes).mount_point(source) == point.as_deref();
@@ -212,9 +227,28 @@ impl Volumes {
         }
     }
 
-    /// Raises counts of snapshots. Each comes with its volume's name and copy ID.
+    /// Starts the note of a restored volume.
+    pub(super) fn note_restore(&self, name: &str) {
+        let directory = self.root.join(name).canonicalize();
+        let is_inside = |point: &String| {
+            directory
+                .as_ref()
+                .is_ok_and(|own| Path::new(point) == own.join(DATA_DIR))
+        };
+        let replaced = self.unmounted(name).filter(is_inside);
+        self.notes.forget(name);
+        let noted = self
+            .notes
+            .update(|notes| notes.edit(name, &|note| note.replaced_disk.clone_from(&replaced)));
+        if let Err(error) = noted {
+            tracing::warn!(volume = name, %error, "cannot note the disk that a restore has replaced");
+        }
+    }
+
+    /// Raises counts of snapshots, and notes the disks that they came from. Each has its volume's name and copy ID.
     pub(crate) fn note_saves(&self, counts: &[(String, String, u64)]) -> io::Result<()> {
         let current = Vec::from_iter(counts.iter().filter(|(name, copy, _)| self.copy_id_of(name) == *copy));
+        current.iter().for_each(|(name, ..)| self.note_start(name));
         self.notes.update(|notes| {
             let raised = current
                 .iter()

@@ -47,7 +47,7 @@ impl Volumes {
             fs::rename(directory, staged)?;
             return Err(error);
         }
-        self.notes.forget(name);
+        self.note_restore(name);
         by_name.insert(name.to_owned(), volume);
         Ok(())
     }

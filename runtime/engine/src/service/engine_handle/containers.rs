@@ -80,7 +80,7 @@ impl Containers<'_> {
         name: Option<String>,
         request: CreateRequest,
     ) -> Result<CreatedContainer, Failure> {
-        check_bind_sources(&request, self.0.data_dir()).await?;
+        check_bind_sources(&request, self.0).await?;
         self.0.networks().refresh_for(&request).await;
         // A link may name a service on another host, so wait for the service list to load.
         if has_links(&request) {
@@ -370,7 +370,8 @@ fn has_links(request: &CreateRequest) -> bool {
 }
 
 /// Checks that `--mount` bind sources exist; `-v` sources are created on demand, except in Docker's data directory.
-async fn check_bind_sources(request: &CreateRequest, data_dir: &Path) -> Result<(), Failure> {
+/// A source whose disk is missing is awaited at the start.
+async fn check_bind_sources(request: &CreateRequest, engine: &EngineHandle) -> Result<(), Failure> {
     let (host, mut sources) = (&request.host_config, Vec::new());
     for mount in host.mounts.iter().flatten().filter(|mount| mount.kind == "bind") {
         let creates = mount
@@ -387,9 +388,10 @@ async fn check_bind_sources(request: &CreateRequest, data_dir: &Path) -> Result<
         ));
     }
     sources.retain(|(source, is_read_only, _)| source.is_absolute() && !shows_engine_data(source, *is_read_only));
-    for (source, _, creates) in sources {
-        let advice = docker_data_error(source, data_dir);
-        if (advice.is_some() || !creates) && !tokio::fs::try_exists(source).await.unwrap_or(false) {
+    for (source, is_read_only, creates) in sources {
+        let advice = docker_data_error(source, engine.data_dir());
+        let is_awaited = || !is_read_only && engine.volumes().unmounted(&source.to_string_lossy()).is_some();
+        if (advice.is_some() || !creates) && !tokio::fs::try_exists(source).await.unwrap_or(false) && !is_awaited() {
             return Err(advice.map_or_else(
                 || Failure::NoBindSource(source.display().to_string()),
                 Failure::DockerData,

@@ -140,6 +140,8 @@ fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
             .filter(|one| one.source == record.host && one.is_committed())
         {
             return state.describe_restoring(restore, name);
+        } else if let Some(point) = state.missing_disk(&record.host, name) {
+            return format!("its disk at {point} on {host} is not mounted: mount it{}", remedy());
         } else if state.is_copy_lost(&record.host, name) {
             return format!("it has vanished from {host}{}", remedy());
         }

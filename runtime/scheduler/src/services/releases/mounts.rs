@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use berth_wire::binds::{BindUse, PathKind, PathQueries, PathState, SurveyedHost};
+use berth_wire::binds::{BindRecord, BindUse, PathKind, PathQueries, PathState, SurveyedHost, TreeQuery};
 use berth_wire::cluster::HostDocument;
 use berth_wire::data::{Evidence, WAITS};
 use berth_wire::host_paths::docker_data_subpath;
 use berth_wire::maps::CollectMap as _;
 
 use super::{Stack, is_unproven};
-use crate::model::State;
+use crate::model::{Feature, State};
 use crate::services::binds::{RETURN_ADVICE, binds_of, check_return, current_record};
 use crate::services::constraints::allows_host;
 use crate::services::writers::written_sources;
@@ -42,6 +42,18 @@ pub fn paths_to_survey(state: &State, name: &str, number: u64) -> PathQueries {
         }
     }
     paths.into_iter().map(|path| (path, None)).collect_map()
+}
+
+/// The written paths that the return to this release would leave, if their record can show that nothing was written.
+#[must_use]
+pub fn trees_to_survey(state: &State, name: &str, number: u64) -> BTreeMap<String, TreeQuery> {
+    let (stack, record) = (Stack::read(state, name), current_record(state, name));
+    let release = stack.history.get(number).into_iter();
+    let kept = release.flat_map(|release| stack.services_of(release));
+    let kept = BTreeSet::from_iter(kept.flat_map(|(_, kept)| host_paths(&kept.deployment)));
+    let timed = record.binds.into_iter().filter(|bind| !bind.since.is_empty());
+    let left = timed.filter(|bind| !kept.contains(&bind.source) && Feature::DataMap.is_everywhere(state));
+    left.map(|bind| (bind.source, TreeQuery::default())).collect_map()
 }
 
 /// Those that a host mounts as they are written.
@@ -173,16 +185,29 @@ fn is_empty_or_same(host: &SurveyedHost, now: &str, then: &str) -> bool {
     })
 }
 
+/// Whether no file at the path `now` has changed since a bind took that path, and the host still has files at `then`.
+fn is_unwritten(record: &BindRecord, host: &SurveyedHost, now: &str, then: &str) -> bool {
+    let mut binds = record.binds.iter().filter(|bind| bind.source == now);
+    let since = binds.find_map(|bind| bind.since.get(&host.id));
+    let tree = host.paths.get(now).filter(|found| !found.is_remote);
+    let tree = tree.and_then(|found| found.tree.as_ref());
+    tree.zip(since).is_some_and(|(tree, since)| tree.written <= *since)
+        && host.paths.get(then).is_some_and(|found| !is_empty(found))
+}
+
 impl Stack<'_> {
     /// Why the service cannot return to the mounts of `earlier`.
     pub(super) fn check_mounts(&self, name: &str, earlier: &Deployment, hosts: &[SurveyedHost]) -> Result<(), String> {
         let (state, present) = (self.state, self.services.get(name).copied());
         let (working, earlier_sources) = (present.map(|service| last_working(state, service)), sources(earlier));
         let mounts = |deployment: &Deployment, source: &str| sources(deployment).values().any(|own| own == source);
+        let record = current_record(state, self.name);
         let loses_nothing = |now: &str, then: &str| {
             present.zip(working).is_some_and(|(service, working)| {
                 mounts(&service.current, now) && !mounts(working, now)
-                    || on_all_hosts(state, working, hosts, |host| is_empty_or_same(host, now, then))
+                    || on_all_hosts(state, working, hosts, |host| {
+                        is_empty_or_same(host, now, then) || is_unwritten(&record, host, now, then)
+                    })
             })
         };
         for (target, now) in working.map(|working| data_sources(state, working)).unwrap_or_default() {
