@@ -103,7 +103,8 @@ fn promote_the_old_copy(site: &mut Site) {
     site.ok(0, &format!("berth drain --undo host{old}"));
     site.boot(new);
     rejoin(site, new);
-    discard_stale_copy(site, old);
+    // The promotion has superseded its copy, which it sets aside.
+    expect_eq(|| site.holders(), vec![old]);
     finish_moves(site);
 }
 

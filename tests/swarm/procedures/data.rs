@@ -124,6 +124,7 @@ fn database_waits_for_the_disk_of_its_volume_and_no_empty_snapshot_is_taken() {
     disk.boot_without(&mut site, 0);
     site.expect_waiting("which is not mounted", &[0]);
     site.fails(0, &format!("berth volume backup {VOLUME}"));
+    site.fails(0, "berth cp password shop-db-1:/data");
     disk.assert_mount_point_is_empty();
     disk.mount(&site);
     site.check();
@@ -132,6 +133,10 @@ fn database_waits_for_the_disk_of_its_volume_and_no_empty_snapshot_is_taken() {
     disk.boot_without(&mut site, 0);
     let message = site.expect_waiting("which is not mounted", &[0]);
     assert_mentions(&message, "berth volume restore");
+    site.ok(0, &format!("berth volume restore {VOLUME} --yes"));
+    site.rows = saved_rows;
+    site.check();
+
     site.ok(0, &format!("berth volume restore {VOLUME} --yes"));
     site.rows = saved_rows;
     site.check();
@@ -173,6 +178,8 @@ fn volumes_without_their_disk_are_neither_replaced_nor_left_in_silence() {
         );
     }
 
+    site.ok(1, "berth run --rm -v unused:/data app true");
+
     disk.boot_without(&mut site, 1);
     site.expect_ready();
     for ((name, _), command) in users.into_iter().zip(["start", "restart", "start"]) {
@@ -183,7 +190,7 @@ fn volumes_without_their_disk_are_neither_replaced_nor_left_in_silence() {
         );
         assert_mentions(&site.fails(1, &format!("berth {command} {name}")), "not mounted");
     }
-    site.expect_message(0, "berth drain --volumes host1", "is not mounted");
+    site.expect_message(0, "berth drain --volumes host1", "unused stays: its disk");
     assert_mentions(&site.fails(0, "docker create -v own:/data app true"), "not mounted");
     disk.mount(&site);
     for (name, _) in users {

@@ -16,7 +16,7 @@ pub(super) mod ledger;
 mod orders;
 mod users;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_scheduler::services::restore::SavedServices;
 use berth_scheduler::volumes::backups::CLUSTER;
@@ -46,8 +46,10 @@ pub(super) struct Machine {
     is_destroyed: bool,
     /// Until this time it may run what it has started without a peer.
     excused_until: u64,
-    /// The placed containers that a revert has brought back after their removal.
+    /// The placed containers that a revert has brought back after their removal or move.
     revived: BTreeSet<String>,
+    /// When each volume last left it.
+    moved_at: BTreeMap<String, u64>,
     /// An earlier state of its disks, with the time.
     image: Option<(u64, Engine, SavedServices)>,
     /// Its member's store at its last power cut, with the time.
@@ -65,6 +67,7 @@ impl World {
     /// Runs once per tick.
     pub(super) fn use_data(&mut self) {
         self.mount_late_disks();
+        self.note_moves();
         if self.happens_every(200) {
             self.write_to_sources();
         }

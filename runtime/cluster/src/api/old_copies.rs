@@ -90,14 +90,15 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
 
 /// Hands the users on to the promoted copy, in the store and then in the repository. Returns a warning.
 async fn record_promotion(joined: &JoinedHost, plan: &Promotion, copy: &str) -> Option<String> {
-    let (_, record) = plan.record(&joined.store.snapshot(), copy, now())?;
-    let decide = |state: &berth_scheduler::State| Ok(plan.record(state, copy, now()).unwrap_or_default().0);
+    let (writes, record) = plan.record(&joined.store.snapshot(), copy, now());
+    (!writes.writes.is_empty()).then_some(())?;
+    let decide = |state: &berth_scheduler::State| Ok(plan.record(state, copy, now()).0);
     if let Err(error) = joined.store.commit_guarded(&decide).await {
         return Some(format!(
             "the cluster's store has not recorded what this copy replaces: {error}"
         ));
     }
-    joined.agent.save_succession(&record).await
+    joined.agent.save_succession(&record?).await
 }
 
 async fn promote_without_cluster(cluster: &Cluster, old_copy: &str, options: PromoteOptions) -> ApiResult {

@@ -370,6 +370,7 @@ impl Volumes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             moved => moved.map_err(failed)?,
         }
+        self.notes.forget(name);
         self.free_name(by_name, name);
         drop(self.move_mirror(name, &path.join(mirrors::MIRRORS_DIR)));
         Ok(RemovedVolume {
@@ -381,7 +382,6 @@ impl Volumes {
     /// The cluster is notified under the lock, so that it never takes a removed volume for a vanished one.
     fn free_name(&self, by_name: &mut BTreeMap<String, Volume>, name: &str) {
         by_name.remove(name);
-        self.notes.forget(name);
         if let Some(gate) = &self.gate {
             gate.on_volume_removed(name);
         }

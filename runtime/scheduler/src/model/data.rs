@@ -125,7 +125,9 @@ impl State {
         let has_vanished = self.missing_disk(host, name).is_some()
             || saved.is_some_and(|record| record.has_vanished)
             || users.is_some_and(|users| users.is_missing(self, host, name) && users.needs_order(self));
-        Some(if self.is_replaced(host, name) {
+        // Users that no restore will take from a removed host have lost their data.
+        let is_stranded = !self.hosts.contains_key(host) && users.is_some() && self.restore_of_volume(name).is_none();
+        Some(if self.is_replaced(host, name) && !is_stranded {
             CopyStatus::Superseded
         } else if is_leaving {
             CopyStatus::Moving
@@ -149,17 +151,18 @@ impl State {
         })
     }
 
-    /// If a host has joined again, and was lost before it saved a copy, then one of its IDs has the copy's users and the
-    /// other its backup record. Returns the other half.
+    /// A host that is lost right after it has joined again, or has got a copy by a move, has the copy's users, while the
+    /// former host still has its backup record. Returns the other half.
     pub(crate) fn other_half(&self, host: &str, name: &str) -> Option<DataCopy<'_>> {
-        let (own, mut lost) = (self.copy_on(host, name)?, self.lost_copies(name).into_iter());
-        let is_same = |other: &DataCopy<'_>| {
-            self.host_name(other.host) == self.host_name(host) || self.is_same_machine(other.host, host)
-        };
         let are_halves = |used: &DataCopy<'_>, saved: &DataCopy<'_>| {
-            used.has_users() && used.id.is_empty() && !saved.has_users() && !saved.id.is_empty()
+            let follows = self.host_name(used.host) == self.host_name(saved.host)
+                || self.is_same_machine(used.host, saved.host)
+                || used.users.is_some_and(|users| users.fallbacks.contains(saved.host));
+            follows && used.has_users() && used.id.is_empty() && !saved.has_users() && !saved.id.is_empty()
         };
-        lost.find(|other| is_same(other) && (are_halves(&own, other) || are_halves(other, &own)))
+        let (own, copies) = (self.copy_on(host, name)?, self.copies_of(name).into_iter());
+        let mut others = copies.filter(|other| other.status != CopyStatus::Current);
+        others.find(|other| are_halves(&own, other) || are_halves(other, &own))
     }
 
     /// The mount point of a volume's disk, if its host reports that as missing.

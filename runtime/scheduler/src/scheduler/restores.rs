@@ -79,6 +79,7 @@ impl<'a> SchedulingRound<'a, '_> {
                     writes.replace(record_key(copy), Some(old), None);
                 }
             }
+            let mut writes = Records::join_halves(state, &restore.source, name, writes);
             if !writes.0.writes.is_empty() {
                 self.queue_transaction(writes.if_key_unchanged(keys::volume_restore(&restore.id), Some(restore)));
                 is_done = false;

@@ -38,12 +38,17 @@ pub fn current_record(state: &State, project: &str) -> BindRecord {
     let mut record = stored.map(|stored| (*stored.value).clone()).unwrap_or_default();
     for service in services_of(state, project) {
         for mut bind in binds_of(&service.current) {
-            // A task that waits for its data shows nothing about where that is.
-            if !state
-                .services
-                .tasks_of(&service.id)
-                .any(|one| !one.task.is_retired() && !one.awaited_data().is_empty())
-            {
+            // A task that waits for its data shows nothing about where that is, nor does one that is about to.
+            let tasks = || {
+                state
+                    .services
+                    .tasks_of(&service.id)
+                    .filter(|one| !one.task.is_retired())
+            };
+            let is_lost = record.find(&bind.service, &bind.target).is_some_and(|known| {
+                !known.hosts.is_empty() && known.hosts.keys().all(|id| find_host(state, id).is_none())
+            });
+            if tasks().all(|one| one.awaited_data().is_empty()) && (!is_lost || tasks().any(|one| one.has_run())) {
                 bind.hosts = hosts_of(state, service);
             }
             // Only the record still has the name of a removed host.

@@ -8,12 +8,13 @@ use berth_wire::transaction::Transaction;
 use serde::{Deserialize, Serialize};
 
 use super::commands::{check_not_restoring, volume_moving_error};
+use super::records::Records;
 use super::successions::{as_restore, hand_over};
 use super::users::users_of;
 use super::{CopyStatus, is_volume_reported, original_name};
 use crate::model::backups::Succession;
 use crate::model::restores::VolumeRestore;
-use crate::model::{Feature, State};
+use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::constraints::meets_constraints;
 use crate::services::{ServiceError, error};
 
@@ -128,11 +129,14 @@ pub fn plan_promotion(
 impl Promotion {
     /// Records the finished promotion, which has given the volume this copy ID. `now` is in Unix seconds.
     #[must_use]
-    pub fn record(&self, state: &State, copy: &str, now: i64) -> Option<(Transaction, VolumeRestore)> {
-        let (source, old) = self
+    pub fn record(&self, state: &State, copy: &str, now: i64) -> (Transaction, Option<VolumeRestore>) {
+        let Some((source, old)) = self
             .superseded
             .as_ref()
-            .filter(|_| Feature::DataMap.is_everywhere(state))?;
+            .filter(|_| Feature::DataMap.is_everywhere(state))
+        else {
+            return (self.offer(state), None);
+        };
         let new = Succession {
             name: self.volume.clone(),
             copy: copy.to_owned(),
@@ -145,7 +149,23 @@ impl Promotion {
         restore
             .unreleased
             .retain(|host| Some(host) != self.replaced_on.as_ref());
-        Some((hand_over(state, &new, &restore, None), restore))
+        (hand_over(state, &new, &restore, None), Some(restore))
+    }
+
+    /// Lets the users of a silent host's copy, or of one of several lost ones, follow once that is decided.
+    fn offer(&self, state: &State) -> Transaction {
+        let mut records = Records::stored(state);
+        for copy in state.copies_of(&self.volume) {
+            if copy.is_out_of_reach() && copy.users.is_some() && copy.host != self.host {
+                records
+                    .edit(copy.host, &self.volume)
+                    .fallbacks
+                    .insert(self.host.clone());
+            }
+        }
+        records
+            .into_transaction(TransactionBuilder::default())
+            .unwrap_or_default()
     }
 }
 

@@ -12,7 +12,7 @@ use berth_wire::transaction::Transaction;
 use super::{CopyStatus, DataCopy, MovePhase, SlotVolumes, VolumeCopy};
 use crate::model::restores::VolumeRestore;
 use crate::model::slot_volumes::{container_key, user_key};
-use crate::model::{Container, Feature, RunState, State, Stored, TransactionBuilder};
+use crate::model::{Container, Feature, Health, RunState, State, Stored, TransactionBuilder};
 use crate::services::constraints::{pinning_volumes, task_volumes};
 use crate::services::template::{expand, is_per_task, slot_in_name, volume_pattern};
 use crate::services::{Service, TaskRef, TaskState};
@@ -95,8 +95,7 @@ impl<'a> Records<'a> {
     pub(crate) fn after_restore(state: &'a State, restore: &VolumeRestore) -> Self {
         let mut records = Self::stored(state);
         for name in restore.volumes.keys() {
-            let used = state.other_half(&restore.source, name).filter(DataCopy::has_users);
-            let source = used.map_or(restore.source.as_str(), |copy| copy.host);
+            let source = &restore.source;
             let old = records.get(source, name);
             if old.is_some_and(|old| old.has_replica() || !old.containers.is_empty() || !restore.changes_host()) {
                 records.transfer(name, source, &restore.target).was_reported = true;
@@ -105,6 +104,21 @@ impl<'a> Records<'a> {
             }
         }
         records
+    }
+
+    /// Adds the writes that give a lost copy's users to the host with its backup record, before a restore deletes that.
+    pub(crate) fn join_halves(
+        state: &'a State,
+        host: &str,
+        name: &str,
+        writes: TransactionBuilder,
+    ) -> TransactionBuilder {
+        let Some(used) = state.other_half(host, name).filter(DataCopy::has_users) else {
+            return writes;
+        };
+        let mut records = Self::stored(state);
+        records.transfer(name, used.host, host);
+        TransactionBuilder(records.into_transaction(writes).unwrap_or_default())
     }
 
     pub(super) fn get(&self, host: &str, name: &str) -> Option<&VolumeCopy> {
@@ -240,7 +254,7 @@ impl<'a> Records<'a> {
         record.is_some_and(|record| record.volumes.len() >= MAX_VOLUMES_PER_HOST)
     }
 
-    /// A container takes its record from another host only once it has started, and its predecessor there is gone.
+    /// A container takes its record from another host only while it runs, and its predecessor there is gone.
     fn note_container(&mut self, container: &Container) {
         let state = self.state;
         let Some((request, host)) = container.request.as_deref().zip(container.host()) else {
@@ -260,11 +274,10 @@ impl<'a> Records<'a> {
                 continue;
             }
             let others = self.hosts_where(name, |_, copy| copy.containers.contains(&key));
-            let is_new = container.run_state() == RunState::Created;
-            if others
-                .iter()
-                .all(|other| !is_new && !state.has_container_on(other, &key))
-            {
+            // One that waits for its data counts as restarting, and so as unhealthy.
+            let status = container.reported_status();
+            let runs = status.is_some_and(|one| one.run_state == RunState::Running && one.health != Health::Unhealthy);
+            if others.iter().all(|other| runs && !state.has_container_on(other, &key)) {
                 for other in others {
                     self.release_containers(&other, name, &|own| *own == key);
                 }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use berth_scheduler::keys;
 use berth_scheduler::services::binds::before_host_removal;
+use berth_scheduler::volumes::MovePhase;
 use berth_scheduler::volumes::orders::record_removal;
 use berth_wire::data::Standing;
 use berth_wire::transaction::Write;
@@ -60,6 +61,15 @@ impl World {
         self.log(label, format_args!("h{host} {boot} {end}"));
     }
 
+    /// Notes when each volume was last on its way from a host.
+    pub(super) fn note_moves(&mut self) {
+        for moving in Rc::clone(&self.keyspace.head).volume_moves.values() {
+            let moved_at = &mut self.hosts[host_index(&moving.source)].machine.moved_at;
+            let committed = moving.volumes.iter().filter(|_| moving.phase >= MovePhase::Committed);
+            moved_at.extend(committed.map(|name| (name.clone(), self.now)));
+        }
+    }
+
     pub(super) fn cut_power(&mut self, host: usize, until: u64) {
         let store = self.is_up(host).then(|| (self.now, self.keyspace.clone()));
         self.power_off(host, until);
@@ -94,12 +104,9 @@ impl World {
         let (boot, now) = (self.fault_end(100..1_500), self.now);
         self.cut_power(host, boot);
         engine.power_off();
-        let revived = engine
-            .placed
-            .local
-            .instances
-            .keys()
-            .filter(|id| !state.containers.contains_key(*id));
+        let own = self.hosts[host].id.clone();
+        let is_gone = |id: &&String| state.containers.get(*id).and_then(|one| one.host()) != Some(own.as_str());
+        let revived = engine.placed.local.instances.keys().filter(is_gone);
         self.hosts[host].machine.revived.extend(revived.cloned());
         let later = std::mem::replace(&mut self.hosts[host].engine, engine);
         for source in USERS.map(|user| user.source) {
@@ -130,7 +137,9 @@ impl World {
             .is_some_and(|last| last.time > seconds);
         match old {
             Some(old) if old.copy == owed.copy => {
-                !is_saved_since || engine.disk.notes.saves(source, &old.copy).is_none()
+                // A move starts the count again.
+                let has_moved = self.hosts[host].machine.moved_at.get(source) >= Some(&time);
+                !is_saved_since || has_moved || engine.disk.notes.saves(source, &old.copy).is_none()
             }
             Some(old) => !owed.replaced.contains_key(&old.copy) || !state.is_superseded(&old.copy),
             None => source != REPLICA.source || state.recorded_copy(id, source).is_none_or(|one| !one.was_reported),
@@ -142,6 +151,17 @@ impl World {
         let (state, id) = (Rc::clone(&self.keyspace.head), self.hosts[host].id.clone());
         for transaction in before_host_removal(&state, &id) {
             self.commit(&transaction);
+        }
+        // The cluster cannot know whether a task has started there for the first time.
+        for task in state.services.tasks_on(&id) {
+            let service = state.services.all.get(&task.task.service);
+            let user = USERS
+                .iter()
+                .find(|user| service.is_some_and(|service| service.name == user.name));
+            if let Some(user) = user.filter(|user| user.is_owed) {
+                let owed = self.owed(user.source);
+                owed.is_unclear |= owed.copy.is_empty();
+            }
         }
         let mut removal = record_removal(&state, &id).unwrap_or_default();
         removal.writes.extend(state.status_removal(&id));

@@ -33,6 +33,8 @@ pub(in crate::services) struct Owed {
     pub(super) unheard_on: Option<String>,
     /// The last time at which the cluster took the host of `copy` for ready.
     reachable_at: u64,
+    /// The last time at which no member had it.
+    lost_at: u64,
     /// The value of `untraced_at` once that restore has reported success.
     untraced_before: u64,
 }
@@ -102,15 +104,15 @@ impl World {
         let record = state.backups.records.get(&owed.copy);
         let is_saved_elsewhere = record.is_some_and(|one| one.last.is_some() && one.host != self.hosts[host].id);
         let is_known_as_lost = self.now > owed.reachable_at + 2 * VIEW_LAG_MS;
+        let is_new = volume.writes.is_empty() && volume.restored_from.is_none();
+        let was_reachable = self.now > owed.lost_at + 2 * VIEW_LAG_MS;
         if owed.is_unclear {
             Some("limits: no evidence")
-        } else if volume.copy == owed.copy {
+        } else if volume.copy == owed.copy && state.recorded_copy(&self.hosts[host].id, source).is_some() {
             None
-        } else if source == GLOBAL.source
-            && !(is_lost && is_known_as_lost && is_saved_elsewhere && volume.writes.is_empty())
-        {
+        } else if source == GLOBAL.source && !(is_lost && is_known_as_lost && is_saved_elsewhere && is_new) {
             Some("limits: a global task has the disk of its host")
-        } else if source == PLAIN.source && is_lost && !volume.writes.is_empty() {
+        } else if source == PLAIN.source && (is_lost || !was_reachable) && !volume.writes.is_empty() {
             Some("limits: files in place of lost ones")
         } else {
             None
@@ -183,7 +185,9 @@ impl World {
     pub(super) fn write_to_sources(&mut self) {
         for user in USERS {
             let (serial, mut writers) = (self.next_serial(), Vec::new());
+            let is_lost = self.intact_host(user.source).is_none();
             if let Some(owed) = self.ledger.get_mut(user.source) {
+                owed.lost_at = if is_lost { self.now } else { owed.lost_at };
                 let (state, copy) = (&self.keyspace.head, &owed.copy);
                 let users = |host: &str| state.recorded_copy(host, user.source).map(|one| one.containers.len());
                 owed.unheard_on.take_if(|host| users(host) > Some(1));

@@ -212,8 +212,9 @@ impl World {
         let copy = volume.copy.clone();
         self.hosts[host].engine.disk.volumes.insert(name.to_owned(), volume);
         self.write_status(host);
-        if let Some((transaction, record)) = plan.record(&self.keyspace.head, &copy, self.unix_time()) {
-            self.commit(&transaction);
+        let (transaction, record) = plan.record(&self.keyspace.head, &copy, self.unix_time());
+        self.commit(&transaction);
+        if let Some(record) = record {
             self.save_succession(&record);
         }
     }
@@ -258,7 +259,9 @@ impl World {
     fn copy_by_hand(&mut self, to: usize) {
         let (source, now) = (self.pick(&[STACK.source, PLAIN.source]), self.now);
         let state = Rc::clone(&self.keyspace.head);
-        let is_busy = state.move_of_volume(source).is_some() || state.restore_of_volume(source).is_some();
+        let is_busy = state.move_of_volume(source).is_some()
+            || state.restore_of_volume(source).is_some()
+            || state.is_replaced(&self.hosts[to].id, source);
         let from = self.intact_host(source).filter(|from| *from != to && self.is_up(*from));
         let target = &self.hosts[to];
         let is_free = !target.engine.disk.volumes.contains_key(source) && target.engine.disk.unmounted.is_empty();

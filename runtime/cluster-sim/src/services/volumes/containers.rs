@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use berth_scheduler::{
-    Container, ContainerStatus, Instance, LocalState, PlacementFailure, ReconcileStep, Request, RunState,
+    Container, ContainerStatus, Health, Instance, LocalState, PlacementFailure, ReconcileStep, Request, RunState,
     may_run_on_host,
 };
 
@@ -42,7 +42,7 @@ impl PlacedContainers {
     fn set_run_state(&mut self, id: &str, run_state: RunState) {
         self.interrupted.remove(id);
         if let Some(observed) = self.local.instances.get_mut(id).and_then(|one| one.observed.as_mut()) {
-            observed.run_state = run_state;
+            (observed.run_state, observed.health) = (run_state, Health::Unchecked);
         }
     }
 
@@ -268,7 +268,11 @@ impl World {
             let instance = &machine.engine.placed.local.instances[&id];
             let is_bound = instance.request.requirements.bound.is_some();
             if self.workload == Workload::Data {
-                // The policy retries a start that has failed.
+                // The policy retries a start that has failed, and meanwhile the container is reported as unhealthy.
+                let instances = &mut self.hosts[host].engine.placed.local.instances;
+                if let Some(observed) = instances.get_mut(&id).and_then(|one| one.observed.as_mut()) {
+                    observed.health = Health::Unhealthy;
+                }
                 let is_due = self.has_waited_for_peer(host) && self.happens_every(200);
                 self.hosts[host].daemon.is_notified |= is_due && self.start_container(host, &id).is_ok();
             } else if is_bound || may_run_on_host(&machine.daemon.view, machine.agent(), &id, instance.generation) {

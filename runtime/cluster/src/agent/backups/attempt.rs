@@ -10,6 +10,7 @@ use berth_tasks::spawn_blocking;
 use berth_volumes::restic::{Progress, Source};
 use berth_volumes::{Control, MirrorError, Mirrors, VolumeSettings, is_short_of_space, pause};
 use berth_wire::backups::SaveState;
+use berth_wire::data::Evidence;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -100,11 +101,20 @@ impl Attempt {
         .await
     }
 
+    /// Adds what the host knows about its disks to the saver's evidence.
+    async fn find_obstacle(self: &Arc<Self>, agent: &AgentState) -> Option<String> {
+        let (attempt, engine) = (Arc::clone(self), agent.local_engine().await);
+        let check = move || {
+            let mut names = attempt.job.volumes.iter().map(|volume| &volume.name);
+            names.find_map(|name| Some(engine.check_data(name, Evidence::default())?.advise(name)))
+        };
+        self.job.obstacle.clone().or(spawn_blocking(check).await.ok().flatten())
+    }
+
     async fn save(self: &Arc<Self>, agent: &AgentState) -> Result<BackupSuccess, ClusterError> {
-        self.job
-            .obstacle
-            .clone()
-            .map_or(Ok(()), |obstacle| Err(ClusterError::Conflict(obstacle)))?;
+        if let Some(obstacle) = self.find_obstacle(agent).await {
+            return Err(ClusterError::Conflict(obstacle));
+        }
         let repository = agent.repository().await?;
         let (snapshot, warning) = if self.job.has(CLUSTER) {
             super::cluster::save(agent, &repository, &self.upload).await?

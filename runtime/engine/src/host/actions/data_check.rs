@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_plan::{MountSource, Propagation};
+use berth_plan::{MountSource, Propagation, UserMount};
 use berth_wire::binds::bound_directory;
 use berth_wire::data::{Evidence, Standing, is_bind};
 use berth_wire::host_paths::holds_files;
@@ -10,7 +10,7 @@ use berth_wire::labels::deployed_project;
 
 use super::Actions;
 use crate::model::container::Container;
-use crate::model::error::{LaunchFailure, LaunchFailureKind};
+use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 
 impl Actions {
     /// The names of the local volumes and the paths of the binds in which a container may keep data.
@@ -84,6 +84,17 @@ impl Actions {
             }
         }
         Ok(())
+    }
+
+    /// A file that `docker cp` puts on the bare mount point would pass for the data.
+    pub(super) fn check_disk_of(&self, mount: &UserMount) -> Result<(), Failure> {
+        let source = match &mount.source {
+            MountSource::Host { path, .. } => path.to_str(),
+            MountSource::Volume(volume) => Some(volume.name.as_str()),
+            MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
+        };
+        let advice = source.and_then(|one| Some(self.shared.volumes.check(one, Evidence::default())?.advise(one)));
+        advice.map_or(Ok(()), |advice| Err(Failure::VolumeLost(advice)))
     }
 
     /// A temporary container mostly has temporary binds.

@@ -28,6 +28,7 @@ impl Actions {
     ) -> Result<Option<(RootfsMount, PathBuf, Option<BuildTempDir>)>, Failure> {
         let volumes = &self.shared.volumes;
         let rest = path.strip_prefix(&mount.target).unwrap_or(path);
+        self.check_disk_of(mount)?;
         let root = match &mount.source {
             MountSource::Host { path, .. } if path.is_dir() => RootfsMount::from_host_path(path)?,
             MountSource::Volume(volume) if volumes.data_dir(&volume.name).is_dir() => {

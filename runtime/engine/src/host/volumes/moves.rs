@@ -165,6 +165,7 @@ impl Volumes {
         ignore_missing(fs::rename(self.root.join(name), self.root.join(&new_name)))
             .and_then(|()| sync_directory(&self.root))
             .map_err(failure(name, "setting it aside"))?;
+        self.note_new_copy(name);
         self.free_name(&mut by_name, name);
         by_name.insert(new_name.clone(), old_copy);
         Ok(new_name)

@@ -137,6 +137,10 @@ impl Volumes {
         point.filter(|point| is_unmounted(point))
     }
 
+    fn replaced_disk(&self, name: &str) -> Option<String> {
+        lock(&self.notes.notes).0.get(name)?.replaced_disk.clone()
+    }
+
     /// Such a volume is not listed, so that nothing saves or moves the empty directory, and a restore can replace it.
     pub(super) fn lacks_disk(&self, source: &str) -> bool {
         self.unmounted(source).is_some() && is_empty(&self.path_of(source))
@@ -180,11 +184,7 @@ impl Volumes {
     /// Adds what this host knows to the cluster's evidence about a volume or bind, and judges that.
     pub(crate) fn check(&self, source: &str, mut evidence: Evidence) -> Option<Cause> {
         evidence.unmounted = self.unmounted(source);
-        let replaced = lock(&self.notes.notes)
-            .0
-            .get(source)
-            .and_then(|note| note.replaced_disk.clone());
-        evidence.remounted = replaced.filter(|point| !is_unmounted(point));
+        evidence.remounted = self.replaced_disk(source).filter(|point| !is_unmounted(point));
         evidence.noted_saves = self.noted_saves(source, &self.copy_id_of(source));
         if evidence.unmounted.is_some() || evidence.holder.is_some() {
             let state = berth_images::path_state(&self.path_of(source));
@@ -227,15 +227,14 @@ impl Volumes {
         }
     }
 
-    /// Starts the note of a restored volume.
-    pub(super) fn note_restore(&self, name: &str) {
-        let directory = self.root.join(name).canonicalize();
-        let is_inside = |point: &String| {
-            directory
-                .as_ref()
-                .is_ok_and(|own| Path::new(point) == own.join(DATA_DIR))
-        };
-        let replaced = self.unmounted(name).filter(is_inside);
+    /// Clears the note of a volume that is set aside or restored, but for a missing disk that could hide the next copy.
+    pub(super) fn note_new_copy(&self, name: &str) {
+        let data = self.root.canonicalize().map(|root| root.join(name).join(DATA_DIR));
+        let is_inside = |point: &String| data.as_ref().is_ok_and(|data| data == Path::new(point));
+        let replaced = self
+            .unmounted(name)
+            .filter(is_inside)
+            .or_else(|| self.replaced_disk(name));
         self.notes.forget(name);
         let noted = self
             .notes

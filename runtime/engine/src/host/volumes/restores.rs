@@ -47,7 +47,7 @@ impl Volumes {
             fs::rename(directory, staged)?;
             return Err(error);
         }
-        self.note_restore(name);
+        self.note_new_copy(name);
         by_name.insert(name.to_owned(), volume);
         Ok(())
     }
