@@ -93,8 +93,8 @@ def call(name, /, body=None, status=200, until=lambda _: True, listener=None, ro
             break
         assert time.monotonic() < deadline, f"{method} {target}: {code} {content}"
         time.sleep(0.2)
-    # An error is enough for an operation whose success has no data.
-    if status == 200 or responses["200"] == {"$ref": "#/components/responses/Done"}:
+    # An error is enough for an operation whose success has no data, or needs a lost majority.
+    if status == 200 or responses["200"] == {"$ref": "#/components/responses/Done"} or name == "restoreQuorum":
         unchecked.discard(key)
     return content
 
