@@ -75,7 +75,9 @@ impl<'a> SchedulingRound<'a, '_> {
                 writes.replace(record_key(&volume.copy), stored, Some(&record));
             }
             for (copy, old) in state.backups.records_of(name) {
-                if copy != volume.copy && [&restore.source, &restore.target].contains(&&old.host) {
+                // A host that has joined again may still have the record under its former ID.
+                let mut hosts = [&restore.source, &restore.target].into_iter();
+                if copy != volume.copy && hosts.any(|host| state.is_same_machine(host, &old.host)) {
                     writes.replace(record_key(copy), Some(old), None);
                 }
             }

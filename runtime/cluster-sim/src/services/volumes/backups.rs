@@ -39,6 +39,8 @@ pub(in crate::services) struct Repository {
     entries: Vec<RepositoryEntry>,
     /// By snapshot ID.
     pub(in crate::services) files: BTreeMap<String, Files>,
+    /// The IDs of the copies in each snapshot.
+    pub(in crate::services) copies: BTreeMap<String, Vec<String>>,
     /// The store in each snapshot of the cluster, with its time.
     pub(in crate::services) stores: BTreeMap<String, (u64, Keyspace)>,
 }
@@ -156,7 +158,7 @@ impl World {
             let snapshot = Snapshot {
                 time,
                 host: id.clone(),
-                host_name: id.clone(),
+                host_name: self.keyspace.head.host_name(id).to_owned(),
                 contents,
                 ..Snapshot::default()
             };
@@ -200,6 +202,10 @@ impl World {
             format_args!("{} {} {:?}", snapshot.id, snapshot.host, snapshot.contents),
         );
         self.repository.files.insert(snapshot.id.clone(), files);
+        if let Contents::Volumes(volumes) = &snapshot.contents {
+            let copies = volumes.iter().map(|volume| volume.copy.clone()).collect();
+            self.repository.copies.insert(snapshot.id.clone(), copies);
+        }
         if self.workload == Workload::Data && matches!(snapshot.contents, Contents::Cluster { .. }) {
             let store = (self.now, self.keyspace.clone());
             self.repository.stores.insert(snapshot.id.clone(), store);
