@@ -50,6 +50,8 @@ pub(super) struct Machine {
     revived: BTreeSet<String>,
     /// When each volume last left it.
     moved_at: BTreeMap<String, u64>,
+    /// The volumes that had left it since the image to which it was last reverted.
+    moved_since_image: BTreeSet<String>,
     /// An earlier state of its disks, with the time.
     image: Option<(u64, Engine, SavedServices)>,
     /// Its member's store at its last power cut, with the time.

@@ -179,6 +179,9 @@ impl World {
         let owed = self.ledger.get_mut(name);
         if let Some(owed) = owed.filter(|owed| owed.copy == old && volume.writes == owed.writes) {
             (owed.copy, owed.untraced_at) = (copy.clone(), self.now);
+            if owed.is_reverted {
+                owed.kept.clone_from(&old);
+            }
         }
         self.log("new copy IDs", format_args!("h{host} {name} {old} {copy}"));
     }

@@ -108,6 +108,9 @@ impl World {
         let is_gone = |id: &&String| state.containers.get(*id).and_then(|one| one.host()) != Some(own.as_str());
         let revived = engine.placed.local.instances.keys().filter(is_gone);
         self.hosts[host].machine.revived.extend(revived.cloned());
+        let machine = &mut self.hosts[host].machine;
+        let moved = machine.moved_at.iter().filter(|(_, at)| **at >= time);
+        machine.moved_since_image = moved.map(|(source, _)| source.clone()).collect();
         let later = std::mem::replace(&mut self.hosts[host].engine, engine);
         for source in USERS.map(|user| user.source) {
             if self.is_revert_unnoticed(host, source, &later.disk, time) {

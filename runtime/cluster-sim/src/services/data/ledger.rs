@@ -8,7 +8,7 @@ use berth_wire::data::{Standing, is_bind};
 
 use super::users::{GLOBAL, PLAIN, USERS, User, plain_containers};
 use crate::invariants::check_invariant;
-use crate::services::world::World;
+use crate::services::world::{Host, World};
 
 /// A host may begin a start this long after an order that it has yet to see.
 const VIEW_LAG_MS: u64 = 500;
@@ -31,6 +31,10 @@ pub(in crate::services) struct Owed {
     pub(super) untraced_at: u64,
     /// The host to which an operator has copied it, until the cluster has recorded both of its users there.
     pub(super) unheard_on: Option<String>,
+    /// The last copy on which the cluster has recorded a placed container.
+    recorded: String,
+    /// The former ID of a reverted copy that an operator has kept.
+    pub(super) kept: String,
     /// The last time at which the cluster took the host of `copy` for ready.
     reachable_at: u64,
     /// The last time at which no member had it.
@@ -108,6 +112,10 @@ impl World {
         let was_reachable = self.now > owed.lost_at + 2 * VIEW_LAG_MS;
         if owed.is_unclear {
             Some("limits: no evidence")
+        } else if is_lost && self.hosts[host].machine.moved_since_image.contains(source) {
+            Some("limits: an image from before the last move")
+        } else if source == PLAIN.source && is_lost && owed.recorded != owed.copy {
+            Some("limits: an unheard start")
         } else if volume.copy == owed.copy && state.recorded_copy(&self.hosts[host].id, source).is_some() {
             None
         } else if source == GLOBAL.source && !(is_lost && is_known_as_lost && is_saved_elsewhere && is_new) {
@@ -191,6 +199,16 @@ impl World {
                 let (state, copy) = (&self.keyspace.head, &owed.copy);
                 let users = |host: &str| state.recorded_copy(host, user.source).map(|one| one.containers.len());
                 owed.unheard_on.take_if(|host| users(host) > Some(1));
+                let has_it = |host: &Host| {
+                    host.engine
+                        .disk
+                        .volumes
+                        .get(user.source)
+                        .is_some_and(|one| one.copy == *copy)
+                };
+                if self.hosts.iter().any(|host| has_it(host) && users(&host.id) > Some(0)) {
+                    owed.recorded.clone_from(copy);
+                }
                 let record = state.backups.records.get(copy);
                 if record.is_none_or(|one| state.is_host_ready(&one.host)) {
                     owed.reachable_at = self.now;
@@ -225,7 +243,11 @@ impl World {
     pub(super) fn check_default(&mut self, restore: &VolumeRestore) {
         for (name, volume) in &restore.volumes {
             let Some(owed) = self.ledger.get(name) else { continue };
-            let saved = self.repository.files.values().filter_map(|files| files.get(name));
+            // Nothing shows that a namesake was copied from it by hand.
+            let counts =
+                |id: &String| volume.saved_copy != owed.copy || self.repository.copies[id].contains(&owed.copy);
+            let saved = self.repository.files.iter();
+            let saved = saved.filter_map(|(id, files)| files.get(name).filter(|_| counts(id)));
             let best = saved.filter(|one| owed.writes.starts_with(one)).map(Vec::len).max();
             let chosen = &self.repository.files[&volume.snapshot][name];
             // The operator may mean an unused namesake on another host.
@@ -237,7 +259,7 @@ impl World {
             let is_replaced = holder.map_or(volume.replaced.values().any(is_meant), |id| {
                 volume.replaced.contains_key(id)
             });
-            if best.unwrap_or(0) == 0 || !is_replaced {
+            if best.unwrap_or(0) == 0 || !is_replaced || volume.saved_copy == owed.kept {
                 continue;
             }
             let is_branch = owed
