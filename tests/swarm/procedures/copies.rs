@@ -70,7 +70,15 @@ fn try_any_of_two_old_copies(site: &mut Site) {
     site.check_at(0);
     site.boot(spare);
     rejoin(site, spare);
-    discard_stale_copy(site, home);
+    expect_superseded_copy(site, spare, home);
+}
+
+/// A host that returns after a promotion keeps its copy only as an old one.
+fn expect_superseded_copy(site: &mut Site, returned: u8, current: u8) {
+    expect_eq(|| site.holders(), vec![current]);
+    let names = site.ok(returned, "berth volume ls -q");
+    assert_mentions(&names, &format!("{VOLUME}."));
+    site.check();
 }
 
 /// Checks that the database starts on `current` although another host has a volume of that name, and removes that one.
@@ -103,8 +111,7 @@ fn promote_the_old_copy(site: &mut Site) {
     site.ok(0, &format!("berth drain --undo host{old}"));
     site.boot(new);
     rejoin(site, new);
-    // The promotion has superseded its copy, which it sets aside.
-    expect_eq(|| site.holders(), vec![old]);
+    expect_superseded_copy(site, new, old);
     finish_moves(site);
 }
 
