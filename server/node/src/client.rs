@@ -151,7 +151,10 @@ impl Client {
         let Identity::Container(scope) = &self.info.identity else {
             return self.explain_denied(&format!("{verb} {text}"));
         };
-        let (label, entry) = (format!("{KEYS_LABEL}.{verb}"), String::from_utf8_lossy(entry));
+        let (label, entry) = (
+            format!("{KEYS_LABEL}.{verb}"),
+            String::from_utf8_lossy(lasting_entry(entry)),
+        );
         let is_valid = !entry.is_empty() && !entry.contains(',') && KeysLabels::parse([(&label, &entry)], "").is_ok();
         let advice = match scope.write.first() {
             _ if is_reserved(key) => format!("{RESERVED_DIRECTORY} is reserved"),
@@ -275,5 +278,18 @@ fn entry_range(entry: &str, kind: PermissionType) -> Permission {
         perm_type: kind as i32,
         key: entry.to_owned().into(),
         range_end: end.unwrap_or_default(),
+    }
+}
+
+/// What a label should name instead of one key: its directory, since locks, elections and registrations end their keys
+/// with a new ID on each run. The root, and the directories that all containers share, would allow far too much.
+fn lasting_entry(entry: &[u8]) -> &[u8] {
+    let end = entry
+        .iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or(0, |slash| slash + 1);
+    match &entry[..end] {
+        b"" | b"/" | b"/projects/" | b"/containers/" | b"/services/" => entry,
+        directory => directory,
     }
 }

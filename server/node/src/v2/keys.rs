@@ -110,7 +110,7 @@ fn reject_registration_without_address(parts: &Parts, request: &KeysRequest) -> 
     {
         return Err(request_error(
             code::INVALID_FIELD,
-            "with --network host, a registration needs value=IP:PORT",
+            "with --network host, a registration needs value=IP:PORT, and each instance a key of its own: PORT-PROTOCOL.NAME",
         ));
     }
     Ok(())

@@ -146,7 +146,7 @@ fn container_reaches_only_its_scope_and_learns_the_missing_label() {
             "PUT",
             "/v2/keys/config/a?value=2",
             401,
-            "cannot write /config/a: add the label berth.keys.write=/config/a",
+            "cannot write /config/a: add the label berth.keys.write=/config/ ",
         ),
         (
             "PUT",
