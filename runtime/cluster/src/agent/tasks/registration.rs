@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_scheduler::services::agent::LocalTasks;
-use berth_scheduler::services::{Change, Switch, Task, TaskState};
+use berth_scheduler::services::{Change, Phase, Service, Switch, Task, TaskState};
 use berth_scheduler::{RunState, State, StoredStatus};
 use tokio::time::{Instant, sleep};
 
@@ -73,15 +73,25 @@ fn should_register(state: &State, task: &Task) -> bool {
             .any(|other| other.is_serving() && !other.is_on_lost_host(state))
 }
 
-/// A revision that has registered in another task is merely slow, and one that a rollback returns to is known to work.
+/// Only an update that is under way fails, and only on evidence that the service has no standby: all its other tasks
+/// have registered. A revision that has registered in another task is merely slow, and one that a rollback returns to
+/// is known to work.
 fn must_register(state: &State, task: &Task) -> bool {
     let services = &state.services;
     let registered = services.tasks_where(|other| other.revision == task.revision && has_registered(state, other));
+    let mut others = services
+        .tasks_of(&task.service)
+        .filter(|other| other.task.id != task.id);
+    let is_updating = |service: &Service| {
+        let phase = services.status(service).map(|status| status.phase).unwrap_or_default();
+        service.change == Change::Update && phase == Phase::Deploying && !Switch::OptionalRegistration.is_on(service)
+    };
     registered.is_empty()
+        && others.all(|other| !other.is_serving() || other.is_on_lost_host(state) || has_registered(state, other.task))
         && services
             .all
             .get(&task.service)
-            .is_some_and(|service| service.change == Change::Update && !Switch::OptionalRegistration.is_on(service))
+            .is_some_and(|service| is_updating(service))
 }
 
 fn has_registered(state: &State, task: &Task) -> bool {
@@ -93,7 +103,7 @@ fn has_registered(state: &State, task: &Task) -> bool {
 mod tests {
     use berth_scheduler::keys::document_key;
     use berth_scheduler::services::agent::Observed;
-    use berth_scheduler::services::{Desired, Service, TaskReport, keys};
+    use berth_scheduler::services::{Desired, ServiceStatus, TaskReport, keys};
     use serde_json::json;
 
     use super::*;
@@ -109,15 +119,18 @@ mod tests {
             is_planned: true,
             ..Task::default()
         };
-        for (revision, is_optional, registered, fails) in [
-            ("2", "false", "old", true),
-            ("2", "false", "new", false),
-            ("2", "true", "old", false),
-            ("1", "false", "old", false),
+        for (revision, is_optional, registered, other, fails) in [
+            ("2", "false", "old", "", true),
+            ("2", "false", "new", "", false),
+            ("2", "true", "old", "", false),
+            ("1", "false", "old", "", false),
+            ("2", "false", "old", "standby", false),
+            ("2", "false", "old", "paused", false),
         ] {
             let (mut state, mut service, mut local) = (State::default(), Service::default(), LocalTasks::new());
             let spec = json!({ "Labels": { "berth.optional-registration": is_optional } });
             (service.change, service.current.spec) = (Change::Update, spec.try_into().unwrap());
+            service.id = "s".to_owned();
             let report = TaskReport {
                 state: TaskState::Running,
                 ..TaskReport::default()
@@ -136,6 +149,23 @@ mod tests {
             ] {
                 state.apply(&key, Some(&document.to_string()), state.index + 1);
             }
+            let more = match other {
+                "standby" => vec![
+                    (keys::task(other), json!(task(other, "1"))),
+                    (keys::report(other), json!(report)),
+                ],
+                "paused" => vec![(
+                    keys::status("s"),
+                    json!(ServiceStatus {
+                        phase: Phase::Paused,
+                        ..ServiceStatus::default()
+                    }),
+                )],
+                _ => Vec::new(),
+            };
+            for (key, document) in more {
+                state.apply(&key, Some(&document.to_string()), state.index + 1);
+            }
             let new = local.entry("new".to_owned()).or_default();
             new.record = task("new", revision);
             new.container = Some(Observed {
@@ -144,7 +174,8 @@ mod tests {
             });
             let registered = BTreeSet::from([registered.to_owned()]);
             AwaitedRegistrations([("new".to_owned(), None)].into()).hold_back(&state, &registered, &mut local);
-            assert_eq!(local["new"].container.as_ref().unwrap().problem.is_empty(), !fails);
+            let problem = &local["new"].container.as_ref().unwrap().problem;
+            assert_eq!(!problem.is_empty(), fails, "{revision} {is_optional} {other}");
         }
     }
 }
