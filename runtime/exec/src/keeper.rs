@@ -5,6 +5,7 @@ mod client;
 mod container;
 mod daemon;
 mod descriptors;
+mod held_sockets;
 mod input;
 mod log_file;
 mod orphans;
@@ -31,6 +32,7 @@ pub(crate) use start::{START_TIMEOUT, parse_plan};
 use client::Client;
 use container::{Container, Phase, WatchedFd};
 use daemon::Daemon;
+use held_sockets::HeldSockets;
 use log_file::LogFile;
 use orphans::OrphanGroups;
 use poller::{EventSource, Poller};
@@ -67,6 +69,7 @@ struct Keeper {
     helpers: BTreeMap<u64, WatchedFd>,
     next_helper: u64,
     orphan_groups: OrphanGroups,
+    held_sockets: HeldSockets,
     /// Logs of removed containers, kept open until there is disk space to write a notice that lines were dropped.
     pending_logs: Vec<LogFile>,
     /// Whether any timeout or retry is pending, so that the event loop must wake up periodically.
@@ -131,6 +134,7 @@ fn init_keeper_process() -> Result<Keeper, Errno> {
         helpers: BTreeMap::new(),
         next_helper: 0,
         orphan_groups: OrphanGroups::default(),
+        held_sockets: HeldSockets::default(),
         pending_logs: Vec::new(),
         has_deadlines: false,
         shutting_down: false,
@@ -224,6 +228,7 @@ impl Keeper {
         }
         has_deadlines |= self.expire_half_closed(now);
         has_deadlines |= self.orphan_groups.poll();
+        has_deadlines |= self.held_sockets.expire(now, self.daemon.is_some());
         has_deadlines |= self.retry_dropped_lines_notices(now);
         self.has_deadlines = has_deadlines;
     }
@@ -249,6 +254,7 @@ impl Keeper {
     /// Removes a container. Its log stays open if a notice about dropped lines still has to be written.
     fn remove_container(&mut self, id: &str) -> Option<Container> {
         let mut container = self.containers.remove(id)?;
+        self.held_sockets.release(id);
         if let Some(log) = container.log.take().filter(LogFile::has_unreported_dropped_lines) {
             self.pending_logs.truncate(MAX_REMOVED_CONTAINER_LOGS - 1);
             self.pending_logs.push(log);
@@ -278,6 +284,7 @@ impl Keeper {
         };
         let at = crate::log::to_unix_nanos(std::time::SystemTime::now());
         container.drop_process(&mut self.poller);
+        self.held_sockets.release(id);
         if let Some((number, mut failure)) = container.failed.take() {
             if let StartFailure::Died { signal, .. } = &mut failure {
                 *signal = status.signal;

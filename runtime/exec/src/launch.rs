@@ -20,6 +20,7 @@ mod confinement;
 mod connection;
 mod failures;
 pub(crate) mod keeper_process;
+mod lookup_sockets;
 mod network_repair;
 mod networks;
 
@@ -49,7 +50,7 @@ use crate::log::time_from_unix_nanos;
 use crate::memfd::seal;
 use crate::netlink::BridgeConfig;
 use crate::ports::Reservation;
-use crate::protocol::{ContainerRecord, ExitRecord, KeeperCommand, MAX_ID_BYTES, Response};
+use crate::protocol::{ContainerRecord, ExitRecord, HeldKind, KeeperCommand, MAX_ID_BYTES, Response};
 use crate::published_ports::PublishedPorts;
 use crate::root::RootfsMount;
 use crate::service_sockets::ServiceSocket;
@@ -359,7 +360,11 @@ impl Launcher {
             self.endpoints
                 .set(&plan.id, NetnsOwner::Container(started.pid), endpoints);
             lock(&self.ports).insert(plan.id.clone(), ports);
+            if let Some(keys) = &keys {
+                self.hold(Some(&plan.id), HeldKind::Keys, keys.as_fd());
+            }
             if let Some(names) = names {
+                self.hold_dns(Some(&plan.id), &names);
                 lock(&self.dns_sockets).insert(plan.id.clone(), names);
             }
             lock(&self.keys_sockets).extend(keys.map(|keys| (plan.id.clone(), keys)));

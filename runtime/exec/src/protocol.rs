@@ -42,6 +42,9 @@ pub(crate) enum KeeperCommand {
         /// container setup before the network is ready.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         gates: bool,
+        /// Whether the daemon understands [`Message::HoldsSockets`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        sockets: bool,
     },
     /// Starts a process. The message carries these descriptors in order: the launch plan, the rootfs (except
     /// for an exec), then the network namespace and its owning user namespace, if any.
@@ -88,8 +91,29 @@ pub(crate) enum KeeperCommand {
         rows: u16,
         columns: u16,
     },
+    /// Keeps the descriptor in the message until its container exits. There is no response.
+    Hold {
+        /// A running container; `None` for the default bridge's resolver.
+        owner: Option<String>,
+        kind: HeldKind,
+    },
+    /// Asks for a copy of a held descriptor, which the response carries if there is one.
+    Claim {
+        owner: Option<String>,
+        kind: HeldKind,
+    },
     /// Kills all containers and exits. There is no response; the connection just closes.
     End,
+}
+
+/// What a descriptor that outlives the daemon is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum HeldKind {
+    DnsUdp,
+    DnsTcp,
+    Keys,
+    /// The network namespace of the default bridge's resolver.
+    Namespace,
 }
 
 /// A message from the keeper (container shim) to the daemon.
@@ -109,6 +133,8 @@ pub(crate) enum Message {
     /// Sent in the handshake if the keeper (container shim) supports [`KeeperCommand::StartGated`], which
     /// starts container setup before the network is ready.
     KnowsGates,
+    /// Sent in the handshake if the keeper supports [`KeeperCommand::Hold`] and [`KeeperCommand::Claim`].
+    HoldsSockets,
     Exited {
         id: String,
         exit: ExitRecord,

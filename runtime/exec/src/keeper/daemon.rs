@@ -11,7 +11,9 @@ use super::Keeper;
 use super::container::{Container, Phase};
 use super::poller::{EventSource, Token};
 use crate::channel;
-use crate::protocol::{KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode};
+use crate::protocol::{
+    HeldKind, KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode,
+};
 use crate::run_step::window_size;
 
 /// Maximum messages queued for a slow daemon. At the limit the connection is dropped; the next one receives
@@ -56,6 +58,7 @@ impl Keeper {
         if let Some(daemon) = self.daemon.take() {
             self.poller.unwatch(daemon.socket.as_fd(), daemon.token);
         }
+        self.has_deadlines |= self.held_sockets.await_claims();
         // Abandon the starts in progress: their request IDs would be meaningless to the next daemon that connects.
         self.containers.values_mut().for_each(Container::abandon_start);
         if self.containers.is_empty() {
@@ -94,10 +97,12 @@ impl Keeper {
                 version,
                 deadlines,
                 gates,
+                sockets,
             } => {
                 let features = [
                     deadlines.then_some(Message::KeepsDeadlines),
                     gates.then_some(Message::KnowsGates),
+                    sockets.then_some(Message::HoldsSockets),
                 ];
                 self.handle_hello(number, version, features.into_iter().flatten());
             }
@@ -140,7 +145,19 @@ impl Keeper {
                 let response = self.resize_terminal(&id, rows, columns);
                 self.respond(number, response);
             }
+            KeeperCommand::Hold { owner, kind } => self.hold(owner, kind, descriptors),
+            KeeperCommand::Claim { owner, kind } => {
+                let descriptor = self.held_sockets.claim(&owner, kind);
+                self.respond_with_fd(number, Response::Done, descriptor);
+            }
             KeeperCommand::End => self.shut_down(),
+        }
+    }
+
+    fn hold(&mut self, owner: Option<String>, kind: HeldKind, mut descriptors: Vec<OwnedFd>) {
+        let is_alive = |id: &String| self.containers.get(id).is_some_and(Container::is_alive);
+        if let Some(descriptor) = descriptors.pop().filter(|_| owner.as_ref().is_none_or(is_alive)) {
+            self.held_sockets.hold(owner, kind, descriptor);
         }
     }
 

@@ -37,6 +37,7 @@ type ResponseWithDescriptor = (Response, Option<OwnedFd>);
 pub(super) struct KeeperFeatures {
     pub(super) deadlines: bool,
     pub(super) gates: bool,
+    pub(super) sockets: bool,
 }
 
 #[derive(Debug)]
@@ -71,6 +72,7 @@ impl Connection {
                 version: VERSION,
                 deadlines: true,
                 gates: true,
+                sockets: true,
             },
             &[],
         )?;
@@ -146,7 +148,16 @@ impl Connection {
 
     /// Sends a request without waiting for the response.
     pub(super) fn send(&self, ask: KeeperCommand) -> Result<(), ExecError> {
-        send(&self.socket, self.next.fetch_add(1, Ordering::Relaxed), ask, &[])
+        self.send_with(ask, &[])
+    }
+
+    pub(super) fn send_with(&self, ask: KeeperCommand, descriptors: &[BorrowedFd<'_>]) -> Result<(), ExecError> {
+        send(
+            &self.socket,
+            self.next.fetch_add(1, Ordering::Relaxed),
+            ask,
+            descriptors,
+        )
     }
 
     /// Asks the keeper (container shim) to kill all containers and exit, and waits until it has.
@@ -203,7 +214,7 @@ impl Connection {
                 });
             }
             Message::Replaced => self.replaced.store(true, Ordering::Release),
-            Message::Known(_) | Message::KeepsDeadlines | Message::KnowsGates => {}
+            Message::Known(_) | Message::KeepsDeadlines | Message::KnowsGates | Message::HoldsSockets => {}
         }
     }
 
@@ -249,6 +260,7 @@ fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatu
             Some(Message::Known(one)) => containers.push(one),
             Some(Message::KeepsDeadlines) => features.deadlines = true,
             Some(Message::KnowsGates) => features.gates = true,
+            Some(Message::HoldsSockets) => features.sockets = true,
             Some(Message::Response {
                 answer: Response::Version(VERSION),
                 ..

@@ -2,19 +2,17 @@
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::AsFd;
-use std::sync::Arc;
 use std::time::Instant;
 
 use berth_plan::{Endpoint, HostStep, Plan, ServicePort};
 
 use super::{Launcher, lock};
 use crate::conntrack;
-use crate::dns_sockets::{DnsSockets, open_dns_sockets, open_on_bridge};
+use crate::dns_sockets::DnsSockets;
 use crate::endpoint_registry::NetnsOwner;
 use crate::error::ExecError;
 use crate::firewall;
 use crate::host;
-use crate::keys_socket::open_keys_socket;
 use crate::netlink;
 use crate::nft::{self, NetworkConfig};
 use crate::ports::RelaySocket;
@@ -114,28 +112,6 @@ impl Launcher {
         self.endpoints.set(id, NetnsOwner::Container(pid), endpoints);
     }
 
-    /// Opens the DNS sockets shared by all containers on a bridge. The resolver gets its own endpoint, like a
-    /// container, so host ports and the host firewall do not interfere.
-    ///
-    /// # Errors
-    /// When the bridge does not exist or a system call fails.
-    pub fn open_bridge_resolver(&self, endpoint: &Endpoint) -> Result<DnsSockets, ExecError> {
-        let (sockets, namespace) = open_on_bridge(endpoint)?;
-        let inside = NetnsOwner::Engine(Arc::new(namespace));
-        self.endpoints
-            .set(&endpoint.host_interface, inside, vec![endpoint.clone()]);
-        Ok(sockets)
-    }
-
-    /// Removes the endpoint of a bridge's DNS resolver.
-    ///
-    /// # Errors
-    /// When a netlink request fails.
-    pub fn close_bridge_resolver(&self, host_interface: &str) -> Result<(), ExecError> {
-        self.endpoints.remove(host_interface);
-        Ok(netlink::delete_veth_pair(host_interface)?)
-    }
-
     /// Removes an endpoint and its published ports from a running container. A missing endpoint is ignored.
     ///
     /// # Errors
@@ -226,15 +202,6 @@ impl Launcher {
         Ok(netlink::set_default_route(namespace.as_fd(), endpoint)?)
     }
 
-    /// Reopens a running container's DNS sockets, for example after a daemon restart.
-    ///
-    /// # Errors
-    /// When the container has exited or a system call fails.
-    pub fn reopen_dns_sockets(&self, pid: u32) -> Result<DnsSockets, ExecError> {
-        let namespace = netlink::open_process_netns(pid)?;
-        Ok(open_dns_sockets(namespace.as_fd())?)
-    }
-
     /// Reopens the sockets for a running container's linked services, for example after a daemon restart.
     ///
     /// # Errors
@@ -242,21 +209,6 @@ impl Launcher {
     pub fn reopen_service_sockets(&self, pid: u32, ports: &[ServicePort]) -> Result<Vec<ServiceSocket>, ExecError> {
         let namespace = netlink::open_process_netns(pid)?;
         Ok(open_service_sockets(namespace.as_fd(), ports)?)
-    }
-
-    /// Opens a running container's keys socket after a daemon restart. `still_runs` is called once the namespace is
-    /// open, to guard against PID reuse.
-    ///
-    /// # Errors
-    /// When the container has exited or a system call fails.
-    pub fn reopen_keys_socket(
-        &self,
-        pid: u32,
-        still_runs: impl FnOnce() -> Result<(), ExecError>,
-    ) -> Result<TcpListener, ExecError> {
-        let namespace = netlink::open_process_netns(pid)?;
-        still_runs()?;
-        Ok(open_keys_socket(namespace.as_fd())?)
     }
 
     /// Takes the keys socket of a newly started container, if it has one. Later calls return `None`.

@@ -17,6 +17,7 @@ fn deadline_messages_round_trip() {
         version: VERSION,
         deadlines: true,
         gates: true,
+        sockets: true,
     });
     assert_round_trips(KeeperCommand::StartUntil { deadline });
     assert_round_trips(KeeperCommand::StartGated {
@@ -191,6 +192,7 @@ fn protocol_2_wire_format_is_stable() {
             version: VERSION,
             deadlines: false,
             gates: false,
+            sockets: false,
         },
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
