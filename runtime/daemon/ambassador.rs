@@ -29,6 +29,7 @@ pub(crate) async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> a
                     .port
                     .map_or(PortRule::Preferred(address.port()), PortRule::Exactly),
                 protocol: wanted.protocol,
+                container: None,
             };
             let slots = match &port {
                 Port::Tcp(_) => tcp.for_port(),

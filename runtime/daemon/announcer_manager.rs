@@ -17,6 +17,7 @@ use crate::settings::RegistrationSettings;
 use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys, engine_url};
 use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
 use berth_discovery::reachability::own_network_namespace_id;
+use berth_discovery::services::SharedServiceCache;
 use berth_wire::registration::Registrations;
 
 /// File in the engine's data directory that lists the store keys registered for its containers.
@@ -35,6 +36,7 @@ pub(crate) struct AnnouncerManager {
     registrations: tokio::sync::watch::Receiver<Registrations>,
     confirmations: berth_engine::RegistrationAckChannel,
     keys: Option<Arc<KeysServer>>,
+    cache: Option<SharedServiceCache>,
     running: Mutex<Option<RunningAnnouncer>>,
 }
 
@@ -47,6 +49,7 @@ impl AnnouncerManager {
         store: EtcdClient,
         cluster: Option<ClusterRegistration>,
         keys: Option<Arc<KeysServer>>,
+        cache: Option<SharedServiceCache>,
     ) -> anyhow::Result<Arc<Self>> {
         let engine: &Engine = daemon.engine();
         let manager = Arc::new(Self {
@@ -57,6 +60,7 @@ impl AnnouncerManager {
             registrations: engine.registrations(),
             confirmations: engine.registration_ack_channel(),
             keys,
+            cache,
             running: Mutex::default(),
         });
         manager.restart_registration(cluster).await?;
@@ -84,6 +88,7 @@ impl AnnouncerManager {
         let store = store.keeping_connections_for(IDLE_CONNECTION_TIMEOUT);
         let announcer = Announcer::new(store, &settings.prefix, settings.ttl, advertised, registered)
             .with_fencing(fencing)
+            .with_cache(self.cache.clone())
             .with_layouts(settings.layouts.clone())
             .with_engine(own_network_namespace_id(), engine.unwrap_or_default())
             .with_observer(RegistrationResultReporter(

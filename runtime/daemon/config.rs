@@ -305,6 +305,7 @@ pub(crate) fn engine_settings(flags: EngineFlags, data_dir: PathBuf) -> EngineSe
             layouts: flags.registry_layout.clone(),
         },
         stops_containers: flags.stop_containers,
+        consul_address: flags.consul_addr,
         config: Deferred::new(move || build_engine_config(&flags, &data_dir)),
     }
 }

@@ -1,20 +1,20 @@
 //! Connects the containers' keys sockets to the engine, and turns container access on in a new store.
 
 use std::fs::{self, File};
-use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use anyhow::Context;
 use berth_cluster::KeyCount;
-use berth_engine::ContainerAddresses;
-use berth_keys_socket::{ContainerRoutes, KeysServer};
+use berth_keys_socket::KeysServer;
 use berth_node::{Node, NodeConfig};
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_wire::access::CONTAINER_ACCESS_KEY;
+use tokio::net::TcpListener;
 
 use crate::hosts::HostStore;
 use crate::links::StoreLinkResolver;
+use crate::settings::EngineSettings;
 
 /// An empty file in the directory of a new store, until the store has the setting.
 const NEW_STORE_MARKER: &str = "is-new";
@@ -43,13 +43,19 @@ impl EngineStore<'_> {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct EngineRoutes(pub(super) ContainerAddresses);
-
-impl ContainerRoutes for EngineRoutes {
-    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
-        self.0.reachable_address(container, target)
-    }
+/// Binds `--consul-addr`, which the server of the keys sockets serves too.
+pub(super) async fn listen_for_consul(
+    settings: &EngineSettings,
+    has_server: bool,
+) -> anyhow::Result<Option<TcpListener>> {
+    let Some(address) = settings.consul_address else {
+        return Ok(None);
+    };
+    anyhow::ensure!(has_server, "--consul-addr: it needs --store and --container-keys");
+    let listener = TcpListener::bind(address).await;
+    let listener = listener.with_context(|| format!("--consul-addr {address}"))?;
+    tracing::info!(consul = %listener.local_addr()?, "serving Consul's discovery API");
+    Ok(Some(listener))
 }
 
 /// Starts a member. If that creates a store, container access is on in it, even after a crash in between.

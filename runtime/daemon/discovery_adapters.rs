@@ -27,7 +27,7 @@ impl SyncObserver for RegistrationResultReporter {
 }
 
 /// Exposes the engine's local containers to service discovery.
-pub(crate) fn local_containers(engine: &Engine) -> LocalContainers {
+pub(crate) fn local_containers(engine: &Engine, is_store_external: bool) -> LocalContainers {
     let residents = engine.container_addresses();
     let (changed, changes) = watch::channel(());
     let mut updates = residents.clone();
@@ -37,7 +37,8 @@ pub(crate) fn local_containers(engine: &Engine) -> LocalContainers {
         }
     });
     LocalContainers {
-        container_at: Arc::new(move |address| residents.container_at(address)),
+        engine: Arc::new(residents),
+        is_store_external,
         changes,
         registrations: engine.registrations(),
     }

@@ -133,7 +133,6 @@ impl HostStore {
 
     /// Lets the cluster configure the network of the started engine and move its volumes.
     pub(crate) async fn connect_engine(&self, engine: &Engine) {
-        berth_discovery::network::set_default_subnet(engine.default_subnet());
         self.cluster.set_engine_network(engine.cluster_network());
         let local = InProcessEngine(engine.handle().clone());
         self.cluster.set_local_engine(Arc::new(local)).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use berth_discovery::ambassador::{PortRule, Route, RouteTimeouts, TargetService, proxy_port_until_dropped};
 use berth_discovery::announce::services_directory;
+use berth_discovery::catalog::{Reader, Who};
 use berth_discovery::services::{SharedServiceCache, sync_service_cache};
 use berth_engine::{Protocol, RelaySocket, RemoteServices, ServicePort, SlotPool, register_proxy_socket};
 use berth_sdk::EtcdClient;
@@ -82,8 +83,9 @@ impl RemoteServices for StoreLinkResolver {
 
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)> {
         self.services.with_cached_services(|services| {
-            let service = services.and_then(|services| services.find(service.as_bytes()));
-            let endpoints = service.into_iter().flat_map(|service| service.endpoints());
+            let caller = self.services.caller(Who::Host, Reader::Link);
+            let entries = services.map(|services| services.catalog(&caller, &service.to_ascii_lowercase(), &|_| true));
+            let endpoints = entries.into_iter().flatten().map(|entry| entry.endpoint);
             let ports = endpoints.filter_map(|endpoint| match endpoint.protocol.as_str() {
                 "tcp" => Some((endpoint.port, Protocol::Tcp)),
                 "udp" => Some((endpoint.port, Protocol::Udp)),
@@ -95,12 +97,14 @@ impl RemoteServices for StoreLinkResolver {
 
     fn proxy(
         &self,
+        container: &str,
         port: ServicePort,
         socket: RelaySocket,
         slots: SlotPool,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let target = TargetService {
             service: port.service,
+            container: Some(container.to_owned()),
             port: PortRule::Exactly(port.port),
             protocol: match port.protocol {
                 Protocol::Tcp => "tcp",

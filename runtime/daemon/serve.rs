@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::ambassador;
 use crate::announcer_manager::AnnouncerManager;
-use crate::container_keys::{EngineRoutes, EngineStore};
+use crate::container_keys::{EngineStore, listen_for_consul};
 use crate::discovery_adapters::local_containers;
 use crate::dns::{self, DnsServer};
 use crate::hosts::HostStore;
@@ -240,6 +240,7 @@ async fn start_engine(
         .as_ref()
         .map(|store| StoreLinkResolver::new(store.client.clone(), &registration.prefix, dns.services()));
     let keys = store.as_ref().and_then(|store| store.keys_server(links.as_ref()?));
+    let consul = listen_for_consul(settings, keys.is_some()).await?;
     let service_cache = links.as_ref().map(|links| links.services().clone());
     let services = links.map(|links| Arc::new(links) as Arc<dyn RemoteServices>);
     let host = store.as_ref().and_then(|store| store.host);
@@ -258,13 +259,15 @@ async fn start_engine(
         host.connect_engine(daemon.engine()).await;
     }
     dns::allow_containers(dns, daemon.engine().handle());
-    if let Some(service_cache) = service_cache {
-        service_cache.set_local_containers(local_containers(daemon.engine()));
+    if let Some(cache) = service_cache.clone() {
+        cache.set_local_containers(local_containers(daemon.engine(), host.is_none()));
+        cache.become_ready(host.map(HostStore::wait_for_routes));
     }
     let announcer = match store {
         None => None,
         Some(store) => {
-            match AnnouncerManager::start(&daemon, &data_dir, registration, store.client, cluster, keys.clone()).await {
+            let (store, keys) = (store.client, keys.clone());
+            match AnnouncerManager::start(&daemon, &data_dir, registration, store, cluster, keys, service_cache).await {
                 Ok(announcer) => Some(announcer),
                 Err(error) => {
                     shutdown
@@ -276,8 +279,7 @@ async fn start_engine(
         }
     };
     if let Some(keys) = &keys {
-        let routes = EngineRoutes(daemon.engine().container_addresses());
-        keys.start(routes, host.map(HostStore::wait_for_routes));
+        keys.start(consul);
     }
     if !daemon.tcp_addrs().is_empty() {
         let addresses: Vec<String> = daemon.tcp_addrs().iter().map(ToString::to_string).collect();

@@ -65,6 +65,8 @@ pub(crate) struct EngineSettings {
     pub(crate) registration: RegistrationSettings,
     /// Whether every shutdown stops the containers, and not only that of the host.
     pub(crate) stops_containers: bool,
+    /// Where the host's programs read Consul's API.
+    pub(crate) consul_address: Option<SocketAddr>,
 }
 
 /// How an engine registers its containers.

@@ -266,7 +266,7 @@ fn graceful_engine_restart_keeps_container_and_reregisters_it() {
 }
 
 #[test]
-fn container_restart_updates_key_without_deleting_it() {
+fn a_restart_deletes_the_key_and_sets_the_new_address() {
     if skip_on_reference("registration") {
         return;
     }
@@ -301,7 +301,10 @@ fn container_restart_updates_key_without_deleting_it() {
             (!now.is_empty() && now != address).then(|| format!("{now}:80"))
         });
         wait_for_value(&store, &after);
-        assert_eq!(watched_values_since(&store, before, &after), [Some(after)]);
+        let mut values = watched_values_since(&store, before, &after);
+        // The key's empty directory may be deleted too.
+        values.dedup();
+        assert_eq!(values, [None, Some(after)]);
     }
     docker.ok(&["stop", "-t", "0", "web"]);
     wait_for_deregistration(&store, Duration::from_secs(2));

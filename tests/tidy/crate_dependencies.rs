@@ -24,10 +24,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-etcd3", &[]),
     ("berth-netlink", &[]),
     ("berth-spawn", &[]),
+    ("berth-probe", &["berth-grpc", "berth-tls"]),
     ("berth-relay", &["berth-dns", "berth-tasks"]),
     (
         "berth-discovery",
         &[
+            "berth-access",
             "berth-dns",
             "berth-etcd3",
             "berth-netlink",
@@ -42,7 +44,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "berth-access",
             "berth-discovery",
-            "berth-dns",
+            "berth-probe",
             "berth-sdk",
             "berth-tasks",
             "berth-tls",
@@ -107,6 +109,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-hooks",
             "berth-images",
             "berth-plan",
+            "berth-probe",
             "berth-registry",
             "berth-relay",
             "berth-tasks",
@@ -214,6 +217,8 @@ const TEST_DEPENDENCIES: &[(&str, &str)] = &[
     ("berth-cli", "berth-harness"),
     // Tests its private parts against a real store.
     ("berth-discovery", "berth-node"),
+    // Compares its lookups with those of DNS.
+    ("berth-keys-socket", "berth-dns"),
 ];
 
 /// Third-party crates that only the listed workspace crates may depend on.

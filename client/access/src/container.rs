@@ -1,16 +1,18 @@
-//! The interface between the engine, which opens a keys socket in each container, and the server behind it.
+//! What an engine tells service discovery about its containers, and the server behind their keys sockets.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use berth_wire::access::KeyScope;
 use berth_wire::registration::SelfRegisteredPort;
-use tokio::sync::watch;
+use berth_wire::registration::details::Description;
+use tokio::sync::{mpsc, oneshot, watch};
 
-/// The container that owns a keys socket.
+/// A container that looks services up, or registers itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CallingContainer {
     /// The full container ID.
@@ -21,21 +23,69 @@ pub struct CallingContainer {
     pub service_names: Vec<String>,
     /// Its own addresses, starting with the one in its first network.
     pub addresses: Vec<IpAddr>,
-    /// Whether it is attached to the default network.
-    pub is_on_default_network: bool,
+    /// The host name inside it.
+    pub hostname: String,
     /// Its stack or Compose project.
     pub project: Option<String>,
-    /// Whether a previous engine started it.
-    pub is_adopted: bool,
+    /// The reason, while it is in maintenance.
+    pub maintenance: Option<String>,
 }
 
-/// Where the server puts the ports that a container registers itself.
+/// What an engine knows about its containers, which are given by their full IDs. No call blocks.
+pub trait LocalEngine: Debug + Send + Sync {
+    /// The container that has this address, in any network.
+    fn container_at(&self, address: IpAddr) -> Option<String>;
+
+    /// A running container.
+    fn describe(&self, container: &str) -> Option<Arc<CallingContainer>>;
+
+    /// Whether the container is in the default network, and not only to serve its published ports.
+    fn is_on_default_network(&self, container: &str) -> bool;
+
+    /// The address at which the container reaches `target`, if it does.
+    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr>;
+
+    /// Whether the container's project has a service or container of this lowercase name, even a stopped one.
+    fn defines(&self, container: &str, name: &str) -> bool;
+}
+
+/// What a container has registered itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OwnPorts {
+    /// Through the keys API.
+    pub plain: Vec<SelfRegisteredPort>,
+    /// Through Consul's API, by port.
+    pub described: BTreeMap<u16, (SelfRegisteredPort, Description)>,
+    /// The exposed ports that the engine no longer registers.
+    pub taken_over: BTreeSet<u16>,
+}
+
+impl OwnPorts {
+    /// Each registered port. A described one replaces a plain one of its name.
+    pub fn all(&self) -> impl Iterator<Item = &SelfRegisteredPort> {
+        let is_replaced = |port: &SelfRegisteredPort| {
+            let described = self.described.get(&port.address.port());
+            described.is_some_and(|(other, _)| other.service == port.service && other.protocol == port.protocol)
+        };
+        let plain = self.plain.iter().filter(move |port| !is_replaced(port));
+        plain.chain(self.described.values().map(|(port, _)| port))
+    }
+}
+
+/// The reason to begin a container's maintenance, or `None` to end it, and where the result goes.
+pub type MaintenanceRequest = (Option<String>, oneshot::Sender<Result<(), String>>);
+
+/// How the server changes a container's registration.
 #[derive(Debug)]
 pub struct SelfRegistrations {
     /// The engine registers these like exposed ports. For an adopted container, set them before `serve` returns.
-    pub ports: watch::Sender<Vec<SelfRegisteredPort>>,
-    /// A path for the server's state, which is removed with the container.
-    pub file: PathBuf,
+    pub ports: watch::Sender<OwnPorts>,
+    /// Does what `berth maintenance` does.
+    pub maintenance: mpsc::Sender<MaintenanceRequest>,
+    /// A directory for the server's files, which is removed with the container.
+    pub directory: PathBuf,
+    /// Whether a previous engine started the container, so that those files still apply.
+    pub is_adopted: bool,
 }
 
 /// Serves the keys API to containers.
@@ -48,4 +98,7 @@ pub trait KeysSocketServer: Debug + Send + Sync {
         listener: TcpListener,
         registrations: SelfRegistrations,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+
+    /// Leaves new connections to the next process.
+    fn stop_accepting(&self);
 }

@@ -48,7 +48,8 @@ pub(crate) use auth::{
 pub(crate) use build::BuildArgs;
 pub(crate) use cert::{CertArgs, CertCommand, LeafCertArgs};
 pub(crate) use changes::{
-    CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, PortArgs, RenameArgs, TagArgs, UpdateContainerArgs,
+    CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, MaintenanceArgs, PortArgs, RenameArgs, TagArgs,
+    UpdateContainerArgs,
 };
 pub(crate) use compose::{
     ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs, ComposePsArgs,

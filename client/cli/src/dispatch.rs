@@ -13,6 +13,7 @@ use crate::args::{
 };
 use crate::config_file::{self, ConfigError};
 use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
+use crate::in_container::own_endpoint;
 use crate::{cert, child, complete, compose, discover, docker, help, hosts, keys, remote, services, terminal};
 
 /// Exit code for a usage error, unless docker or etcdctl use a different one.
@@ -150,6 +151,11 @@ fn execute(cli: Cli, daemon: DaemonRunner) -> Outcome {
     {
         global.endpoints = discover::resolve_srv_endpoints(&runtime, domain, global.dns_server)?;
         (global.endpoints_typed, global.endpoints_default) = (true, false);
+    }
+    if global.endpoints_default
+        && let Some(own) = own_endpoint(&cli.command)
+    {
+        own.clone_into(&mut global.endpoints);
     }
     let session = || keys::kv::StoreSession::open(&global, &cli.store);
     let subject = remote::Subject::of(&cli.command);

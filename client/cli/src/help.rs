@@ -80,6 +80,7 @@ const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
         &[
             "lookup",
             "why",
+            "maintenance",
             "register",
             "ambassador",
             "template",

@@ -19,6 +19,7 @@ pub mod exit;
 mod format;
 mod help;
 mod hosts;
+mod in_container;
 mod keys;
 mod lease;
 pub mod log;

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::services::{SharedServiceCache, sync_service_cache};
-pub use balancer::{PortRule, TargetService};
+pub use balancer::{BackendAddress, PortRule, TargetService};
 pub use route::{Route, RouteTimeouts};
 
 /// Grace period for open connections at shutdown, after which they are closed.

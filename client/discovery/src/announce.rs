@@ -31,6 +31,7 @@ mod key_cache;
 mod known_keys;
 mod layouts;
 mod metadata;
+mod own_state;
 mod registered_keys;
 mod renewal_schedule;
 mod resync;
@@ -50,10 +51,12 @@ use std::time::{Duration, Instant};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::follow::{RELIST_INTERVAL, ResumableWatch};
 use crate::layout::RegistryLayout;
+use crate::services::SharedServiceCache;
 use diff::{DesiredKeys, plan_writes, released_primary_keys};
 use documents::instance_documents;
 pub use documents::{
@@ -70,7 +73,7 @@ use layouts::{HostSettings, single_writer_keys};
 pub use registered_keys::RegisteredKeys;
 pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;
 use renewal_schedule::aligned_delay;
-pub use self_registration::{engine_registers, ports_under_all_names, self_document_key};
+pub use self_registration::{engine_registers, own_documents, ports_under_all_names, self_document_key};
 use self_registration::{layout_keys, self_registered_keys};
 pub use service_settings::{belongs_to_service, key_segment_error};
 use transactions::ChangeLogCache;
@@ -174,6 +177,30 @@ pub struct Announcer {
     fencing: Option<Fencing>,
     /// The fences from just before the current round read its containers.
     round_fences: Arc<FencingConditions>,
+    /// This host's lookups, and what tells them that the store is behind.
+    cache: Option<SharedServiceCache>,
+    stored: watch::Sender<own_state::Stored>,
+}
+
+/// A container's keys. Documents need a store with `leases`.
+fn container_keys(
+    container: &Registration,
+    layouts: &[RegistryLayout],
+    host_settings: HostSettings<'_>,
+    leases: bool,
+) -> ContainerKeys {
+    let self_registered = self_registered_keys(container, host_settings);
+    let mut own = layout_keys(container, |one| single_writer_keys(one, layouts, host_settings));
+    let container = std::slice::from_ref(container);
+    let plain = layouts.contains(&RegistryLayout::Plain);
+    let plain = plain.then(|| desired_instances(container, host_settings.prefix, host_settings.advertised));
+    if leases {
+        own.extend(instance_documents(container, host_settings));
+        own.extend(self_registered.own);
+    }
+    let mut instances = plain.unwrap_or_default();
+    instances.extend(self_registered.instances);
+    ContainerKeys { instances, own }
 }
 
 /// The store did not respond, or returned a server error.
@@ -241,6 +268,8 @@ impl Announcer {
             confirmation: None,
             fencing: None,
             round_fences: Arc::default(),
+            cache: None,
+            stored: watch::Sender::default(),
         }
     }
 
@@ -271,6 +300,39 @@ impl Announcer {
         self
     }
 
+    /// Lets this host's lookups follow its containers while the store does not.
+    pub fn with_cache(mut self, cache: Option<SharedServiceCache>) -> Self {
+        self.cache = cache;
+        self
+    }
+
+    /// Returns the task, which ends when it is dropped.
+    fn follow_own_state(&self, running: watch::Receiver<Registrations>) -> JoinSet<Option<()>> {
+        let mut task = JoinSet::new();
+        let Some(cache) = self.cache.clone() else { return task };
+        self.stored.send_modify(|stored| stored.ids = self.registered_ids());
+        let (layouts, advertised) = (self.layouts.clone(), self.advertised.clone());
+        let (prefix, hostname, network) = (self.prefix.clone(), self.hostname.clone(), self.network.clone());
+        let build_keys = move |container: &Registration| {
+            let host_settings = HostSettings {
+                prefix: &prefix,
+                advertised: advertised.as_deref(),
+                hostname: &hostname,
+                engine: "",
+                network: &network,
+            };
+            container_keys(container, &layouts, host_settings, true)
+        };
+        let following = own_state::follow(cache, running, self.stored.subscribe(), build_keys);
+        task.spawn(berth_tasks::boxed(following));
+        task
+    }
+
+    /// The containers that may have keys in the store.
+    fn registered_ids(&self) -> BTreeSet<String> {
+        self.known.ours.values().map(|key| key.container.clone()).collect()
+    }
+
     /// Keeps the service keys in the store in sync with the `running` containers until `stop` fires. Its
     /// value says whether to delete or keep the keys; dropping its sender deletes them.
     pub async fn run(
@@ -281,7 +343,7 @@ impl Announcer {
         let mut backoff = INITIAL_BACKOFF;
         let mut is_unreachable = false;
         let mut fencing = self.fencing.clone();
-        let v3 = V3Writer::start(&self);
+        let (v3, _own_state) = (V3Writer::start(&self), self.follow_own_state(running.clone()));
         let shutdown_action = loop {
             self.round_fences = fencing.as_ref().map(Fencing::current).unwrap_or_default();
             let containers = Arc::clone(&running.borrow_and_update());
@@ -369,9 +431,7 @@ impl Announcer {
                 .registered
                 .send_if_modified(|known| known.replace(registered) != *known);
             if is_synced {
-                let own = containers
-                    .iter()
-                    .filter(|one| one.is_found() && one.self_registered().next().is_some());
+                let own = containers.iter().filter(|one| one.has_registered_itself());
                 let ids = own
                     .map(|one| one.container_id.chars().take(SHORT_ID_LEN).collect::<String>())
                     .collect();
@@ -379,6 +439,10 @@ impl Announcer {
                     .self_registered
                     .send_if_modified(|known| std::mem::replace(known, ids) != *known);
             }
+        }
+        if is_synced {
+            self.stored
+                .send_modify(|stored| stored.containers = Some(Arc::clone(&containers)));
         }
         match &self.confirmation {
             Some(confirmation) if is_synced => confirmation.on_synced(containers),
@@ -420,20 +484,7 @@ impl Announcer {
             network: &self.network,
         };
         let leases = self.known.leases;
-        let build_keys = |container: &Registration| {
-            let self_registered = self_registered_keys(container, host_settings);
-            let mut own = layout_keys(container, |one| single_writer_keys(one, &self.layouts, host_settings));
-            let container = std::slice::from_ref(container);
-            let plain = self.layouts.contains(&RegistryLayout::Plain);
-            let plain = plain.then(|| desired_instances(container, host_settings.prefix, host_settings.advertised));
-            if leases {
-                own.extend(instance_documents(container, host_settings));
-                own.extend(self_registered.own);
-            }
-            let mut instances = plain.unwrap_or_default();
-            instances.extend(self_registered.instances);
-            ContainerKeys { instances, own }
-        };
+        let build_keys = |container: &Registration| container_keys(container, &self.layouts, host_settings, leases);
         self.key_cache.update(running, leases, build_keys);
         self.key_cache.keys_to_sync()
     }

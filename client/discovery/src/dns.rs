@@ -16,7 +16,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
-use berth_dns::{AddressTranslator, OwnProject, QueryingContainer, ServiceAnswer, ServiceNameResolver};
+use berth_access::CallingContainer;
+use berth_dns::{ServiceAnswer, ServiceNameResolver};
 use berth_sdk::EtcdClient;
 use berth_tasks::boxed;
 use tokio::net::TcpListener;
@@ -24,7 +25,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::announce::services_directory;
-use crate::network::{self, Client};
+use crate::catalog::{Reader, Who};
 use crate::services::{SharedServiceCache, sync_service_cache};
 use answer::{QueryContext, QueryOutcome, answer_query};
 use forwarder::Forwarder;
@@ -60,30 +61,27 @@ struct ContainerResolver {
 }
 
 impl ServiceNameResolver for ContainerResolver {
-    fn resolve(
-        &self,
-        question: &[u8],
-        stream: bool,
-        client: QueryingContainer<'_>,
-        reach: &AddressTranslator<'_>,
-        own_project: &OwnProject<'_>,
-    ) -> ServiceAnswer {
-        let network = network::current();
+    fn resolve(&self, question: &[u8], is_tcp: bool, container: &str) -> ServiceAnswer {
+        let is_ready = self.services.is_ready();
+        let local = self.services.local_containers();
+        let container: Arc<CallingContainer> = local
+            .and_then(|local| local.engine.describe(container))
+            .unwrap_or_default();
         let context = QueryContext {
             zone: &self.zone,
-            is_tcp: stream,
+            is_tcp,
             rotation: None,
-            reach: Some(reach),
-            own_project: Some(own_project),
-            is_local: true,
-            local_containers: self.services.local_containers(),
+            caller: &self.services.caller(Who::Container(&container), Reader::Dns),
             hosts: Some(&self.hosts),
-            network: network.as_deref().map(|network| (network, Client::Container(client))),
         };
         let reply = self
             .services
             .with_cached_services(|services| answer_query(services, question, &context));
         match reply {
+            QueryOutcome::Answer(_) if !is_ready => {
+                let services = self.services.clone();
+                ServiceAnswer::Later(Box::pin(async move { services.wait_until_ready().await }))
+            }
             QueryOutcome::Answer(answer) => ServiceAnswer::Message(answer),
             QueryOutcome::ResolveHosts(names) => ServiceAnswer::Later(Box::pin(Arc::clone(&self.hosts).look_up(names))),
             QueryOutcome::Forward | QueryOutcome::Ignore => ServiceAnswer::Unknown,
@@ -136,6 +134,7 @@ impl DnsListeners {
             }
             (None, _) => {
                 services.replace_from_listing(None);
+                services.set_ready();
                 LazyCacheSync::synced_externally()
             }
         };

@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::Deserialize;
 
-use crate::announce::parse_endpoint_key;
+use crate::announce::{key_segment_error, parse_endpoint_key};
+use crate::catalog::splits;
 use crate::reachability::{Reachability, bridge_reachability, is_local_or_bridge_address};
 
 /// Subdirectory of the services directory that holds each service instance's JSON metadata.
@@ -37,6 +38,8 @@ pub struct Instance {
     pub name: String,
     /// The short container ID.
     pub id: String,
+    /// Its stack or Compose project; empty for none.
+    pub project: String,
     /// The name of the instance's host.
     pub host: String,
     /// ID of the network namespace whose bridge has the instance's addresses; empty if they are valid on all hosts.
@@ -59,6 +62,31 @@ pub struct InstancePort {
     pub address: String,
     /// The address is on a bridge network of the instance's host.
     pub bridge: bool,
+}
+
+/// One way to find a name among the stored keys, which lack the project.
+#[derive(Debug, Clone, Copy)]
+pub struct Reading<'a> {
+    /// The directory of the keys.
+    pub stored: &'a str,
+    /// Only this project's instances count.
+    pub project: Option<&'a str>,
+}
+
+impl<'a> Reading<'a> {
+    /// The name as it is, and then as `PROJECT_NAME`. The first with an instance holds.
+    pub fn all(name: &'a str) -> impl Iterator<Item = Self> {
+        let qualified = splits(name).filter(|(project, stored)| !project.is_empty() && !stored.starts_with('_'));
+        let qualified = qualified.filter(|(_, stored)| key_segment_error(stored).is_none());
+        let all = std::iter::once((None, name)).chain(qualified.map(|(project, stored)| (Some(project), stored)));
+        all.map(|(project, stored)| Self { stored, project })
+    }
+
+    /// Whether the key of this instance counts.
+    pub fn admits(self, instance: Option<&Instance>) -> bool {
+        self.project
+            .is_none_or(|project| instance.is_some_and(|instance| instance.project == project))
+    }
 }
 
 impl ServiceEndpoint {

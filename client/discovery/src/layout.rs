@@ -13,4 +13,6 @@ pub enum RegistryLayout {
     Registrator,
     /// Keys for Traefik: backends and frontends for version 1, services and routers for versions 2 and 3.
     Traefik,
+    /// One v3 key per port, `PREFIX/NAME/ID-PORT-PROTOCOL`, with the value `ip:port`.
+    V3,
 }

@@ -4,6 +4,7 @@
 
 pub mod ambassador;
 pub mod announce;
+pub mod catalog;
 pub mod dns;
 pub mod endpoints;
 pub mod error_codes;

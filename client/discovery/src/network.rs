@@ -1,30 +1,24 @@
 //! Decides which addresses of the cluster network a client reaches. The state is process-wide, because a process
 //! is at most one host.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock};
 
-use berth_dns::QueryingContainer;
-use berth_wire::network::{Cidr, OverlayAddress, Reach};
+use berth_wire::network::{OverlayAddress, Reach, Transport};
 use tokio::sync::watch;
 
 use crate::announce::SHORT_ID_LEN;
+use crate::services::{Endpoint, Host};
 
 static CURRENT: LazyLock<watch::Sender<Option<Arc<Network>>>> = LazyLock::new(watch::Sender::default);
 static VERSION: AtomicU64 = AtomicU64::new(0);
-static DEFAULT_SUBNET: RwLock<Option<Cidr>> = RwLock::new(None);
 
 /// Replaces the state of the cluster network and invalidates cached answers. `None` means that it is off.
 pub fn set_reach(reach: Option<Arc<Reach>>) {
     CURRENT.send_replace(reach.map(|reach| Arc::new(Network::new(reach))));
     // Last, so that an answer from the old state is never cached under the new version.
     VERSION.fetch_add(1, Ordering::Release);
-}
-
-/// Sets the default bridge's own subnet, whose containers also reach all blocks.
-pub fn set_default_subnet(subnet: Cidr) {
-    *DEFAULT_SUBNET.write().unwrap_or_else(PoisonError::into_inner) = Some(subnet);
 }
 
 pub(crate) fn current() -> Option<Arc<Network>> {
@@ -44,7 +38,7 @@ pub(crate) fn version() -> u64 {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Client<'a> {
     Host,
-    Container(QueryingContainer<'a>),
+    Container { id: &'a str, is_on_default_network: bool },
     OtherMachine,
 }
 
@@ -69,13 +63,50 @@ impl Network {
         Self { reach }
     }
 
-    /// Whether a local container's address is one of the default network.
-    pub(crate) fn is_in_default_network(&self, address: IpAddr) -> bool {
-        let own = *DEFAULT_SUBNET.read().unwrap_or_else(PoisonError::into_inner);
-        let mut subnets = own
-            .into_iter()
-            .chain((!self.reach.reachable.is_empty()).then(|| self.reach.range.blocks()));
-        matches!(address, IpAddr::V4(address) if subnets.any(|subnet| subnet.contains(address)))
+    /// Whether the mesh avoids any host.
+    pub(crate) fn has_doubts(&self) -> bool {
+        !self.reach.down.is_empty()
+    }
+
+    /// Whether the mesh avoids the endpoint's host.
+    pub(crate) fn is_down(&self, endpoint: &Endpoint) -> bool {
+        self.host_of(endpoint)
+            .is_some_and(|host| self.reach.down.contains(&host))
+    }
+
+    /// Whether the endpoint's host has reported its task as gone.
+    pub(crate) fn is_withdrawn(&self, endpoint: &Endpoint) -> bool {
+        let target = endpoint.target.as_ref().filter(|target| !target.is_on_this_host);
+        target.is_some_and(|target| self.reach.withdrawn.contains(&target.address))
+    }
+
+    /// The port that a task's service publishes for the endpoint, at the task's host.
+    pub(crate) fn service_port(&self, endpoint: &Endpoint) -> Option<SocketAddr> {
+        // A task is named SERVICE.SLOT.ID.
+        let service = endpoint.instance.as_ref()?.container.rsplitn(3, '.').nth(2)?;
+        let protocol = match endpoint.protocol.as_str() {
+            "tcp" => Transport::Tcp,
+            "udp" => Transport::Udp,
+            _ => return None,
+        };
+        let mut ports = self.reach.published.get(service)?.iter();
+        let port = ports.find(|port| (port.target, port.protocol) == (endpoint.port, protocol))?;
+        Some((*self.reach.hosts.get(&self.host_of(endpoint)?)?, port.published).into())
+    }
+
+    /// The number of the endpoint's host, by its registered address or else its own.
+    fn host_of(&self, endpoint: &Endpoint) -> Option<u8> {
+        let target = endpoint.target.as_deref();
+        if target.is_some_and(|target| target.is_on_this_host) {
+            return Some(self.reach.number);
+        }
+        let mut hosts = self.reach.hosts.iter();
+        let advertised = hosts.find(|(_, address)| endpoint.host == Host::Address(**address));
+        advertised.map(|(number, _)| *number).or_else(|| {
+            let own = target?.address;
+            let overlay = self.reach.addresses.get(&own).map(|overlay| overlay.host);
+            self.host_of_block(own).or(overlay)
+        })
     }
 
     /// One of the target's own addresses that the client reaches.
@@ -107,10 +138,13 @@ impl Network {
         let is_admitted = match (client, subnet) {
             (Client::Host, _) => true,
             (Client::OtherMachine, _) => false,
-            (Client::Container(container), None) => container.is_on_default_network,
-            (Client::Container(container), Some(subnet)) => {
-                self.overlays_of(container.id).iter().any(|own| own.subnet == subnet)
-            }
+            (
+                Client::Container {
+                    is_on_default_network, ..
+                },
+                None,
+            ) => is_on_default_network,
+            (Client::Container { id, .. }, Some(subnet)) => self.overlays_of(id).iter().any(|own| own.subnet == subnet),
         };
         Some(is_admitted && self.reach.reachable.contains(&host))
     }

@@ -20,7 +20,7 @@ pub use message::{
     empty_response, error_response, max_response_size, nxdomain_for_local_ptr_query, reverse_lookup_address,
     truncate_forwarded,
 };
-pub use service_names::{AddressTranslator, OwnProject, QueryingContainer, ServiceAnswer, ServiceNameResolver};
+pub use service_names::{ServiceAnswer, ServiceNameResolver};
 pub use srv::{SrvDiscovery, SrvError, SrvLookup, SrvTarget};
 pub use truncate::encode_within_limit;
 pub use udp::{

@@ -1,28 +1,21 @@
 //! The state that a request works with: that of the host, and that of the calling container.
 
-use std::fmt::Debug;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use berth_access::{CallingContainer, StoreConnector, audit};
+use berth_access::{CallingContainer, MaintenanceRequest, SelfRegistrations, StoreConnector, audit};
 use berth_discovery::services::SharedServiceCache;
 use berth_sdk::EtcdClient;
 use berth_wire::access::ClientInfo;
 use berth_wire::registration::Registrations;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
+use crate::consul::{Answers, Registry};
 use crate::ledger::Ledger;
 use crate::rate::RateLimit;
 use crate::response::KeysError;
 use crate::setting::Setting;
 use crate::view::View;
-
-/// What the engine knows about its containers' networks.
-pub trait ContainerRoutes: Debug + Send + Sync {
-    /// The address at which the container with this ID reaches `target`, if it does.
-    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr>;
-}
 
 /// What all sockets share.
 #[derive(Debug)]
@@ -30,7 +23,7 @@ pub(crate) struct Host {
     pub(crate) store: EtcdClient,
     pub(crate) connector: Option<Arc<dyn StoreConnector>>,
     pub(crate) services: SharedServiceCache,
-    pub(crate) routes: OnceLock<Box<dyn ContainerRoutes>>,
+    pub(crate) is_accepting: watch::Sender<bool>,
     pub(crate) setting: Setting,
     /// The containers as the announcer last wrote them.
     pub(crate) announced: watch::Sender<Registrations>,
@@ -42,6 +35,9 @@ pub(crate) struct Caller {
     pub(crate) host: Arc<Host>,
     pub(crate) container: watch::Receiver<Arc<CallingContainer>>,
     pub(crate) ledger: Ledger,
+    pub(crate) registry: Registry,
+    pub(crate) answers: Answers,
+    pub(crate) maintenance: mpsc::Sender<MaintenanceRequest>,
     pub(crate) rate: RateLimit,
     pub(crate) view: Mutex<View>,
     pub(crate) looked_up: Notify,
@@ -50,12 +46,20 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn new(host: Arc<Host>, container: watch::Receiver<Arc<CallingContainer>>, ledger: Ledger) -> Self {
+    pub(crate) fn new(
+        host: Arc<Host>,
+        container: watch::Receiver<Arc<CallingContainer>>,
+        engine: SelfRegistrations,
+    ) -> Self {
+        let current = Arc::clone(&container.borrow());
         Self {
             view: Mutex::new(View::new(host.services.directory())),
             host,
             container,
-            ledger,
+            ledger: Ledger::open(&engine, &current),
+            registry: Registry::open(&engine, &current),
+            answers: Answers::default(),
+            maintenance: engine.maintenance,
             rate: RateLimit::default(),
             looked_up: Notify::new(),
             listing: tokio::sync::Mutex::default(),

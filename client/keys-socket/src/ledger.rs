@@ -3,18 +3,21 @@
 //! fsync, because no container survives a power failure.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
-use berth_access::{CallingContainer, SelfRegistrations};
+use berth_access::{CallingContainer, OwnPorts, SelfRegistrations};
 use berth_wire::registration::SelfRegisteredPort;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::lock;
+
+const FILE: &str = "self-registered.json";
 
 /// One registration.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -60,7 +63,8 @@ type Records = BTreeMap<String, Record>;
 
 #[derive(Debug)]
 pub(crate) struct Ledger {
-    engine: SelfRegistrations,
+    file: PathBuf,
+    ports: watch::Sender<OwnPorts>,
     records: Mutex<Records>,
     /// Held from a write's check of its conditions until the store has it.
     pub(crate) turn: tokio::sync::Mutex<()>,
@@ -68,21 +72,12 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    pub(crate) fn open(engine: SelfRegistrations, container: &CallingContainer) -> Self {
-        let loaded = if container.is_adopted {
-            fs::read(&engine.file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-        } else {
-            fs::remove_file(&engine.file).map(|()| Records::new())
-        };
-        let records = loaded.unwrap_or_else(|error| {
-            if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(file = %engine.file.display(), %error, "cannot restore self-registrations");
-            }
-            Records::new()
-        });
+    pub(crate) fn open(engine: &SelfRegistrations, container: &CallingContainer) -> Self {
+        let file = engine.directory.join(FILE);
         let ledger = Self {
-            engine,
-            records: Mutex::new(records),
+            records: Mutex::new(load(&file, engine.is_adopted)),
+            file,
+            ports: engine.ports.clone(),
             turn: tokio::sync::Mutex::default(),
             written: Notify::new(),
         };
@@ -110,11 +105,11 @@ impl Ledger {
         if serde_json::to_vec(&records.get(name))? != serde_json::to_vec(&record)? {
             let mut planned = records.clone();
             planned.insert(name.to_owned(), record.clone());
-            if let Err(error) = save(&self.engine.file, &planned) {
+            if let Err(error) = save(&self.file, &planned) {
                 if records.get(name).is_none_or(|known| known.port != record.port) {
                     return Err(error);
                 }
-                tracing::warn!(file = %self.engine.file.display(), %error, "cannot record a renewal");
+                tracing::warn!(file = %self.file.display(), %error, "cannot record a renewal");
             }
         }
         records.insert(name.to_owned(), record);
@@ -125,11 +120,11 @@ impl Ledger {
 
     /// Works even on a full disk.
     pub(crate) fn retain(&self, keep: impl Fn(&str, &mut Record) -> bool) {
-        let (mut records, file) = (lock(&self.records), &self.engine.file);
+        let (mut records, file) = (lock(&self.records), &self.file);
         let count = records.len();
         records.retain(|name, record| keep(name, record));
         if records.len() < count
-            && let Err(error) = save(file, &records)
+            && let Err(error) = save(file, &*records)
         {
             tracing::warn!(file = %file.display(), %error, "cannot record self-registrations");
             // The next engine process must not bring the dropped ones back.
@@ -141,9 +136,8 @@ impl Ledger {
     fn publish(&self, records: &Records) {
         let own = records.values().filter(|record| !record.is_automatic);
         let ports: Vec<SelfRegisteredPort> = own.map(|record| record.port.clone()).collect();
-        self.engine
-            .ports
-            .send_if_modified(|known| std::mem::replace(known, ports) != *known);
+        self.ports
+            .send_if_modified(|known| std::mem::replace(&mut known.plain, ports) != known.plain);
     }
 
     pub(crate) async fn sweep_forever(&self, mut container: watch::Receiver<Arc<CallingContainer>>) {
@@ -161,7 +155,22 @@ impl Ledger {
     }
 }
 
-fn save(file: &Path, records: &Records) -> io::Result<()> {
+/// Reads what the previous engine has left for a container that it started. Any other run begins without a file.
+pub(crate) fn load<T: DeserializeOwned + Default>(file: &Path, is_adopted: bool) -> T {
+    let loaded = if is_adopted {
+        fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+    } else {
+        fs::remove_file(file).map(|()| T::default())
+    };
+    loaded.unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(file = %file.display(), %error, "cannot restore self-registrations");
+        }
+        T::default()
+    })
+}
+
+pub(crate) fn save(file: &Path, records: &impl Serialize) -> io::Result<()> {
     let temporary = file.with_extension("new");
     fs::write(&temporary, serde_json::to_vec(records)?)?;
     fs::rename(temporary, file)
@@ -187,10 +196,8 @@ mod tests {
             looked_up_index: 0,
         };
         let ledger = Ledger {
-            engine: SelfRegistrations {
-                file: "/dev/null/ledger".into(),
-                ports: watch::Sender::default(),
-            },
+            file: "/dev/null/ledger".into(),
+            ports: watch::Sender::default(),
             records: Mutex::new([("known".to_owned(), record(1))].into()),
             turn: tokio::sync::Mutex::default(),
             written: Notify::new(),

@@ -1,8 +1,9 @@
 //! The server behind each container's keys socket. It serves lookups, watches and registrations below the services
-//! prefix itself, and passes everything else to the store, which enforces the container's scope.
+//! prefix itself, as well as Consul's API, and passes everything else to the store, which enforces the container's scope.
 //!
 //! ```text
-//!   listener ─┬► routes ─┬► lookup ► view ► service cache
+//!   listener ─┬► routes ─┬► lookup ► view ► catalog
+//!             │          ├► consul ► catalog, engine
 //!             │          ├► register ► ledger ► engine ► announcer
 //!             │          └► forward ──────────► store, as the container
 //!             └► grpc ────────────────────────► store, as the container
@@ -10,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod caller;
+mod consul;
 mod forward;
 mod grpc;
 mod ledger;
@@ -21,11 +23,13 @@ mod request;
 mod response;
 mod routes;
 mod setting;
+#[cfg(test)]
+mod test_engine;
 mod view;
 
 use std::net::TcpListener;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations, StoreConnector};
 use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
@@ -36,9 +40,7 @@ use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-pub use caller::ContainerRoutes;
 use caller::{Caller, Host};
-use ledger::Ledger;
 
 /// Serves the keys sockets of one engine.
 #[derive(Debug)]
@@ -58,7 +60,7 @@ impl KeysServer {
             store,
             connector,
             services,
-            routes: OnceLock::new(),
+            is_accepting: watch::Sender::new(true),
             setting: setting::Setting::default(),
             connections: listener::shared_connection_slots(),
         };
@@ -68,18 +70,14 @@ impl KeysServer {
         }
     }
 
-    /// Starts to respond, once `ready` resolves. Apps that start with their host often look up only once.
-    pub fn start(
-        &self,
-        routes: impl ContainerRoutes + 'static,
-        ready: Option<impl Future<Output = ()> + Send + 'static>,
-    ) {
-        self.host.routes.get_or_init(|| Box::new(routes));
-        let host = Arc::clone(&self.host);
-        lock(&self.tasks).spawn(boxed(async move {
-            if let Some(ready) = ready {
-                ready.await;
-            }
+    /// Starts to respond, once the cache is ready. Programs on the host read Consul's API at `consul`.
+    pub fn start(&self, consul: Option<tokio::net::TcpListener>) {
+        let (host, mut tasks) = (Arc::clone(&self.host), lock(&self.tasks));
+        if let Some(listener) = consul {
+            tasks.spawn(boxed(consul::serve_host(Arc::clone(&host), listener)));
+        }
+        tasks.spawn(boxed(async move {
+            host.services.wait_until_ready().await;
             host.setting.follow(&host.store, host.connector.is_none()).await;
         }));
     }
@@ -103,15 +101,19 @@ impl KeysSocketServer for KeysServer {
         listener: TcpListener,
         registrations: SelfRegistrations,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let ledger = Ledger::open(registrations, &container.borrow());
-        let caller = Arc::new(Caller::new(Arc::clone(&self.host), container, ledger));
+        let caller = Arc::new(Caller::new(Arc::clone(&self.host), container, registrations));
         Box::pin(async move {
             tokio::join!(
                 listener::serve(&caller, listener),
                 lookup::record_events(&caller),
+                consul::run_checks(&caller),
                 caller.ledger.sweep_forever(caller.container.clone())
             );
         })
+    }
+
+    fn stop_accepting(&self) {
+        self.host.is_accepting.send_replace(false);
     }
 }
 

@@ -37,7 +37,7 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a rejected connection has to send its request and read the error.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn shared_connection_slots() -> Semaphore {
     let slots = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / FILE_LIMIT_DIVISOR;
@@ -55,9 +55,12 @@ pub(crate) async fn serve(caller: &Arc<Caller>, listener: std::net::TcpListener)
     let (mut open, mut rejected) = (FuturesUnordered::new(), FuturesUnordered::new());
     let (mut revocations, mut container) = (caller.host.setting.revocations(), caller.container.clone());
     let mut scope = caller.container().scope.clone();
+    let mut is_accepting = caller.host.is_accepting.subscribe();
     loop {
+        let accepts = rejected.len() < MAX_REJECTIONS && *is_accepting.borrow();
         tokio::select! {
             biased;
+            Ok(()) = is_accepting.changed() => {}
             Ok(()) = revocations.changed() => open.clear(),
             Ok(()) = container.changed() => {
                 // The store would keep applying the old scope.
@@ -66,7 +69,7 @@ pub(crate) async fn serve(caller: &Arc<Caller>, listener: std::net::TcpListener)
                     open.clear();
                 }
             }
-            accepted = listener.accept(), if rejected.len() < MAX_REJECTIONS => match accepted {
+            accepted = listener.accept(), if accepts => match accepted {
                 Ok((stream, _)) => match take_slot(caller, open.len()) {
                     Ok(slot) => open.push(serve_connection(caller, stream, slot)),
                     Err(error) => rejected.push(reject(caller, stream, error)),
@@ -104,7 +107,7 @@ async fn detect_protocol(stream: TcpStream) -> Option<(bool, impl AsyncRead + As
     ))
 }
 
-fn http1_server() -> http1::Builder {
+pub(crate) fn http1_server() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())

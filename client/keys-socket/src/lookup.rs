@@ -1,13 +1,12 @@
 //! Serves lookups and watches from the container's view of the service cache.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_discovery::announce::{CHANGE_LOG_SUBDIR, parse_endpoint_key};
+use berth_discovery::catalog::{Reader, Who, splits};
 use berth_discovery::follow::{KeyValueMap, collect_values, index_from_not_found_error};
-use berth_discovery::services::{LookupClient, Services, is_registration, is_service_name, load_earlier_deletions};
-use berth_dns::QueryingContainer;
+use berth_discovery::services::{Services, is_registration, is_service_name, load_earlier_deletions};
 use berth_sdk::{GetOptions, KeysCall};
 use berth_wire::etcd::{Event, Node};
 use bytes::Bytes;
@@ -19,18 +18,18 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
-use crate::caller::Caller;
+use crate::caller::{Caller, Host};
 use crate::lock;
 use crate::rate::{KEYS_PER_REQUEST, REGISTRATION_COST, REQUEST_COST};
 use crate::register::{NAME_RULE, add_ttls, own_node};
 use crate::request::Parameters;
 use crate::response::{KeysError, Response, full, json_line, keys_response};
-use crate::view::{Source, View, Watch, described_key, is_primary, service_in, splits};
+use crate::view::{Source, View, Watch, described_key, is_primary, service_in};
 
 /// How long a request waits for the service cache to catch up with the store.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long it then waits for the listing that an overdue instance document causes.
-const RELIST_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const RELIST_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long after a lookup each change is recorded. A later watch gets only the last change of each key.
 const RECORDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// After a longer update of a view, the runtime first polls its timers and sockets, which carry Raft too.
@@ -38,25 +37,14 @@ const MAX_BUSY_TIME: Duration = Duration::from_micros(200);
 
 /// Runs `read` on the up-to-date view; `None` until the cache is loaded.
 fn with_view<T>(caller: &Caller, read: impl FnOnce(&mut View, &Source<'_>) -> T) -> Option<T> {
-    let (container, routes) = (caller.container(), caller.host.routes.get()?);
-    let client = LookupClient {
-        container: QueryingContainer {
-            id: &container.id,
-            is_on_default_network: container.is_on_default_network,
-        },
-        project: container.project.as_deref(),
-        has_ipv6: container.addresses.iter().any(IpAddr::is_ipv6),
-        reach: &|target| routes.reachable_address(&container.id, target),
-        local_containers: caller.host.services.local_containers(),
-    };
-    caller.host.services.with_cached_services(|services| {
-        let (source, mut view) = (
-            Source {
-                services: services?,
-                client,
-            },
-            lock(&caller.view),
-        );
+    let (container, cache) = (caller.container(), &caller.host.services);
+    let asking = cache.caller(Who::Container(&container), Reader::Keys);
+    cache.with_cached_services(|services| {
+        let source = Source {
+            services: services?,
+            caller: &asking,
+        };
+        let mut view = lock(&caller.view);
         view.update(&source);
         Some(read(&mut view, &source))
     })
@@ -81,7 +69,7 @@ async fn wait_for<T>(caller: &Caller, mut check: impl FnMut(&mut View, &Source<'
     }
 }
 
-async fn next_update(updates: &mut watch::Receiver<()>, deadline: Option<Instant>) {
+pub(crate) async fn next_update(updates: &mut watch::Receiver<()>, deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => drop(timeout_at(deadline.into(), updates.changed()).await),
         None => drop(updates.changed().await),
@@ -147,7 +135,7 @@ pub(crate) async fn is_for_store(caller: &Caller, key: &str) -> Result<bool, Key
 async fn names_project_service(caller: &Caller, key: &str) -> Result<bool, KeysError> {
     let directory = caller.host.services.directory();
     let name = &key[directory.len() + 1..];
-    if caller.container().project.is_none() || name.contains('/') {
+    if name.contains('/') {
         return Ok(false);
     }
     let logs: Vec<String> = splits(name)
@@ -250,42 +238,47 @@ fn count_keys(node: &Node) -> usize {
     1 + node.nodes.iter().map(count_keys).sum::<usize>()
 }
 
-/// Waits until the cache has what a quorum read of the key's service returns.
+/// Waits until the view has what a quorum read of the key's service returns.
 async fn catch_up_with_quorum(caller: &Caller, key: &str) -> Result<(), KeysError> {
-    let name = service_in(caller.host.services.directory(), key);
-    if let Some(name) = name.filter(|name| is_service_name(name) && caller.container().project.is_some()) {
-        let stored_names: Vec<&str> = splits(name)
-            .map(|(_, stored)| stored)
-            .filter(|stored| is_service_name(stored))
-            .collect();
-        for stored in stored_names {
-            catch_up_with_service(caller, Some(stored)).await?;
-        }
-    }
-    catch_up_with_service(caller, name).await
+    wait_for_quorum(
+        &caller.host,
+        Some(caller),
+        service_in(caller.host.services.directory(), key),
+    )
+    .await?;
+    catch_up(caller, key, |_| true).await
 }
 
-/// `None` stands for all services.
-async fn catch_up_with_service(caller: &Caller, name: Option<&str>) -> Result<(), KeysError> {
-    let directory = caller.host.services.directory();
-    let (path, cost) = match name {
-        Some(name) => (format!("{directory}/{name}"), REQUEST_COST),
-        None => (directory.to_owned(), REGISTRATION_COST),
-    };
-    caller.admit(cost).await?;
-    let mut listing = KeyValueMap::new();
-    let index = match caller.host.store.send(&KeysCall::get(&path, true, false, true)).await {
-        Ok(response) => {
-            collect_values(response.event.node, &mut listing);
-            response.index
+/// Waits until the cache has what a quorum read of a name returns. `None` stands for all services.
+pub(crate) async fn wait_for_quorum(host: &Host, caller: Option<&Caller>, name: Option<&str>) -> Result<(), KeysError> {
+    let (cache, directory) = (&host.services, host.services.directory());
+    let parts = name.into_iter().filter(|name| is_service_name(name)).flat_map(splits);
+    let stored = parts.map(|(_, stored)| stored).filter(|stored| is_service_name(stored));
+    for name in Vec::from_iter(stored.map(Some).chain([name])) {
+        let (path, cost) = match name {
+            Some(name) => (format!("{directory}/{name}"), REQUEST_COST),
+            None => (directory.to_owned(), REGISTRATION_COST),
+        };
+        if let Some(caller) = caller {
+            caller.admit(cost).await?;
         }
-        Err(failures) => index_from_not_found_error(&failures).ok_or_else(|| failures.into_error())?,
-    };
-    // The cache's index does not move with refreshes, nor with other keys.
-    catch_up(caller, &path, |services| {
-        services.journal().index() >= index || services.agrees_with(directory, &path, &listing)
-    })
-    .await
+        let mut listing = KeyValueMap::new();
+        let index = match host.store.send(&KeysCall::get(&path, true, false, true)).await {
+            Ok(response) => {
+                collect_values(response.event.node, &mut listing);
+                response.index
+            }
+            Err(failures) => index_from_not_found_error(&failures).ok_or_else(|| failures.into_error())?,
+        };
+        // The cache's index does not move with refreshes, nor with other keys.
+        let is_current = |all: &Services| all.journal().index() >= index || all.agrees_with(directory, &path, &listing);
+        let mut updates = cache.updates();
+        let caught_up = async {
+            while !cache.with_cached_services(|all| all.is_some_and(is_current)) && updates.changed().await.is_ok() {}
+        };
+        timeout(CACHE_TIMEOUT, caught_up).await.map_err(|_| cache_is_behind())?;
+    }
+    Ok(())
 }
 
 /// The store's index, for comparison with a `waitIndex`; `None` if it cannot be read.

@@ -32,7 +32,7 @@ use read::node_of;
 pub(crate) use read::{add_ttls, own_node};
 
 /// Registrations per container, since every host caches them. Further ones get 429.
-const MAX_REGISTRATIONS: usize = 64;
+pub(crate) const MAX_REGISTRATIONS: usize = 64;
 /// A larger body gets 413.
 const MAX_FORM_BYTES: usize = 4096;
 /// A slower body gets 408.
@@ -80,7 +80,11 @@ impl<'a> ServicePort<'a> {
         self.id.is_none()
             && caller.container().service_names.iter().any(|own| own == self.service)
             && caller.host.services.with_cached_services(|services| {
-                services.is_some_and(|services| services.instance_infos(&name, Some(&key)).next().is_some())
+                services.is_some_and(|services| {
+                    services
+                        .keys_of(&name, Some(&key))
+                        .any(|(_, one)| one.instance.is_some())
+                })
             })
     }
 
@@ -91,7 +95,11 @@ impl<'a> ServicePort<'a> {
 }
 
 pub(crate) async fn read_form(body: Incoming) -> Result<Bytes, KeysError> {
-    let (status, cause) = match timeout(FORM_TIMEOUT, Limited::new(body, MAX_FORM_BYTES).collect()).await {
+    read_body(body, MAX_FORM_BYTES).await
+}
+
+pub(crate) async fn read_body(body: Incoming, limit: usize) -> Result<Bytes, KeysError> {
+    let (status, cause) = match timeout(FORM_TIMEOUT, Limited::new(body, limit).collect()).await {
         Ok(Ok(form)) => return Ok(form.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => (StatusCode::PAYLOAD_TOO_LARGE, "http: POST too large"),
         Ok(Err(_)) => (StatusCode::BAD_REQUEST, "unexpected EOF"),
@@ -152,11 +160,11 @@ fn warning(caller: &Caller) -> Option<String> {
     (own.is_found() && !own.reason.is_empty()).then(|| own.reason.clone())
 }
 
-fn short_id(container: &CallingContainer) -> &str {
+pub(crate) fn short_id(container: &CallingContainer) -> &str {
     container.id.get(..SHORT_ID_LEN).unwrap_or(&container.id)
 }
 
-fn find_caller(caller: &Caller, all: &Registrations) -> Option<Arc<Registration>> {
+pub(crate) fn find_caller(caller: &Caller, all: &Registrations) -> Option<Arc<Registration>> {
     let container = caller.container();
     let index = all.binary_search_by_key(&&container.id, |found| &found.container_id);
     all.get(index.ok()?).cloned()
@@ -168,6 +176,17 @@ fn state_if_automatic(caller: &Caller, port: ServicePort<'_>) -> Option<Instance
     engine_registers(&own, port.service, port.port, port.protocol).then_some(own.state)
 }
 
+pub(crate) fn denied_name(container: &CallingContainer, service: &str) -> String {
+    let advice = if container.service_names.is_empty() {
+        "an older version created it: recreate it".to_owned()
+    } else if is_service_name(service) {
+        format!("add the label berth.keys.register={service}")
+    } else {
+        NAME_RULE.to_owned()
+    };
+    format!("cannot register as {service:?}: {advice}")
+}
+
 fn check_name(container: &CallingContainer, port: ServicePort<'_>, is_automatic: bool) -> Result<(), String> {
     let ServicePort {
         service,
@@ -176,14 +195,7 @@ fn check_name(container: &CallingContainer, port: ServicePort<'_>, is_automatic:
         id,
     } = port;
     if !is_automatic && !container.service_names.iter().any(|name| name == service) {
-        let advice = if container.service_names.is_empty() {
-            "an older version created it: recreate it".to_owned()
-        } else if is_service_name(service) {
-            format!("add the label berth.keys.register={service}")
-        } else {
-            NAME_RULE.to_owned()
-        };
-        return Err(format!("cannot register as {service:?}: {advice}"));
+        return Err(denied_name(container, service));
     }
     if id.is_some_and(|id| id != short_id(container)) {
         return Err(format!("cannot change another instance's key: write {port}-{protocol}"));
@@ -207,7 +219,7 @@ async fn write(
         operation.check_conditions(&key, before.as_ref())?;
     }
     let node = if let Some((address, ttl)) = operation.put {
-        if before.is_none() && ledger.count() >= MAX_REGISTRATIONS {
+        if before.is_none() && ledger.count() + caller.registry.count() >= MAX_REGISTRATIONS {
             let limit = format!("more than {MAX_REGISTRATIONS} registrations");
             return Err(KeysError::over_limit(caller.named(&limit)));
         }

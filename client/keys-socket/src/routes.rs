@@ -10,6 +10,7 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use crate::caller::Caller;
+use crate::consul::{self, Refusal};
 use crate::forward::{Upstream, metered};
 use crate::lookup;
 use crate::rate::REQUEST_COST;
@@ -22,6 +23,14 @@ use crate::view::{described_key, service_in};
 const USUAL_PREFIX: &str = "/services";
 
 pub(crate) async fn respond(caller: &Arc<Caller>, upstream: &Upstream, request: Request<Incoming>) -> Response {
+    if request.uri().path().starts_with(consul::PREFIX) {
+        let client = consul::Client {
+            host: &caller.host,
+            answers: &caller.answers,
+            container: Some(caller),
+        };
+        return Box::pin(consul::respond(client, request)).await;
+    }
     if request.headers().contains_key(AUTHORIZATION) {
         let error = caller.deny("this socket identifies the container: send no password or token");
         return Box::pin(reject(caller, request, &error)).await;
@@ -48,6 +57,9 @@ fn report(caller: &Caller, head: &Parts, error: &KeysError) -> Response {
     match key_of(head.uri.path()) {
         Some(key) => caller.audit(action, &key, error),
         None => caller.audit("http", head.uri.path(), error),
+    }
+    if head.uri.path().starts_with(consul::PREFIX) {
+        return Refusal::from(error).into_response();
     }
     error.to_response(caller.host.setting.store_headers())
 }

@@ -20,7 +20,7 @@ use berth_wire::etcd::{Event, Node};
 use crate::response::KeysError;
 pub(crate) use documents::described_key;
 use service::{ServiceView, primary_key};
-pub(crate) use source::{Source, splits};
+pub(crate) use source::{Source, may_appear_as};
 
 /// Events kept per container, as in the store. A watch from an older index gets error 401.
 const MAX_EVENTS: usize = 1000;
@@ -201,7 +201,7 @@ impl View {
     fn take_changed_keys(&mut self, source: &Source<'_>) -> BTreeMap<String, Option<BTreeSet<String>>> {
         let journal = source.services.journal();
         let position = std::mem::replace(&mut self.journal_position, journal.position());
-        let attachment = (source.client.container.is_on_default_network, source.client.has_ipv6);
+        let attachment = source.caller.attachment();
         let has_moved = std::mem::replace(&mut self.attachment, attachment) != attachment;
         let mut names = BTreeSet::new();
         let mut changed: BTreeMap<String, Option<BTreeSet<String>>> = BTreeMap::new();
@@ -229,16 +229,14 @@ impl View {
         let stored = self.name_in(key).unwrap_or_default();
         let mut names = BTreeSet::new();
         if self.complete_since.is_some() || self.services.contains_key(&*stored) {
-            names = source.names_for(&stored, Some(key));
+            names = source.services.names_for(&stored, Some(key));
         }
-        if source.client.project.is_some() {
-            names.extend(
-                self.services
-                    .keys()
-                    .filter(|name| source.may_appear_as(&stored, name))
-                    .cloned(),
-            );
-        }
+        names.extend(
+            self.services
+                .keys()
+                .filter(|name| may_appear_as(&stored, name))
+                .cloned(),
+        );
         let (directory, rest) = key.split_at(self.directory.len() + 1);
         let with_key = |name: String| {
             let key = [directory, &name[..name.len() - stored.len()], rest].concat();
@@ -381,7 +379,7 @@ impl View {
             let names = self.name_in(&deletion.key).zip(self.name_in(&watch.key));
             let ports = port(&deletion.key).zip(port(&watch.key));
             (watch.since..=until).contains(&deletion.written.modified)
-                && names.is_none_or(|(stored, name)| source.may_appear_as(&stored, &name))
+                && names.is_none_or(|(stored, name)| may_appear_as(&stored, &name))
                 && ports.is_none_or(|(deleted, watched)| deleted == watched)
         });
         Some(deletion?.written.modified)

@@ -399,6 +399,14 @@ pub struct Reach {
     pub containers: SharedMap<String, Vec<OverlayAddress>>,
     /// The same, by address.
     pub addresses: SharedMap<Ipv4Addr, OverlayAddress>,
+    /// The other hosts that the mesh avoids.
+    pub down: BTreeSet<u8>,
+    /// The tasks that other hosts have reported as gone, while the store cannot say so.
+    pub withdrawn: BTreeSet<Ipv4Addr>,
+    /// The advertised address of each host.
+    pub hosts: BTreeMap<u8, IpAddr>,
+    /// The ports in the mesh, by the name of their service.
+    pub published: SharedMap<String, Vec<IngressPort>>,
 }
 
 impl Reach {
@@ -411,6 +419,10 @@ impl Reach {
             reachable: BTreeSet::new(),
             containers: SharedMap::default(),
             addresses: SharedMap::default(),
+            down: BTreeSet::new(),
+            withdrawn: BTreeSet::new(),
+            hosts: BTreeMap::new(),
+            published: SharedMap::default(),
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Service discovery data for a container or process: its addresses and health.
 
+#[doc(hidden)]
+pub mod details;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

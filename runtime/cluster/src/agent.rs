@@ -11,6 +11,7 @@ use berth_scheduler::services::standby::StandbyImages;
 use berth_scheduler::{Changes, Container, LocalState, PlacementFailure, ReconcileStep, State};
 use berth_tasks::boxed;
 use berth_wire::cluster::Reserved;
+use berth_wire::registration::Registrations;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
 use tokio::sync::watch;
@@ -83,6 +84,8 @@ pub(crate) struct AgentState {
     pub(crate) registered: watch::Sender<Option<RegisteredServices>>,
     /// The short IDs of those that have registered a port themselves.
     pub(crate) self_registered: watch::Sender<BTreeSet<String>>,
+    /// What each running container would register.
+    pub(crate) running: watch::Sender<Registrations>,
     pub(crate) fetching: ImageFetches,
     /// IDs that belong both to a cluster container and to a non-cluster container on this host. This happens
     /// if the host left the cluster, kept its containers, and rejoined.
@@ -119,6 +122,7 @@ impl AgentState {
             events: EngineEvents::default(),
             registered: watch::Sender::default(),
             self_registered: watch::Sender::default(),
+            running: watch::Sender::default(),
             fetching: ImageFetches::default(),
             strays: watch::Sender::default(),
             network_lock: tokio::sync::Mutex::default(),

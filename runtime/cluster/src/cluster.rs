@@ -166,6 +166,7 @@ impl JoinedHost {
                 fences: self.agent.records.watch_fencing_conditions(),
                 registered: self.agent.registered.clone(),
                 self_registered: self.agent.self_registered.clone(),
+                running: self.agent.running.clone(),
             },
         }
     }

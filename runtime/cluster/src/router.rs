@@ -214,7 +214,7 @@ impl Router {
             [
                 "containers",
                 reference,
-                "start" | "stop" | "restart" | "kill" | "pause" | "unpause" | "update" | "rename",
+                "start" | "stop" | "restart" | "kill" | "pause" | "unpause" | "update" | "rename" | "maintenance",
             ],
         ) = (head.method.as_str(), &segments[..])
             && let Err(error) = self.require_unambiguous_id(reference).await

@@ -181,9 +181,8 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
     let uri = request.uri().clone();
     let path = percent_encoding::percent_decode_str(uri.path()).decode_utf8_lossy();
     let (minor, path) = split_version(&path)?;
-    let params = Params::parse(request.uri().query().unwrap_or(""));
+    let (method, params) = (request.method().clone(), Params::parse(uri.query().unwrap_or("")));
     let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
-    let method = request.method().clone();
     match (method.as_str(), segments.as_slice()) {
         ("GET" | "HEAD", ["_ping"]) => Ok(system::ping(&api)),
         ("GET", ["version"]) => system::version(&api),
@@ -218,6 +217,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["containers", id, "pause"]) => lifecycle::pause(&api, id).await,
         ("POST", ["containers", id, "unpause"]) => lifecycle::unpause(&api, id).await,
         ("POST", ["containers", id, "rename"]) => lifecycle::rename(&api, id, &params).await,
+        ("POST", ["containers", id, "maintenance"]) => lifecycle::maintain(&api, id, &params).await,
         ("POST", ["containers", id, "wait"]) => wait::wait(&api, id, &params).await,
         ("POST", ["containers", id, "attach"]) => attach::attach(&api, id, &params, request).await,
         ("GET", ["containers", id, "attach", "ws"]) => websocket::attach(&api, id, &params, request).await,

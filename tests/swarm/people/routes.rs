@@ -25,6 +25,7 @@ const DENIED: &str = "
     /auth /build /build/prune /commit /grpc /session /distribution/*/json /exec/*/start /exec/*/resize
     /containers/create /containers/prune /containers/* /containers/*/* /containers/*/update /containers/*/start
     /containers/*/stop /containers/*/restart /containers/*/kill /containers/*/pause /containers/*/unpause
+    /containers/*/maintenance
     /containers/*/rename /containers/*/wait /containers/*/attach /containers/*/attach/ws /containers/*/resize
     /containers/*/archive /containers/*/export /containers/*/exec
     /images/search /images/prune /images/create /images/load /images/get /images/* /images/*/get /images/*/tag

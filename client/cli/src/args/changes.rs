@@ -6,6 +6,24 @@ use clap::{ArgAction, Args};
 
 use super::output_flag::OutputFlagOverride;
 
+/// Take a container out of service lookups, or put it back
+///
+/// It keeps running. Links and lookups by DNS and HTTP no longer lead to it, and Consul's API lists it as critical.
+/// Published ports and Docker's own names still do. Maintenance ends when the container stops.
+///
+/// Example: berth maintenance api-1 on --reason 'heap dump'
+#[derive(Debug, Clone, Args)]
+pub(crate) struct MaintenanceArgs {
+    /// Container, by name or ID
+    pub(crate) container: String,
+    /// Whether it is in maintenance
+    #[arg(value_parser = ["on", "off"])]
+    pub(crate) state: String,
+    /// Why; berth why and Consul's API show it
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub(crate) reason: String,
+}
+
 /// Rename a container
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RenameArgs {

@@ -5,9 +5,9 @@ use clap::{Args, Subcommand};
 use super::output_flag::DriverOptions;
 use super::{
     AttachArgs, BuildArgs, CommitArgs, CpArgs, DiffArgs, EventsArgs, ExecArgs, ExportContainerArgs, HistoryArgs,
-    ImagesArgs, ImportArgs, InspectArgs, KillArgs, LoadArgs, LoginArgs, LogoutArgs, LogsArgs, PauseArgs, PortArgs,
-    PsArgs, PullArgs, PushArgs, RenameArgs, RestartArgs, RmArgs, RmiArgs, RunArgs, SaveArgs, SearchArgs, StartArgs,
-    StatsArgs, StopArgs, TagArgs, TopArgs, UnpauseArgs, UpdateContainerArgs, WaitArgs,
+    ImagesArgs, ImportArgs, InspectArgs, KillArgs, LoadArgs, LoginArgs, LogoutArgs, LogsArgs, MaintenanceArgs,
+    PauseArgs, PortArgs, PsArgs, PullArgs, PushArgs, RenameArgs, RestartArgs, RmArgs, RmiArgs, RunArgs, SaveArgs,
+    SearchArgs, StartArgs, StatsArgs, StopArgs, TagArgs, TopArgs, UnpauseArgs, UpdateContainerArgs, WaitArgs,
 };
 
 /// The docker commands whose names do not overlap with other berth commands.
@@ -24,6 +24,7 @@ pub(crate) enum DockerCommand {
     Attach(AttachArgs),
     Wait(WaitArgs),
     Rename(RenameArgs),
+    Maintenance(MaintenanceArgs),
     Port(PortArgs),
     Cp(CpArgs),
     Diff(DiffArgs),

@@ -357,7 +357,7 @@ pub struct EngineFlags {
     /// Key prefix under which containers are registered
     #[arg(long, env, value_name = "KEY", default_value = "/services", help_heading = "Engine")]
     pub prefix: String,
-    /// Key layouts for registrations, comma-separated: plain, json, skydns, registrator, traefik
+    /// Key layouts for registrations, comma-separated: plain, json, skydns, registrator, traefik, v3
     #[arg(
         long,
         env,
@@ -369,10 +369,19 @@ pub struct EngineFlags {
         help_heading = "Engine"
     )]
     pub registry_layout: Vec<RegistryLayout>,
+    /// Loopback address at which programs on this host read Consul's discovery API, such as 127.0.0.1:8500
+    #[arg(long, env, value_name = "IP:PORT", value_parser = parse_loopback_address, help_heading = "Engine")]
+    pub consul_addr: Option<SocketAddr>,
+}
+
+/// Whoever reaches that port reads all attributes, without credentials.
+fn parse_loopback_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text.parse().ok().filter(|one: &SocketAddr| one.ip().is_loopback());
+    address.ok_or("expected a loopback address with a port, such as 127.0.0.1:8500")
 }
 
 /// The key layouts available for service registrations, as (flag value, layout, help text).
-const REGISTRATION_LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
+const REGISTRATION_LAYOUTS: [(&str, RegistryLayout, &str); 6] = [
     ("plain", RegistryLayout::Plain, "PREFIX/NAME/PORT-PROTOCOL with ip:port"),
     (
         "json",
@@ -389,6 +398,11 @@ const REGISTRATION_LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
         "traefik",
         RegistryLayout::Traefik,
         "Backends and frontends of traefik 1, services and routers of traefik 2 and 3",
+    ),
+    (
+        "v3",
+        RegistryLayout::V3,
+        "PREFIX/NAME/ID-PORT-PROTOCOL with ip:port, in the v3 keyspace",
     ),
 ];
 
@@ -437,7 +451,7 @@ pub struct ServeArgs {
     pub listen_cluster: Vec<String>,
     /// Address for Prometheus, without TLS or authentication: metrics of the engine, the store and the cluster
     #[arg(long, env, value_name = "IP:PORT")]
-    pub metrics_addr: Option<std::net::SocketAddr>,
+    pub metrics_addr: Option<SocketAddr>,
     #[command(flatten)]
     pub store: StoreFlags,
     #[command(flatten)]

@@ -28,6 +28,7 @@ pub(crate) async fn dispatch(global: &GlobalFlags, command: DockerCommand) -> Ou
         DockerCommand::Exec(args) => attach::exec(global, args).await,
         DockerCommand::Attach(args) => attach::attach(global, args).await,
         DockerCommand::Wait(args) => operations::wait(global, args).await,
+        DockerCommand::Maintenance(args) => operations::maintenance(global, args).await,
         DockerCommand::Rename(args) => operations::rename(global, args).await,
         DockerCommand::Port(args) => operations::port(global, args).await,
         DockerCommand::Cp(args) => files::copy(global, args).await,

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::network::{self, Client, Network};
-use crate::services::{Endpoint, Host, SharedServiceCache};
+use crate::catalog::{Entry, Hidden, Reader, Who};
+use crate::services::{Host, SharedServiceCache};
 
 /// How long an instance is deprioritized after a failed connection attempt.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
@@ -24,6 +24,8 @@ pub struct TargetService {
     pub port: PortRule,
     /// Transport protocol of the service port: `tcp` or `udp`.
     pub protocol: &'static str,
+    /// For a link, the ID of its container.
+    pub container: Option<String>,
 }
 
 /// Selects a service port by its container-side number.
@@ -37,7 +39,7 @@ pub enum PortRule {
 
 /// The host and port at which an instance is reachable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct BackendAddress {
+pub struct BackendAddress {
     pub(super) host: Host,
     pub(super) port: u16,
 }
@@ -81,23 +83,40 @@ struct Instance {
 pub struct ConnectionGuard(Arc<Instance>);
 
 impl TargetService {
-    fn addresses<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> BTreeSet<BackendAddress> {
-        let endpoints = endpoints.filter(|endpoint| endpoint.protocol == self.protocol);
-        let port = match self.port {
-            PortRule::Exactly(port) => Some(port),
-            PortRule::Preferred(port) => {
-                let mut ports = endpoints.clone().map(|endpoint| endpoint.port);
-                let lowest = ports.clone().min();
-                ports.find(|other| *other == port).or(lowest)
-            }
+    /// Runs `read` on the service's entries; `None` until the cache is loaded.
+    fn with_entries<T>(&self, cache: &SharedServiceCache, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T> {
+        let both = self.container.as_ref().zip(cache.local_containers());
+        let container = both.and_then(|(id, local)| local.engine.describe(id));
+        let caller = cache.caller(container.as_deref().map_or(Who::Host, Who::Container), Reader::Link);
+        let name = self.service.to_ascii_lowercase();
+        cache.with_cached_services(|services| {
+            let entries = services?.catalog(&caller, &name, &|endpoint| endpoint.protocol == self.protocol);
+            Some(read(&entries))
+        })
+    }
+
+    /// The addresses that new connections go to.
+    pub fn addresses(&self, cache: &SharedServiceCache) -> BTreeSet<BackendAddress> {
+        let choose = |entries: &[Entry<'_>]| {
+            let visible = entries
+                .iter()
+                .filter_map(|entry| Some((entry.endpoint.port, entry.address()?)));
+            let port = match self.port {
+                PortRule::Exactly(port) => Some(port),
+                PortRule::Preferred(port) => {
+                    let mut ports = visible.clone().map(|(port, _)| port);
+                    let lowest = ports.clone().min();
+                    ports.find(|other| *other == port).or(lowest)
+                }
+            };
+            let chosen = visible.filter(|(own, _)| Some(*own) == port);
+            let addresses = chosen.map(|(_, address)| BackendAddress {
+                host: address.host.clone(),
+                port: address.port,
+            });
+            addresses.collect()
         };
-        endpoints
-            .filter(|endpoint| Some(endpoint.port) == port)
-            .map(|endpoint| BackendAddress {
-                host: endpoint.host.clone(),
-                port: endpoint.host_port,
-            })
-            .collect()
+        self.with_entries(cache, choose).unwrap_or_default()
     }
 }
 
@@ -129,35 +148,16 @@ impl Balancer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn reaches(&self, endpoint: &Endpoint, network: Option<&Network>) -> bool {
-        let is_routed = network.and_then(|network| endpoint.is_routed(network, Client::Host));
-        is_routed.unwrap_or_else(|| endpoint.is_reachable(self.services.local_containers()))
-    }
-
-    /// The registered instances that are reachable from this host.
     fn registered_backends(&self) -> BTreeSet<BackendAddress> {
-        let network = network::current();
-        self.services.with_cached_services(|services| {
-            let service = services.and_then(|services| services.find(self.target.service.as_bytes()));
-            service.map_or_else(BTreeSet::new, |service| {
-                let reached = service
-                    .endpoints()
-                    .filter(|endpoint| self.reaches(endpoint, network.as_deref()));
-                self.target.addresses(reached)
-            })
-        })
+        self.target.addresses(&self.services)
     }
 
     /// If any registered instance is unreachable from this host, returns the reason.
     pub(super) fn unreachable_reason(&self) -> Option<String> {
-        let network = network::current();
-        self.services.with_cached_services(|services| {
-            let service = services?.find(self.target.service.as_bytes())?;
-            let out_of_reach = service
-                .endpoints()
-                .find(|endpoint| !self.reaches(endpoint, network.as_deref()));
-            out_of_reach?.unreachable_reason().map(|(why, _)| why)
-        })
+        self.target.with_entries(&self.services, |entries| {
+            let entry = entries.iter().find(|entry| entry.verdict == Err(Hidden::OutOfReach))?;
+            entry.endpoint.unreachable_reason().map(|(why, _)| why)
+        })?
     }
 
     /// Picks the instance with the fewest connections; ties go to the least recently picked.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::maps::CollectMap as _;
 use berth_wire::reasons::RegistrationWarning;
+use berth_wire::registration::details::{CheckState, Details, STATE_MAINTENANCE};
 use berth_wire::registration::{RegisteredPort, Registration};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +65,12 @@ pub struct InstanceDocument {
     pub tags: Vec<String>,
     /// Custom attributes: the container's `SERVICE_*` settings that have no reserved meaning.
     pub attributes: BTreeMap<String, String>,
+    /// What the container has said through Consul's API.
+    #[serde(flatten)]
+    pub details: Details,
+    /// Whether Consul's lists omit it, because the container has registered other ports itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unlisted: bool,
     /// The instance's ports.
     pub ports: Vec<PortDocument>,
     /// The service instance's state: `healthy`, or the state that excludes it from service lookups.
@@ -110,15 +117,35 @@ pub struct ChangeLogEntry {
     pub reason: String,
 }
 
-/// Builds one instance document per container and service.
-pub(super) fn instance_documents(registered: &[Registration], host_settings: HostSettings<'_>) -> Vec<SingleWriterKey> {
-    let documents = registered.iter().flat_map(|container| {
-        let services = ports_by_service(container).into_iter();
-        services.filter_map(move |(service, endpoints)| {
-            build_instance_document(container, service, &endpoints, host_settings)
+/// Builds one instance document for each service of a container's exposed ports.
+pub(super) fn exposed_documents(container: &Registration, host_settings: HostSettings<'_>) -> Vec<InstanceDocument> {
+    let services = ports_by_service(container).into_iter();
+    let documents = services.filter_map(|(service, endpoints)| {
+        let has_own_name = |one: &&RegisteredPort| ServiceSettings::new(container, one.port).has_own_name();
+        Some(InstanceDocument {
+            unlisted: container.chooses_ports() && !endpoints.iter().all(has_own_name),
+            ..describe_instance(container, service, &endpoints, host_settings)?
         })
     });
     documents.collect()
+}
+
+/// The keys of [`exposed_documents`].
+pub(super) fn instance_documents(registered: &[Registration], host_settings: HostSettings<'_>) -> Vec<SingleWriterKey> {
+    let documents = registered
+        .iter()
+        .flat_map(|container| exposed_documents(container, host_settings));
+    let keys = documents.filter_map(|document| {
+        Some(SingleWriterKey {
+            key: format!(
+                "{}/{INSTANCES_SUBDIR}/{}/{}",
+                host_settings.prefix, document.service, document.id
+            ),
+            value: serde_json::to_string(&document).ok()?,
+            container: document.id,
+        })
+    });
+    keys.collect()
 }
 
 /// A container's ports, grouped by service name. A task also has all of them under its Docker service's name.
@@ -154,20 +181,6 @@ fn port_limit_warning(endpoints: &[&RegisteredPort]) -> Option<String> {
     (count > MAX_PORTS).then(|| format!("of its {count} ports only {MAX_PORTS} are told with name and tags"))
 }
 
-fn build_instance_document(
-    container: &Registration,
-    service: &str,
-    endpoints: &[&RegisteredPort],
-    host_settings: HostSettings<'_>,
-) -> Option<SingleWriterKey> {
-    let document = describe_instance(container, service, endpoints, host_settings)?;
-    Some(SingleWriterKey {
-        key: format!("{}/{INSTANCES_SUBDIR}/{service}/{}", host_settings.prefix, document.id),
-        value: serde_json::to_string(&document).ok()?,
-        container: document.id,
-    })
-}
-
 pub(super) fn describe_instance(
     container: &Registration,
     service: &str,
@@ -186,7 +199,11 @@ pub(super) fn describe_instance(
             .chain(notes);
         reason = notes.collect::<Vec<_>>().join("; ");
     }
-    let ports = endpoints.iter().take(MAX_PORTS);
+    let is_offered = |one: &&&RegisteredPort| !ServiceSettings::new(container, one.port).is_ignored();
+    let ports = endpoints
+        .iter()
+        .filter(|one| state == STATE_IGNORED || is_offered(one))
+        .take(MAX_PORTS);
     let ports: Vec<PortDocument> = ports
         .map(|endpoint| build_port_document(container, endpoint, host_settings))
         .collect();
@@ -210,7 +227,14 @@ pub(super) fn describe_instance(
         state,
         reason,
         since: container.since.clone(),
+        ..InstanceDocument::default()
     };
+    if document.state == STATE_MAINTENANCE {
+        document
+            .details
+            .checks
+            .push(CheckState::node_maintenance(&document.reason));
+    }
     if document.state == STATE_IGNORED {
         document.tags.clear();
         document.attributes.clear();
@@ -244,7 +268,7 @@ fn registered_address(
     endpoint: &RegisteredPort,
     host_settings: HostSettings<'_>,
 ) -> Option<String> {
-    let has_one = container.is_found() || endpoint.address.is_some();
+    let has_one = container.is_found() || container.is_in_maintenance() || endpoint.address.is_some();
     let address = has_one.then(|| address_to_register(endpoint, host_settings.advertised))?;
     address.ok()
 }
@@ -261,7 +285,15 @@ fn state_and_reason(
         .filter(|endpoint| !settings(endpoint).is_ignored())
         .peekable();
     if offered.peek().is_none() {
-        return (STATE_IGNORED.to_owned(), "SERVICE_IGNORE is set".to_owned());
+        let reason = if container.chooses_ports() {
+            "it registers its ports itself"
+        } else {
+            "SERVICE_IGNORE is set"
+        };
+        return (STATE_IGNORED.to_owned(), reason.to_owned());
+    }
+    if container.is_in_maintenance() {
+        return (STATE_MAINTENANCE.to_owned(), container.reason.clone());
     }
     if !container.is_found() {
         return (container.state.as_str().to_owned(), container.reason.clone());

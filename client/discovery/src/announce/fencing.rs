@@ -29,6 +29,8 @@ pub struct Fencing {
     pub registered: watch::Sender<Option<RegisteredServices>>,
     /// After each successful sync, publishes the short IDs of the containers that have registered a port themselves.
     pub self_registered: watch::Sender<BTreeSet<String>>,
+    /// Publishes the engine's running containers, also those that are fenced.
+    pub running: watch::Sender<Registrations>,
 }
 
 impl Fencing {
@@ -38,6 +40,7 @@ impl Fencing {
 
     /// The containers that this host may register.
     pub(super) fn registrable_containers(&mut self, containers: &Registrations) -> Registrations {
+        self.running.send_replace(Arc::clone(containers));
         let fences = self.fences.borrow_and_update();
         let is_own = |one: &&Arc<Registration>| fences.get(&one.container_id).is_none_or(Option::is_some);
         Arc::new(containers.iter().filter(is_own).cloned().collect())
@@ -105,6 +108,7 @@ mod tests {
             fences: fences.subscribe(),
             registered: watch::Sender::default(),
             self_registered: watch::Sender::default(),
+            running: watch::Sender::default(),
         };
         let earlier = fencing.current();
         let key_for = |id| fencing.write_precondition(id, &earlier).map(|condition| condition.key);

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::instances::{SHORT_ID_LEN, address_to_register};
 use super::metadata::InstanceMetadata;
 use super::service_settings::{ServiceSettings, task_service};
+use crate::catalog::qualified_name;
 use crate::layout::RegistryLayout;
 
 /// The directory of the `json` layout, below the prefix.
@@ -20,7 +21,7 @@ pub(super) const SKYDNS_PREFIX: &str = "/skydns/local/skydns";
 const MAX_DNS_LABEL_LEN: usize = 63;
 
 /// Host-wide settings used to build every container's keys.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct HostSettings<'a> {
     pub(super) prefix: &'a str,
     pub(super) advertised: Option<&'a str>,
@@ -82,7 +83,7 @@ pub(super) fn single_writer_keys(
     reachable_ports(running, host_settings.advertised)
         .flat_map(|port| {
             let keys = layouts.iter().flat_map(|layout| match layout {
-                RegistryLayout::Plain => Vec::new(),
+                RegistryLayout::Plain | RegistryLayout::V3 => Vec::new(),
                 RegistryLayout::Json => port.json_layout_key(host_settings.prefix).into_iter().collect(),
                 RegistryLayout::Skydns => port.skydns_layout_key().into_iter().collect(),
                 RegistryLayout::Registrator => vec![port.registrator_layout_key(host_settings)],
@@ -93,10 +94,11 @@ pub(super) fn single_writer_keys(
         .collect()
 }
 
-/// The v3 keys of running containers, which CoreDNS and Traefik 2 and 3 read.
+/// The v3 keys of running containers, which CoreDNS, Traefik 2 and 3, and clients of etcd read.
 pub(super) fn v3_keys(
     running: &[Registration],
     layouts: &[RegistryLayout],
+    prefix: &str,
     advertised: Option<&str>,
 ) -> Vec<SingleWriterKey> {
     let mut keys = Vec::new();
@@ -106,6 +108,11 @@ pub(super) fn v3_keys(
         }
         if layouts.contains(&RegistryLayout::Traefik) {
             keys.extend(port.traefik_v3_api_keys());
+        }
+        if layouts.contains(&RegistryLayout::V3) {
+            let name = qualified_name(port.settings.project(), &port.container.name, port.service());
+            let key = format!("{prefix}/{name}/{}", port.unique_dns_label());
+            keys.push(port.build_key_value(key, port.address.clone()));
         }
     }
     keys
@@ -314,7 +321,7 @@ mod tests {
             ("", false),
         ] {
             let container = test_container(&[(80, "tcp")], &[("SERVICE_TRAEFIK_RULE", rule)]);
-            let found = v3_keys(&[container], &[RegistryLayout::Traefik], None);
+            let found = v3_keys(&[container], &[RegistryLayout::Traefik], "", None);
             let found: Vec<_> = found.into_iter().map(|own| (own.key, own.value)).collect();
             let mut expected = vec![server.clone()];
             if is_routed {
@@ -323,6 +330,19 @@ mod tests {
             }
             assert_eq!(found, expected, "{rule}");
         }
+    }
+
+    #[test]
+    fn v3_names_have_the_project_and_traefik_gets_its_network() {
+        let mut container = test_container(&[(80, "tcp")], &[("SERVICE_NAME", "db")]);
+        container.labels = [("com.docker.compose.project".to_owned(), "shop".to_owned())].into();
+        container.set_proxy_address([10, 1, 0, 2].into());
+        let keys = v3_keys(&[container], &[RegistryLayout::V3, RegistryLayout::Traefik], "/s", None);
+        assert_eq!(keys[0].value, "http://10.1.0.2:80");
+        assert_eq!(
+            (&*keys[1].key, &*keys[1].value),
+            ("/s/shop_db/0123456789ab-80-tcp", "10.0.0.2:80")
+        );
     }
 
     #[test]

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use berth_wire::registration::details::Description;
 use berth_wire::registration::{RegisteredPort, Registration, SelfRegisteredPort};
 
-use super::documents::{INSTANCES_SUBDIR, STATE_HEALTHY, describe_instance};
+use super::documents::{INSTANCES_SUBDIR, InstanceDocument, STATE_HEALTHY, describe_instance, exposed_documents};
 use super::instances::{Instance, SHORT_ID_LEN, address_to_register};
 use super::key_cache::ContainerKeys;
 use super::layouts::{HostSettings, SingleWriterKey};
@@ -73,13 +74,20 @@ fn as_exposed(container: &Registration, service: &str, ports: &[RegisteredPort])
     exposed
 }
 
+/// Whether a check or the maintenance of its registration keeps a port out of lookups.
+fn is_held_back(container: &Registration, port: &RegisteredPort) -> bool {
+    let description = container.description(port.port, &port.protocol);
+    description.is_some_and(|description| description.details.obstacle().is_some())
+}
+
 /// Builds the keys of the additional layouts, for exposed and self-registered ports.
 pub(super) fn layout_keys(
     container: &Registration,
     build: impl Fn(&[Registration]) -> Vec<SingleWriterKey>,
 ) -> Vec<SingleWriterKey> {
     let mut keys = build(std::slice::from_ref(container));
-    for (service, ports) in ports_by_service(container, container.self_registered()) {
+    for (service, mut ports) in ports_by_service(container, container.self_registered()) {
+        ports.retain(|port| !is_held_back(container, port));
         // A port with two names has only one Traefik router.
         let taken: HashSet<String> = keys.iter().map(|own| own.key.clone()).collect();
         let more = build(&[as_exposed(container, &service, &ports)]);
@@ -97,22 +105,27 @@ pub(super) fn self_registered_keys(container: &Registration, host_settings: Host
         for port in &ports {
             let key = format!("{}/{service}/{}-{}", host_settings.prefix, port.port, port.protocol);
             let secondary_key = format!("{key}.{id}");
-            let document = self_document_key(&secondary_key).zip(document(&exposed, &service, port, host_settings));
+            let document = document(&exposed, &service, port, host_settings);
+            let document = document.and_then(|document| serde_json::to_string(&document).ok());
+            let document = self_document_key(&secondary_key).zip(document);
             keys.own.extend(document.map(|(key, value)| SingleWriterKey {
                 key,
                 value,
                 container: id.to_owned(),
             }));
             let address = address_to_register(port, host_settings.advertised).ok();
-            keys.instances
-                .extend(address.filter(|_| container.is_found()).map(|value| Instance {
-                    key,
-                    secondary_key,
-                    value,
-                    container: id.to_owned(),
-                    // It must not displace another container from the primary key.
-                    own_name: false,
-                }));
+            keys.instances.extend(
+                address
+                    .filter(|_| container.is_found() && !is_held_back(container, port))
+                    .map(|value| Instance {
+                        key,
+                        secondary_key,
+                        value,
+                        container: id.to_owned(),
+                        // It must not displace another container from the primary key.
+                        own_name: false,
+                    }),
+            );
         }
     }
     keys
@@ -123,15 +136,37 @@ fn document(
     service: &str,
     port: &RegisteredPort,
     host_settings: HostSettings<'_>,
-) -> Option<String> {
+) -> Option<InstanceDocument> {
     let mut document = describe_instance(container, service, &[port], host_settings)?;
+    if let Some(Description { since, mut details, .. }) = container.description(port.port, &port.protocol) {
+        if let Some((state, reason)) = details.obstacle().filter(|_| document.state == STATE_HEALTHY) {
+            (document.state, document.reason) = (state.to_owned(), reason);
+        }
+        details.checks.append(&mut document.details.checks);
+        (document.details, document.since) = (details, since.max(document.since));
+    }
     if document.state == STATE_HEALTHY && document.reason.is_empty() {
         "it registered itself".clone_into(&mut document.reason);
     }
     if document.state == STATE_HEALTHY && !container.reason.is_empty() {
         document.reason.extend(["; ", container.reason.as_str()]);
     }
-    serde_json::to_string(&document).ok()
+    Some(document)
+}
+
+/// All documents of a container as it sees them itself: at its own addresses, and under the names that it has used.
+pub fn own_documents(container: &Registration) -> Vec<InstanceDocument> {
+    let host_settings = HostSettings::default();
+    let mut documents = exposed_documents(container, host_settings);
+    for (service, ports) in ports_by_service(container, container.self_registered()) {
+        let exposed = as_exposed(container, &service, &ports);
+        documents.extend(
+            ports
+                .iter()
+                .filter_map(|port| document(&exposed, &service, port, host_settings)),
+        );
+    }
+    documents
 }
 
 /// The key of the document that belongs to the self-registration `PREFIX/NAME/PORT-PROTOCOL.ID`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::keys_labels::PROJECT_LABEL;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL, STACK_LABEL};
+use berth_wire::registration::details::Description;
 pub use berth_wire::registration::key_segment_error;
 use berth_wire::registration::{MAX_NAME_BYTES, Registration, SelfRegisteredPort};
 
@@ -68,6 +69,11 @@ impl<'a> ServiceSettings<'a> {
         }
     }
 
+    /// Whether `SERVICE_<port>_NAME` names this port.
+    pub(super) fn has_own_name(&self) -> bool {
+        self.port_and_container_setting("NAME")[0].is_some()
+    }
+
     /// The service name as registrator derives it. Without a per-port name, a container with several ports
     /// gets a `-PORT` suffix.
     pub(super) fn registrator_name(&self) -> String {
@@ -92,8 +98,8 @@ impl<'a> ServiceSettings<'a> {
         per_port.or(for_all_ports).or_else(|| self.label(TRAEFIK_RULE_LABEL))
     }
 
-    /// Parses `SERVICE_TAGS`: comma-separated, with `\,` for a literal comma. The name of the stack or Compose
-    /// project is added as a tag.
+    /// Parses `SERVICE_TAGS`: comma-separated, with `\,` for a literal comma. The tags that the container has
+    /// registered come first, and the name of its stack or Compose project last.
     pub(super) fn tags(&self) -> Vec<String> {
         let [per_port, for_all_ports] = self.port_and_container_setting("TAGS");
         let mut tags = vec![String::new()];
@@ -107,6 +113,11 @@ impl<'a> ServiceSettings<'a> {
             }
         }
         tags.retain(|tag| !tag.is_empty());
+        if let Some(Description { tags: mut own, .. }) = self.container.description(self.port, "tcp") {
+            tags.retain(|tag| !own.contains(tag));
+            own.append(&mut tags);
+            tags = own;
+        }
         tags.extend(
             self.labelled_project()
                 .filter(|name| !tags.iter().any(|tag| tag == name))

@@ -1,6 +1,8 @@
 //! The `traefik` layout: v2 keys for traefik 1, and v3 keys for traefik 2 and 3. traefik 1 interpolates names
 //! and rules into TOML, so characters that could terminate a string are rejected.
 
+use std::net::SocketAddr;
+
 use super::layouts::{ReachablePort, SingleWriterKey, dns_label};
 
 /// Default key prefix of traefik 1 backends.
@@ -28,7 +30,7 @@ impl ReachablePort<'_> {
         let label = self.unique_dns_label();
         let server = format!("{BACKENDS_PREFIX}/{backend}/servers/{label}");
         let mut keys = vec![
-            self.build_key_value(format!("{server}/url"), format!("http://{}", self.address)),
+            self.build_key_value(format!("{server}/url"), self.url()),
             // Set the server's weight explicitly, because older Traefik versions treat a missing weight as zero.
             self.build_key_value(format!("{server}/weight"), "1".to_owned()),
         ];
@@ -48,12 +50,20 @@ impl ReachablePort<'_> {
         }
         let (service, label) = (self.backend_name(), self.unique_dns_label());
         let server = format!("{HTTP_CONFIG_PREFIX}/services/{service}/loadbalancer/servers/{label}/url");
-        let mut keys = vec![self.build_key_value(server, format!("http://{}", self.address))];
+        let mut keys = vec![self.build_key_value(server, self.url())];
         if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_traefik_2_rule(rule)) {
             keys.push(self.build_key_value(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/service"), service));
             keys.push(self.build_key_value(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/rule"), rule.to_owned()));
         }
         keys
+    }
+
+    /// In the network that the label `traefik.docker.network` names, or else at the registered address.
+    fn url(&self) -> String {
+        match self.container.proxy_address() {
+            Some(address) => format!("http://{}", SocketAddr::new(address, self.endpoint.port)),
+            None => format!("http://{}", self.address),
+        }
     }
 
     fn backend_name(&self) -> String {

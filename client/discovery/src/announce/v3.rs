@@ -1,4 +1,4 @@
-//! Writes the `skydns` and `traefik` key layouts to the v3 keyspace, for CoreDNS and traefik 2 and 3.
+//! Writes the layouts `v3`, `skydns` and `traefik` to the v3 keyspace.
 //!
 //! A separate task writes the keys, so missing, failing or hanging v3 calls block neither v2 nor containers.
 //! v3 writes cannot check that a container still belongs to this host, because that is recorded in v2 keys.
@@ -46,12 +46,18 @@ impl V3Writer {
     pub(super) fn start(announcer: &Announcer) -> Self {
         let (updates, receiver) = watch::channel(DesiredV3State::default());
         let mut task = JoinSet::new();
-        let has_keys = |layout: &_| matches!(layout, RegistryLayout::Skydns | RegistryLayout::Traefik);
+        let has_keys = |layout: &_| {
+            matches!(
+                layout,
+                RegistryLayout::Skydns | RegistryLayout::Traefik | RegistryLayout::V3
+            )
+        };
         if announcer.layouts.iter().any(has_keys) {
             let reconciler = V3Reconciler {
                 keys: LeasedKeys::new(announcer.store.clone(), announcer.ttl),
                 period: announcer.refresh_interval(),
                 layouts: announcer.layouts.clone(),
+                prefix: announcer.prefix.clone(),
                 advertised: announcer.advertised.clone(),
                 key_cache: DesiredKeyCache::default(),
                 is_failing: false,
@@ -95,6 +101,7 @@ struct V3Reconciler {
     /// The longest this task should have to wait for the next container list while the store is reachable.
     period: Duration,
     layouts: Vec<RegistryLayout>,
+    prefix: String,
     advertised: Option<String>,
     key_cache: DesiredKeyCache,
     is_failing: bool,
@@ -130,7 +137,9 @@ impl V3Reconciler {
             return Ok(());
         };
         let build_keys = |container: &Registration| {
-            let own = layout_keys(container, |one| v3_keys(one, &self.layouts, self.advertised.as_deref()));
+            let own = layout_keys(container, |one| {
+                v3_keys(one, &self.layouts, &self.prefix, self.advertised.as_deref())
+            });
             let instances = Vec::new();
             ContainerKeys { instances, own }
         };
@@ -141,7 +150,7 @@ impl V3Reconciler {
         match (&result, std::mem::replace(&mut self.is_failing, result.is_err())) {
             (Err(error), false) => tracing::warn!(
                 error = error.chain(),
-                "cannot write the v3 keys for CoreDNS and traefik 2 and 3, retrying; v2 is not affected"
+                "cannot write the v3 keys, retrying; v2 is not affected"
             ),
             (Ok(()), true) => tracing::info!("the keys in v3 are up to date"),
             (Err(_), true) | (Ok(()), false) => {}

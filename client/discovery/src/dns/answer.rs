@@ -1,6 +1,6 @@
 //! Builds the DNS response for a query. Pure except for the round-robin counters.
 
-use berth_dns::{AddressTranslator, OwnProject, empty_response, encode_within_limit, max_response_size};
+use berth_dns::{empty_response, encode_within_limit, max_response_size};
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::SOA;
 use hickory_resolver::proto::rr::rdata::opt::EdnsOption;
@@ -9,8 +9,8 @@ use hickory_resolver::proto::rr::{Name, RData, Record};
 use super::hosts::HostnameCache;
 use super::records::{LookupResult, find_records};
 use super::zone::Zone;
-use crate::network::{Client, Network};
-use crate::services::{LocalContainers, Services, Viewpoint};
+use crate::catalog::Caller;
+use crate::services::Services;
 
 /// TTL in seconds for both positive and negative responses. Zero, so that clients see changes immediately.
 pub(super) const RECORD_TTL_SECS: u32 = 0;
@@ -38,29 +38,9 @@ pub(super) struct QueryContext<'a> {
     pub(super) is_tcp: bool,
     /// Index of the service instance to list first in the response; `None` uses the round-robin counter.
     pub(super) rotation: Option<usize>,
-    /// Translates addresses to ones the client can reach; `None` leaves them unchanged.
-    pub(super) reach: Option<&'a AddressTranslator<'a>>,
-    /// Keeps a name of the client's project from leading to another project.
-    pub(super) own_project: Option<&'a OwnProject<'a>>,
-    /// The client is on this host, so return only endpoints reachable from this host.
-    pub(super) is_local: bool,
-    /// The containers run by this process's engine.
-    pub(super) local_containers: Option<&'a LocalContainers>,
+    pub(super) caller: &'a Caller<'a>,
     /// Resolves endpoints registered by hostname. If `None`, queries that need a hostname lookup are deferred.
     pub(super) hosts: Option<&'a HostnameCache>,
-    /// The cluster network while it is on, and who the client is in it.
-    pub(super) network: Option<(&'a Network, Client<'a>)>,
-}
-
-impl<'a> QueryContext<'a> {
-    pub(super) fn viewpoint(&self) -> Viewpoint<'a> {
-        Viewpoint {
-            reach: self.reach,
-            is_local: self.is_local,
-            local_containers: self.local_containers,
-            network: self.network,
-        }
-    }
 }
 
 /// The outcome of handling a query.

@@ -1,6 +1,6 @@
 //! Looks up the DNS records for a name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,10 +11,14 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::answer::{QueryContext, RECORD_TTL_SECS, soa_record};
 use super::txt;
-use crate::services::{Endpoint, Host, Instance, ReachableEndpoint, RoundRobinCounters, Service, Services};
+use crate::catalog::{Address, Caller, Entry, Hidden, Meaning};
+use crate::services::{Endpoint, Host, InstanceInfo, RoundRobinCounters, Services};
 
 /// Maximum PTR records per address. A host with published ports can have any number of names.
 const MAX_PTR_RECORDS: usize = 8;
+
+/// The label that prefers this host's instances.
+const NEAR: &[u8] = b"near";
 
 /// The result of looking up a name.
 #[derive(Debug, PartialEq, Eq)]
@@ -57,121 +61,118 @@ pub(super) fn find_records(services: Option<&Services>, query: &Query, context: 
             let Some(services) = services else {
                 return LookupResult::NxDomain;
             };
-            match services.find(name) {
-                Some(service) => find_in_service(services, (*name, service), prefix, query, context),
-                None => LookupResult::NxDomain,
-            }
+            find_in_service(
+                services,
+                &String::from_utf8_lossy(name).to_ascii_lowercase(),
+                prefix,
+                query,
+                context,
+            )
         }
     }
 }
 
 fn find_in_service(
     services: &Services,
-    (name, service): (&[u8], &Service),
+    name: &str,
     prefix: &[&[u8]],
     query: &Query,
     context: &QueryContext<'_>,
 ) -> LookupResult {
-    let instances = || services.instances(name);
-    let project = context
-        .own_project
-        .and_then(|own_project| own_project(&String::from_utf8_lossy(name)));
-    let is_visible = |endpoint: &&Endpoint| {
-        project
-            .as_deref()
-            .zip(endpoint.project())
-            .is_none_or(|(own, other)| own == other)
-    };
-    match prefix {
-        [] => build_records(service.endpoints().filter(is_visible), instances(), query, context),
-        [protocol]
-            if service
-                .endpoints()
-                .any(|endpoint| matches_protocol_label(endpoint, protocol)) =>
-        {
-            result_from_records(Vec::new())
+    let caller = context.caller;
+    let entries = match prefix {
+        [] => services.catalog(caller, name, &|_| true),
+        [protocol] if protocol.starts_with(b"_") => {
+            let entries = services.catalog(caller, name, &|endpoint| matches_protocol_label(endpoint, protocol));
+            if !entries.is_empty() {
+                return result_from_records(Vec::new());
+            }
+            select_instances(services, name, protocol, caller)
         }
         [label] => match label_to_address(label) {
-            Some(address) => {
-                let instance_endpoints = instances().flat_map(|instance| &instance.endpoints);
-                resolve_srv_target(query, service.endpoints().chain(instance_endpoints), address, context)
-            }
-            None => {
-                let chosen = select_instances(instances, label);
-                if chosen.is_empty() {
-                    return LookupResult::NxDomain;
-                }
-                let endpoints = chosen.iter().flat_map(|instance| &instance.endpoints);
-                build_records(endpoints, chosen.iter().copied(), query, context)
-            }
+            Some(address) => return resolve_srv_target(services, name, address, query, caller),
+            None => select_instances(services, name, label, caller),
         },
         [port, protocol] => {
-            let fits =
-                |endpoint: &&Endpoint| matches_port_label(endpoint, port) && matches_protocol_label(endpoint, protocol);
-            if !service.endpoints().any(|endpoint| fits(&endpoint)) {
-                LookupResult::NxDomain
-            } else if query.query_type == RecordType::SRV {
-                let endpoints = service.endpoints().filter(fits).filter(is_visible);
-                build_records(endpoints, instances(), query, context)
-            } else {
-                result_from_records(Vec::new())
+            let fits = |one: &Endpoint| matches_port_label(one, port) && matches_protocol_label(one, protocol);
+            let entries = services.catalog(caller, name, &fits);
+            if query.query_type != RecordType::SRV && !entries.is_empty() {
+                return result_from_records(Vec::new());
             }
+            entries
         }
-        _ => LookupResult::NxDomain,
+        _ => Vec::new(),
+    };
+    if entries.is_empty() {
+        return LookupResult::NxDomain;
     }
+    build_records(&entries, query, context)
 }
 
-/// Selects the service instance whose name or ID is `label`, or else all instances tagged `label`.
-fn select_instances<'a, I: Iterator<Item = &'a Instance>>(
-    instances: impl Fn() -> I,
-    label: &[u8],
-) -> Vec<&'a Instance> {
-    let matches_label = |text: &String| text.as_bytes().eq_ignore_ascii_case(label);
-    let named: Vec<_> = instances()
-        .filter(|instance| matches_label(&instance.name) || matches_label(&instance.id))
-        .collect();
-    if named.is_empty() {
-        instances()
-            .filter(|instance| instance.tags.iter().any(matches_label))
-            .collect()
-    } else {
-        named
+/// The instances that `LABEL.NAME` means: an instance by its name or ID, a project, a tag, or the nearest.
+fn select_instances<'a>(services: &'a Services, name: &str, label: &[u8], caller: &Caller<'_>) -> Vec<Entry<'a>> {
+    type Test<'t> = &'t dyn Fn(&InstanceInfo) -> bool;
+    let matches = |text: &String| text.as_bytes().eq_ignore_ascii_case(label);
+    let is_named: Test<'_> = &|instance| matches(&instance.container) || matches(&instance.id);
+    let own = services.meaning(caller, name);
+    let choices: [(_, Test<'_>); 4] = [
+        (own, is_named),
+        (own.in_all_projects(), &|instance| {
+            instance.project.as_ref().is_some_and(matches)
+        }),
+        (own, &|instance| instance.tags.iter().any(matches)),
+        (own.in_all_projects(), is_named),
+    ];
+    for (meaning, test) in choices {
+        let passes = |endpoint: &Endpoint| endpoint.instance.as_deref().is_some_and(test);
+        let entries = services.entries(caller, name, meaning, None, &passes);
+        if entries.iter().any(|entry| entry.verdict != Err(Hidden::OtherProject)) {
+            return entries;
+        }
     }
+    if !label.eq_ignore_ascii_case(NEAR) {
+        return Vec::new();
+    }
+    let mut entries = services.catalog(caller, name, &|_| true);
+    let is_near = |entry: &Entry<'_>| entry.verdict.is_ok() && entry.instance().is_some_and(|one| caller.is_near(one));
+    if entries.iter().any(is_near) {
+        entries.retain(is_near);
+    }
+    entries
 }
 
-fn build_records<'a>(
-    endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
-    instances: impl Iterator<Item = &'a Instance>,
-    query: &Query,
-    context: &QueryContext<'_>,
-) -> LookupResult {
+fn visible<'e, 'a>(entries: &'e [Entry<'a>]) -> impl Iterator<Item = (&'a Endpoint, &'e Address)> + Clone {
+    entries
+        .iter()
+        .filter_map(|entry| Some((entry.endpoint, entry.address()?)))
+}
+
+fn build_records(entries: &[Entry<'_>], query: &Query, context: &QueryContext<'_>) -> LookupResult {
     if query.query_type == RecordType::TXT {
-        return result_from_records(txt::instance_records(query, instances));
+        let mut seen = BTreeSet::new();
+        let instances = visible(entries).filter_map(|(endpoint, _)| endpoint.instance.as_deref());
+        let instances = instances.filter(|instance| seen.insert(std::ptr::from_ref(*instance)));
+        return result_from_records(txt::instance_records(query, context.caller, instances));
     }
-    let unknown = uncached_hostnames(endpoints.clone(), query, context);
+    let unknown = uncached_hostnames(entries, query, context);
     if !unknown.is_empty() {
         return LookupResult::ResolveHosts(unknown);
     }
-    let found = if query.query_type == RecordType::SRV {
-        srv_records(query, endpoints.clone(), context)
+    let mut found = if query.query_type == RecordType::SRV {
+        srv_records(query, entries, context)
     } else {
-        result_from_records(address_records(
-            query,
-            &prefer_container_ips(reachable_endpoints(endpoints.clone(), context), context),
-            context,
-        ))
+        result_from_records(address_records(query, &hosts_without_ports(entries), context))
     };
-    explain_unreachable(found, endpoints, query, context)
+    if let LookupResult::Records { extended_error, .. } = &mut found {
+        *extended_error = explain_unreachable(entries, query, context.caller);
+    }
+    found
 }
 
 /// Hostnames that the response needs but that are not cached.
-fn uncached_hostnames<'a>(
-    endpoints: impl Iterator<Item = &'a Endpoint>,
-    query: &Query,
-    context: &QueryContext<'_>,
-) -> Vec<Name> {
+fn uncached_hostnames(entries: &[Entry<'_>], query: &Query, context: &QueryContext<'_>) -> Vec<Name> {
     let has_addresses = [RecordType::A, RecordType::AAAA, RecordType::SRV, RecordType::ANY];
-    let names = endpoints.filter_map(|endpoint| match &endpoint.host {
+    let names = visible(entries).filter_map(|(_, address)| match &address.host {
         Host::Name(name) if cached_host_addresses(name, context).is_none() => Some(name.clone()),
         Host::Name(_) | Host::Address(_) => None,
     });
@@ -188,33 +189,17 @@ fn cached_host_addresses(name: &Name, context: &QueryContext<'_>) -> Option<Arc<
     context.hosts?.get(name)
 }
 
-/// If none of a service's instances is reachable from this host, adds the reason to the result as an Extended
-/// DNS Error and logs it once.
-fn explain_unreachable<'a>(
-    mut found: LookupResult,
-    mut endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
-    query: &Query,
-    context: &QueryContext<'_>,
-) -> LookupResult {
-    if let LookupResult::Records {
-        answers,
-        extended_error: remark,
-        ..
-    } = &mut found
-        && answers.is_empty()
-        && context.is_local
-        && endpoints.clone().all(|endpoint| {
-            !endpoint.is_reachable(context.local_containers)
-                && context.viewpoint().through_cluster_network(endpoint).is_none()
-        })
-        && let Some((why, is_first_report)) = endpoints.next().and_then(Endpoint::unreachable_reason)
-    {
-        if is_first_report {
-            tracing::warn!(name = %query.name, "a client asks for a service that this host cannot reach: {why}");
-        }
-        *remark = Some(why);
+/// If this host reaches none of a service's instances, returns the reason for an Extended DNS Error, and logs it once.
+fn explain_unreachable(entries: &[Entry<'_>], query: &Query, caller: &Caller<'_>) -> Option<String> {
+    let is_unreachable = |entry: &Entry<'_>| entry.verdict.is_err() && !caller.host_reaches(entry.endpoint);
+    let first = entries
+        .first()
+        .filter(|_| caller.is_local() && entries.iter().all(is_unreachable))?;
+    let (why, is_first_report) = first.endpoint.unreachable_reason()?;
+    if is_first_report {
+        tracing::warn!(name = %query.name, "a client asks for a service that this host cannot reach: {why}");
     }
-    found
+    Some(why)
 }
 
 fn result_from_records(answers: Vec<Record>) -> LookupResult {
@@ -225,38 +210,16 @@ fn result_from_records(answers: Vec<Record>) -> LookupResult {
     }
 }
 
-/// The endpoints the client can reach, translated to the addresses it should use.
-fn reachable_endpoints<'a>(
-    endpoints: impl Iterator<Item = &'a Endpoint>,
-    context: &QueryContext<'_>,
-) -> Vec<ReachableEndpoint<'a>> {
-    let viewpoint = context.viewpoint();
-    endpoints.filter_map(|endpoint| viewpoint.choose(endpoint)).collect()
-}
-
-/// For A and AAAA records, uses each container's own IP instead of its host's if the client can reach it.
-/// These records carry no port, so the client will use the container port; instances reachable only on a
-/// different, published port are therefore omitted.
-fn prefer_container_ips<'a>(
-    mut reachable: Vec<ReachableEndpoint<'a>>,
-    context: &QueryContext<'_>,
-) -> Vec<ReachableEndpoint<'a>> {
-    let reached = |entry: &ReachableEndpoint<'_>| {
-        if let (true, Host::Address(own)) = (entry.is_own, &entry.host) {
-            return Some(*own);
-        }
-        context.viewpoint().direct_address(entry.endpoint).map(|own| own.ip())
-    };
-    if reachable.iter().any(|entry| reached(entry).is_some()) {
-        reachable.retain_mut(|entry| match reached(entry) {
-            Some(address) => {
-                (entry.host, entry.port) = (Host::Address(address), entry.endpoint.host_port);
-                true
-            }
-            None => entry.endpoint.host_port == entry.endpoint.port,
-        });
-    }
-    reachable
+/// The hosts for A and AAAA records. These carry no port, so a client uses the container's if it gets any container's
+/// own address, and otherwise the registered one. Instances that it reaches only at another port are omitted.
+fn hosts_without_ports<'a>(entries: &[Entry<'a>]) -> Vec<(&'a Endpoint, Host)> {
+    let has_own = visible(entries).any(|(_, address)| address.own.is_some());
+    let hosts = visible(entries).filter_map(|(endpoint, address)| {
+        let is_usable = address.port == endpoint.host_port && (!has_own || address.port == endpoint.port);
+        let host = address.own.map(Host::Address);
+        Some((endpoint, host.or_else(|| is_usable.then(|| address.host.clone()))?))
+    });
+    hosts.collect()
 }
 
 fn matches_port_label(endpoint: &Endpoint, label: &[u8]) -> bool {
@@ -288,17 +251,11 @@ fn address_record(name: Name, address: IpAddr) -> Record {
 
 /// A and AAAA records for a service. If all endpoints are hostnames, returns one CNAME and its addresses,
 /// since a name can have only one CNAME.
-fn address_records(query: &Query, reachable: &[ReachableEndpoint<'_>], context: &QueryContext<'_>) -> Vec<Record> {
+fn address_records(query: &Query, reachable: &[(&Endpoint, Host)], context: &QueryContext<'_>) -> Vec<Record> {
     let (mut addresses, mut names) = (BTreeSet::new(), BTreeSet::new());
     let (mut address_counters, mut name_counters) = (None, None);
-    let is_alias = !reachable
-        .iter()
-        .any(|reachable| matches!(reachable.host, Host::Address(_)));
-    // An address record carries no port, so skip endpoints whose port is remapped for this client.
-    let same_port = reachable
-        .iter()
-        .filter(|reachable| reachable.port == reachable.endpoint.host_port);
-    for ReachableEndpoint { endpoint, host, .. } in same_port {
+    let is_alias = !reachable.iter().any(|(_, host)| matches!(host, Host::Address(_)));
+    for (endpoint, host) in reachable {
         let found: Arc<[IpAddr]> = match host {
             Host::Address(address) => [*address].into(),
             Host::Name(name) if is_alias => {
@@ -363,7 +320,7 @@ fn next_rotation(
     given.unwrap_or_else(next)
 }
 
-fn rotate_for_round_robin<T>(list: BTreeSet<T>, rotation: usize) -> Vec<T> {
+fn rotate_for_round_robin<T>(list: impl IntoIterator<Item = T>, rotation: usize) -> Vec<T> {
     let mut list: Vec<T> = list.into_iter().collect();
     let first = rotation.checked_rem(list.len()).unwrap_or_default();
     list.rotate_left(first);
@@ -371,17 +328,22 @@ fn rotate_for_round_robin<T>(list: BTreeSet<T>, rotation: usize) -> Vec<T> {
 }
 
 /// Resolves an SRV target name generated by [`srv_records`].
-fn resolve_srv_target<'a>(
-    query: &Query,
-    endpoints: impl Iterator<Item = &'a Endpoint>,
+fn resolve_srv_target(
+    services: &Services,
+    name: &str,
     address: IpAddr,
-    context: &QueryContext<'_>,
+    query: &Query,
+    caller: &Caller<'_>,
 ) -> LookupResult {
-    let host = Host::Address(address);
-    if !reachable_endpoints(endpoints, context)
-        .iter()
-        .any(|reachable| reachable.host == host)
-    {
+    // The query for the SRV record may have named a project, or had a tag.
+    let entries = services.entries(
+        caller,
+        name,
+        services.meaning(caller, name).in_all_projects(),
+        None,
+        &|_| true,
+    );
+    if !visible(&entries).any(|(_, found)| found.host == Host::Address(address)) {
         return LookupResult::NxDomain;
     }
     let record = query_wants_address_family(query, address).then(|| address_record(query.name.clone(), address));
@@ -389,23 +351,23 @@ fn resolve_srv_target<'a>(
 }
 
 /// SRV records for the endpoints, with the targets' addresses as additional records.
-fn srv_records<'a>(
-    query: &Query,
-    endpoints: impl Iterator<Item = &'a Endpoint>,
-    context: &QueryContext<'_>,
-) -> LookupResult {
-    let reachable = reachable_endpoints(endpoints, context);
-    let counters = reachable.first().map(|reachable| &reachable.endpoint.round_robin);
-    let host_ports: BTreeSet<(&Host, u16)> = reachable
-        .iter()
-        .map(|reachable| (&reachable.host, reachable.port))
-        .collect();
+fn srv_records(query: &Query, entries: &[Entry<'_>], context: &QueryContext<'_>) -> LookupResult {
+    let counters = visible(entries).next().map(|(endpoint, _)| &endpoint.round_robin);
+    let mut weights: BTreeMap<(&Host, u16), u16> = BTreeMap::new();
+    for (endpoint, address) in visible(entries) {
+        let weight = weights.entry((&address.host, address.port)).or_default();
+        *weight = endpoint
+            .instance
+            .as_ref()
+            .map_or(1, |instance| instance.weight())
+            .max(*weight);
+    }
     // SRV targets are direct subdomains of the service name, regardless of the query name.
     let service_name = query.name.trim_to(context.zone.name().iter().count() + 1);
     let (mut answers, mut additionals) = (Vec::new(), Vec::new());
     let (mut targets, mut named) = (BTreeSet::new(), BTreeSet::new());
     let rotation = next_rotation(counters, |turns| &turns.srv_queries, context.rotation);
-    for (host, port) in rotate_for_round_robin(host_ports, rotation) {
+    for ((host, port), weight) in rotate_for_round_robin(weights, rotation) {
         let target = match host {
             Host::Name(name) => {
                 if named.insert(name) {
@@ -425,8 +387,7 @@ fn srv_records<'a>(
                 target
             }
         };
-        // Equal priority and weight, so that clients balance evenly.
-        let data = RData::SRV(SRV::new(0, 1, port, target));
+        let data = RData::SRV(SRV::new(0, weight, port, target));
         answers.push(Record::from_rdata(query.name.clone(), RECORD_TTL_SECS, data));
     }
     LookupResult::Records {
@@ -443,23 +404,16 @@ fn ptr_records(services: &Services, query: &Query, context: &QueryContext<'_>) -
     let Some(host) = network.map(|network| Host::Address(network.addr())) else {
         return LookupResult::Forward;
     };
-    let has_address = |endpoints: &mut dyn Iterator<Item = &Endpoint>| {
-        reachable_endpoints(endpoints, context)
-            .iter()
-            .any(|reachable| reachable.host == host)
-    };
-    let with_address = services
-        .all()
-        .filter(|(_, service)| has_address(&mut service.endpoints()));
-    let names = with_address.take(MAX_PTR_RECORDS).filter_map(|(service, _)| {
-        let instance = services
-            .instances(service)
-            .find(|instance| has_address(&mut instance.endpoints.iter()));
-        let own = instance.map(|instance| instance.name.as_bytes());
-        let own = own.filter(|name| !name.eq_ignore_ascii_case(service));
-        let full_name = own.and_then(|own| context.zone.qualified_name(&[own, service]));
-        full_name.or_else(|| context.zone.qualified_name(&[service]))
+    let caller = context.caller;
+    let names = services.stored_names().into_iter().filter_map(|name| {
+        let entries = services.entries(caller, name, Meaning::default(), None, &|_| true);
+        let (endpoint, _) = visible(&entries).find(|(_, address)| address.host == host)?;
+        let own = endpoint.instance.as_ref().map(|instance| instance.container.as_str());
+        let own = own.filter(|own| !own.eq_ignore_ascii_case(name));
+        let full_name = own.and_then(|own| context.zone.qualified_name(&[own.as_bytes(), name.as_bytes()]));
+        full_name.or_else(|| context.zone.qualified_name(&[name.as_bytes()]))
     });
+    let names = names.take(MAX_PTR_RECORDS);
     let record = |name| Record::from_rdata(query.name.clone(), RECORD_TTL_SECS, RData::PTR(PTR(name)));
     let answers: Vec<Record> = names.map(record).collect();
     if answers.is_empty() {

@@ -7,7 +7,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use berth_dns::{QueryingContainer, error_response, nxdomain_for_local_ptr_query};
+use berth_access::CallingContainer;
+use berth_dns::{error_response, nxdomain_for_local_ptr_query};
 use berth_sdk::EtcdClient;
 use berth_tasks::boxed;
 use hickory_resolver::proto::op::ResponseCode;
@@ -20,7 +21,7 @@ use super::answer::{QueryContext, QueryOutcome, answer_query};
 use super::forwarder::Forwarder;
 use super::hosts::HostnameCache;
 use super::zone::Zone;
-use crate::network::{self, Client, Network};
+use crate::catalog::{Reader, Who};
 use crate::services::{SharedServiceCache, load_services_once, sync_service_cache};
 
 /// Maximum query size in bytes. A larger datagram is truncated and fails to parse; a larger TCP query closes
@@ -86,19 +87,16 @@ impl LazyCacheSync {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Sender {
     Host,
-    Container { id: String, address: IpAddr },
+    Container(Arc<CallingContainer>),
     OtherMachine,
 }
 
 impl Sender {
-    fn client_in(&self, network: &Network) -> Client<'_> {
+    fn who(&self) -> Who<'_> {
         match self {
-            Self::Host => Client::Host,
-            Self::Container { id, address } => Client::Container(QueryingContainer {
-                id,
-                is_on_default_network: network.is_in_default_network(*address),
-            }),
-            Self::OtherMachine => Client::OtherMachine,
+            Self::Host => Who::Host,
+            Self::Container(container) => Who::Container(container),
+            Self::OtherMachine => Who::OtherMachine,
         }
     }
 }
@@ -127,11 +125,9 @@ impl Server {
         if address.is_loopback() || address == local_ip.to_canonical() {
             return Sender::Host;
         }
-        let id = self
-            .services
-            .local_containers()
-            .and_then(|local| (local.container_at)(address));
-        id.map_or(Sender::OtherMachine, |id| Sender::Container { id, address })
+        let local = self.services.local_containers();
+        let container = local.and_then(|local| local.engine.describe(&local.engine.container_at(address)?));
+        container.map_or(Sender::OtherMachine, Sender::Container)
     }
 
     fn reply(
@@ -141,16 +137,11 @@ impl Server {
         rotation: Option<usize>,
         hosts: Option<&HostnameCache>,
     ) -> QueryOutcome {
-        let network = network::current();
         let context = QueryContext {
             zone: &self.zone,
             is_tcp,
             rotation,
-            reach: None,
-            own_project: None,
-            is_local: *sender != Sender::OtherMachine,
-            network: network.as_deref().map(|network| (network, sender.client_in(network))),
-            local_containers: self.services.local_containers(),
+            caller: &self.services.caller(sender.who(), Reader::Dns),
             hosts,
         };
         self.services

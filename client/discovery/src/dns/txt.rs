@@ -8,7 +8,8 @@ use hickory_resolver::proto::rr::rdata::TXT;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
 use super::answer::RECORD_TTL_SECS;
-use crate::services::{Instance, Services};
+use crate::catalog::Caller;
+use crate::services::{InstanceInfo, Services};
 
 /// DNS label of the TXT record that reports the service cache's status. It cannot collide with a service,
 /// whose name never starts with an underscore.
@@ -24,12 +25,20 @@ const MAX_STRINGS: usize = 32;
 /// Maximum instances per TXT response. A `more=N` string reports how many were omitted; those can be queried by name.
 const MAX_INSTANCES: usize = 64;
 
-/// One TXT record per instance, with its name, ID, tags and attributes.
-pub(super) fn instance_records<'a>(query: &Query, mut instances: impl Iterator<Item = &'a Instance>) -> Vec<Record> {
-    let record = |instance: &Instance| {
-        let own = [("name", &instance.name), ("id", &instance.id)];
+/// One TXT record per instance, with its name, ID, tags and metadata, and the attributes that the caller may read.
+pub(super) fn instance_records<'a>(
+    query: &Query,
+    caller: &Caller<'_>,
+    mut instances: impl Iterator<Item = &'a InstanceInfo>,
+) -> Vec<Record> {
+    let record = |instance: &InstanceInfo| {
+        let own = [("name", &instance.container), ("id", &instance.id)];
         let tags = instance.tags.iter().map(|tag| ("tag", tag));
-        let attributes = instance.attributes.iter();
+        let attributes = caller
+            .attributes(instance)
+            .into_iter()
+            .flatten()
+            .chain(&instance.details.meta);
         let attributes = attributes.map(|(name, value)| (name.as_str(), value));
         let texts = own.into_iter().chain(tags).chain(attributes);
         let texts: Vec<String> = texts.map(|(name, value)| format!("{name}={value}")).collect();

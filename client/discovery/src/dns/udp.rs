@@ -18,7 +18,6 @@ use tokio::sync::Semaphore;
 
 use super::cache::ResponseCache;
 use super::server::{MAX_QUERY_BYTES, Sender, Server};
-use crate::network;
 
 /// Maximum worker threads per socket. Below this, one thread per two CPUs is used, leaving CPU time for clients.
 const MAX_THREADS: usize = 4;
@@ -181,8 +180,8 @@ impl UdpServerState {
         }
         let version = server.service_cache_version();
         let build = |rotation| server.response_from_cache(query, sender, rotation);
-        // In the cluster network each container may get another answer, so they cannot share a cache.
-        if matches!(sender, Sender::Container { .. }) && network::current().is_some() {
+        // Each container may get another answer, so they cannot share a cache.
+        if matches!(sender, Sender::Container(_)) {
             *answer = build(None).unwrap_or_default();
             return !answer.is_empty();
         }

@@ -1,6 +1,7 @@
 //! In-memory cache of the keys under the services directory, indexed for DNS lookups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockWriteGuard};
@@ -10,17 +11,21 @@ use berth_sdk::KeyAnswer;
 use berth_wire::etcd::Node;
 use hickory_resolver::proto::rr::Name;
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
 use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
-use super::instances::{Instance, Instances, ReachabilityMap, parse_healthy_instances};
+use super::instances::{InstanceInfo, Instances, ReachabilityMap, parse_instances};
 use super::journal::{Deletion, Journal, LastWrite};
-use super::lookup::InstanceInfo;
+use super::own_state::OwnState;
 use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
-use crate::network::{self, Client, Network, Target};
+use crate::network::{self, Target};
 
 /// A key and its instance document arrive through separate watches. After this long, a new read decides whether
 /// the key has one.
 pub(super) const DOCUMENT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// A resolver waits 5 s for a response.
+const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Shared handle to the service cache, which one task keeps up to date.
 #[derive(Debug, Clone)]
@@ -33,6 +38,8 @@ pub struct SharedServiceCache {
     changes: Arc<AtomicU64>,
     /// The containers of the local engine; set only if this process runs one.
     local_containers: Arc<OnceLock<LocalContainers>>,
+    /// Whether this process has learned enough since its start to answer containers.
+    is_ready: watch::Sender<bool>,
 }
 
 /// Services by lowercase name.
@@ -40,8 +47,12 @@ pub struct SharedServiceCache {
 pub struct Services {
     /// The cache has been loaded from the store at least once.
     is_loaded: bool,
+    /// So have the instance documents.
+    has_documents: bool,
+    pub(crate) directory: Arc<str>,
     by_name: BTreeMap<Vec<u8>, Service>,
-    pub(super) instances: Instances,
+    pub(crate) instances: Instances,
+    pub(crate) own_state: Option<Box<OwnState>>,
     pub(super) journal: Journal,
     /// Asks for a new read of the instance documents.
     pub(super) document_overdue: Arc<Notify>,
@@ -69,12 +80,12 @@ pub struct Endpoint {
     /// The container behind the endpoint, if a document names its own address.
     pub(crate) target: Option<Arc<Target>>,
     /// Outlives the instance document, so that a key never passes for one without a project.
-    pub(super) instance: Option<Arc<InstanceInfo>>,
+    pub instance: Option<Arc<InstanceInfo>>,
     /// The address is on a bridge network of the instance's host.
     pub(super) on_bridge: bool,
     /// Whether the endpoint's store key has a TTL. Keys written by a Berth engine always do.
-    expires: bool,
-    pub(super) written: LastWrite,
+    pub(crate) expires: bool,
+    pub(crate) written: LastWrite,
     pub(super) document: DocumentState,
     pub(super) claim: AddressClaim,
     /// Round-robin counters that rotate the order of DNS records. A response with several endpoints uses the
@@ -109,12 +120,26 @@ pub enum Host {
     Name(Name),
 }
 
+impl fmt::Display for Host {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(formatter),
+            Self::Name(name) => formatter.write_str(name.to_ascii().trim_end_matches('.')),
+        }
+    }
+}
+
 impl SharedServiceCache {
     /// Creates an empty cache for `directory`, which must not end with a slash.
     pub fn new(directory: &str) -> Self {
+        let services = Services {
+            directory: directory.into(),
+            ..Services::default()
+        };
         Self {
             directory: directory.into(),
-            services: Arc::default(),
+            services: Arc::new(services.into()),
+            is_ready: watch::Sender::default(),
             changed: watch::Sender::default(),
             updated: watch::Sender::default(),
             changes: Arc::default(),
@@ -134,6 +159,36 @@ impl SharedServiceCache {
                 }
             });
         }
+    }
+
+    /// Lets containers have answers once the keys and documents are read and `routes` has resolved, or after a time.
+    /// An app that starts with its host, or whose query has waited for this process, often asks only once.
+    pub fn become_ready(&self, routes: Option<impl Future<Output = ()> + Send + 'static>) {
+        let (cache, mut updates) = (self.clone(), self.updates());
+        berth_tasks::spawn(async move {
+            let is_loaded = || cache.with_cached_services(|all| all.is_some_and(|all| all.has_documents));
+            let known = async {
+                if let Some(routes) = routes {
+                    routes.await;
+                }
+                while !is_loaded() && updates.changed().await.is_ok() {}
+            };
+            drop(timeout(READY_TIMEOUT, known).await);
+            cache.set_ready();
+        });
+    }
+
+    pub(crate) fn set_ready(&self) {
+        self.is_ready.send_replace(true);
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        *self.is_ready.borrow()
+    }
+
+    /// See [`Self::become_ready`].
+    pub async fn wait_until_ready(&self) {
+        drop(self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await);
     }
 
     /// The containers of this process's engine, if there is one.
@@ -202,9 +257,11 @@ impl SharedServiceCache {
     pub fn replace_instances(&self, directory: Option<&Node>) {
         let nodes = directory.iter().flat_map(|directory| &directory.nodes);
         let nodes = nodes.flat_map(|service| &service.nodes);
-        let documents = parse_healthy_instances(&self.instances_directory(), nodes);
+        let documents = parse_instances(&self.instances_directory(), nodes);
         let mut services = self.lock_for_update();
         services.instances.replace(documents);
+        services.has_documents = true;
+        services.journal.touch_all();
         services.resolve_all_owners();
     }
 
@@ -216,7 +273,7 @@ impl SharedServiceCache {
         let directory = self.instances_directory();
         let parse = |response: &KeyAnswer| {
             let node = Some(&response.event.node).filter(|_| !is_deletion(response));
-            parse_healthy_instances(&directory, node.into_iter())
+            parse_instances(&directory, node.into_iter())
         };
         let documents: Vec<_> = responses.iter().map(parse).collect();
         let (mut services, mut names) = (self.lock_for_update(), BTreeSet::<String>::new());
@@ -228,6 +285,8 @@ impl SharedServiceCache {
         }
         for name in names {
             services.resolve_owners(name.as_bytes());
+            // A document without a key can change what the name means, and what Consul's lists have.
+            services.journal.touch(&format!("{}/{name}/", self.directory));
         }
     }
 
@@ -306,12 +365,6 @@ impl Services {
     /// Finds a service by name, ignoring case.
     pub fn find(&self, name: &[u8]) -> Option<&Service> {
         self.by_name.get(&name.to_ascii_lowercase())
-    }
-
-    /// Instance metadata for a service name, ignoring case. Older engines publish none.
-    pub fn instances<'a>(&'a self, service: &[u8]) -> impl Iterator<Item = &'a Instance> + use<'a> {
-        let name = String::from_utf8_lossy(service).to_ascii_lowercase();
-        self.instances.of_service(&name)
     }
 
     /// All services with their names.
@@ -418,41 +471,34 @@ impl Services {
             return;
         };
         let name = String::from_utf8_lossy(name);
-        let mut by_address: BTreeMap<(&Host, u16), Vec<&Endpoint>> = BTreeMap::new();
-        let mut direct = BTreeMap::new();
-        let mut targets: BTreeMap<_, Vec<&Arc<Target>>> = BTreeMap::new();
-        for endpoint in self
-            .instances
-            .matching_name(&name)
-            .flat_map(|instance| &instance.endpoints)
-        {
-            let documented = by_address.entry((&endpoint.host, endpoint.host_port)).or_default();
-            documented.push(endpoint);
-            let address = (&endpoint.host, endpoint.host_port, &endpoint.protocol);
-            targets.entry(address).or_default().extend(&endpoint.target);
-            direct.extend(
-                endpoint
-                    .direct
-                    .map(|address| ((&endpoint.host, endpoint.host_port), address)),
-            );
+        let mut by_address: BTreeMap<(&Host, u16, &str), Vec<&Endpoint>> = BTreeMap::new();
+        for endpoint in self.instances.serving_endpoints(&name) {
+            let address = (&endpoint.host, endpoint.host_port, &*endpoint.protocol);
+            by_address.entry(address).or_default().push(endpoint);
         }
+        // Containers that share an address cannot both own the key without an ID.
+        let is_shared = by_address.values().any(|documented| documented.len() > 1);
+        let keys: BTreeSet<String> = endpoints.keys().filter(|_| is_shared).cloned().collect();
         for (key, endpoint) in endpoints {
             let before = endpoint.owner_state();
-            let documented = by_address.get(&(&endpoint.host, endpoint.host_port));
+            let documented = by_address.get(&(&endpoint.host, endpoint.host_port, &*endpoint.protocol));
             let documented = documented.into_iter().flatten();
-            endpoint.direct = direct.get(&(&endpoint.host, endpoint.host_port)).copied();
             let id = key.rsplit('/').next().and_then(container_id_in_key);
-            let candidates = targets.get(&(&endpoint.host, endpoint.host_port, &endpoint.protocol));
-            let mut candidates = candidates.into_iter().flatten().copied();
-            endpoint.target = candidates.find(|target| id.is_none_or(|id| id == target.id)).cloned();
             let claims: Vec<&AddressClaim> = documented.clone().map(|found| &found.claim).collect();
+            let has_own_key = |found: &Endpoint| {
+                let instance = found.instance.as_ref().filter(|_| is_shared);
+                instance.is_some_and(|instance| keys.contains(&format!("{key}.{}", instance.id)))
+            };
             let owners = documented.filter(|found| found.claim.applies_to(id));
-            if let Some(owner) = owners.min_by_key(|found| found.claim.reachability) {
+            let owner = owners.min_by_key(|found| (found.claim.reachability, has_own_key(found)));
+            let (direct, target) = owner.map_or((None, None), |owner| (owner.direct, owner.target.clone()));
+            if let Some(owner) = owner {
                 endpoint.instance.clone_from(&owner.instance);
                 endpoint.document = DocumentState::Present;
             } else if endpoint.document == DocumentState::Present {
                 endpoint.document = DocumentState::Awaited(Instant::now() + DOCUMENT_TIMEOUT);
             }
+            (endpoint.direct, endpoint.target) = (direct, target);
             let claim = AddressClaim::merge(&claims, id, endpoint.expires.then_some(&name));
             if !claim.has_same_owner_and_route(&endpoint.claim) {
                 endpoint.claim = claim;
@@ -481,14 +527,6 @@ impl Endpoint {
         }
     }
 
-    /// Whether the client reaches the registered address; `None` if it is not the cluster network's.
-    pub(crate) fn is_routed(&self, network: &Network, client: Client<'_>) -> Option<bool> {
-        match self.host {
-            Host::Address(address) => network.reaches(client, address, self.target.as_deref()),
-            Host::Name(_) => None,
-        }
-    }
-
     /// Returns why the endpoint is unreachable, plus a flag that is true only on the first call, so that
     /// callers log it once.
     pub fn unreachable_reason(&self) -> Option<(String, bool)> {
@@ -498,9 +536,23 @@ impl Endpoint {
         }
     }
 
-    /// The instance's stack or Compose project.
-    pub(crate) fn project(&self) -> Option<&str> {
-        self.instance.as_ref()?.project.as_deref()
+    /// Whether the registered address is the container's own, and not a published port.
+    pub fn is_at_own_address(&self) -> bool {
+        let own = self.target.as_ref().map(|target| Host::Address(target.address.into()));
+        own.as_ref() == Some(&self.host)
+    }
+
+    /// Whether it is known to have no document, as a key that was written by hand.
+    pub(crate) fn lacks_document(&self) -> bool {
+        self.instance.is_none() && self.document == DocumentState::Absent
+    }
+
+    /// Whether this port of an own container is the one that the store has as `stored`.
+    pub(crate) fn replaces(&self, stored: &Self) -> bool {
+        let instances = self.instance.as_ref().zip(stored.instance.as_ref());
+        (self.port, &self.protocol, &self.host, self.host_port)
+            == (stored.port, &stored.protocol, &stored.host, stored.host_port)
+            && instances.is_none_or(|(own, other)| own.id == other.id)
     }
 
     pub(super) fn has_unknown_project(&self) -> bool {

@@ -1,10 +1,10 @@
 //! Tracks which instance owns an address according to the store, and whether the address reaches it from this host.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use berth_access::LocalEngine;
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::watch;
 
@@ -34,24 +34,17 @@ pub(crate) struct AddressClaim {
     is_reported: AtomicBool,
 }
 
-/// Returns the ID of the local container that has an IP address, in any network.
-pub type ContainerByAddress = Arc<dyn Fn(IpAddr) -> Option<String> + Send + Sync>;
-
 /// The containers run by this process's engine.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct LocalContainers {
-    /// Looks up a local container by IP address.
-    pub container_at: ContainerByAddress,
+    /// Their addresses, networks and projects.
+    pub engine: Arc<dyn LocalEngine>,
+    /// Whether the store may be etcd, where no key has a document.
+    pub is_store_external: bool,
     /// Signals when container addresses change.
     pub changes: watch::Receiver<()>,
     /// The service registrations of this host's containers.
     pub registrations: watch::Receiver<Registrations>,
-}
-
-impl fmt::Debug for LocalContainers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LocalContainers")
-    }
 }
 
 impl AddressClaim {
@@ -117,9 +110,16 @@ impl AddressClaim {
 }
 
 impl LocalContainers {
+    /// Whether the container with this short ID is one of them.
+    pub(crate) fn runs(&self, id: &str) -> bool {
+        let all = self.registrations.borrow();
+        let next = all.get(all.partition_point(|one| *one.container_id < *id));
+        !id.is_empty() && next.is_some_and(|one| one.container_id.starts_with(id))
+    }
+
     /// Whether no local container has `address`, or the one that has it is the `owner` registered in the store.
     fn is_unused_or_owned_by(&self, address: IpAddr, owner: &AddressOwner) -> bool {
-        let container_id = (self.container_at)(address);
+        let container_id = self.engine.container_at(address);
         container_id
             .is_none_or(|container_id| is_registered_owner(&container_id, &self.registrations.borrow(), address, owner))
     }

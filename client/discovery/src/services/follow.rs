@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::cache::{DOCUMENT_TIMEOUT, SharedServiceCache, is_deletion, split_key};
 use super::instances::{ReachabilityMap, check_reachability};
 use super::journal::Deletion;
+use super::own_state::listing_of;
 use crate::announce::{MAX_REQUEST_TIMEOUT, parse_endpoint_key};
 use crate::error_codes::UNAUTHORIZED;
 use crate::follow::{
@@ -61,12 +62,7 @@ impl WatchedDirectory {
 
     fn apply(self, services: &SharedServiceCache, batch: Batch) -> Position {
         if let Some(files) = batch.snapshot {
-            // A listing has the files two levels down, and the cache reads only their keys.
-            let parent = |nodes| Node {
-                nodes,
-                ..Node::default()
-            };
-            self.replace(services, Some(&parent(vec![parent(files)])), batch.position.index);
+            self.replace(services, Some(&listing_of(files)), batch.position.index);
         }
         match self {
             Self::Services => services.apply_events(&batch.events),

@@ -5,29 +5,94 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
+use berth_wire::access::is_within;
 use berth_wire::etcd::Node;
 use berth_wire::maps::CollectMap as _;
+use berth_wire::registration::details::{CheckStatus, Details, STATE_CRITICAL, STATE_MAINTENANCE, Weights};
 
 use super::cache::{Endpoint, Host, parse_endpoint};
 use super::claims::{AddressClaim, AddressOwner};
-use super::lookup::InstanceInfo;
-use crate::announce::{InstanceDocument, PortDocument, STATE_HEALTHY};
+use crate::announce::{InstanceDocument, PortDocument, STATE_HEALTHY, STATE_IGNORED};
 use crate::network::Target;
 use crate::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
 
-/// A healthy, discoverable instance of a service.
-#[derive(Debug)]
-pub struct Instance {
-    /// The container name.
-    pub name: String,
+/// Who is behind a registration.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct InstanceInfo {
+    /// The name of its service.
+    pub service: String,
+    /// Its stack or Compose project.
+    pub project: Option<String>,
+    /// The container's name.
+    pub container: String,
     /// The short container ID.
     pub id: String,
-    /// The instance's tags.
+    /// The name of its host.
+    pub host: String,
+    /// Its service tags.
     pub tags: Vec<String>,
-    /// The instance's attributes.
-    pub attributes: BTreeMap<String, String>,
-    /// The service instance's ports, with their addresses.
-    pub endpoints: Vec<Endpoint>,
+    /// What it has said through Consul's API.
+    pub details: Details,
+    /// Whether Consul's lists have it.
+    pub is_listed: bool,
+    /// Not for every caller.
+    pub(crate) attributes: BTreeMap<String, String>,
+    /// Whether its addresses are on a bridge of this host.
+    pub(crate) is_on_this_host: bool,
+}
+
+impl InstanceInfo {
+    /// Takes from a document what lookups show.
+    pub fn new(document: InstanceDocument) -> Self {
+        Self {
+            service: document.service,
+            project: Some(document.project).filter(|project| !project.is_empty()),
+            container: document.name,
+            id: document.id,
+            host: document.host,
+            tags: document.tags,
+            details: document.details,
+            is_listed: !document.unlisted,
+            attributes: document.attributes,
+            is_on_this_host: !document.network.is_empty() && document.network == own_network_namespace_id(),
+        }
+    }
+
+    /// The weights that it has registered, or else `SERVICE_WEIGHT`.
+    pub fn weights(&self) -> Weights {
+        let passing = self.attributes.get("weight").and_then(|text| text.parse().ok());
+        self.details.weights.unwrap_or(Weights {
+            passing: passing.unwrap_or(1),
+            warning: 1,
+        })
+    }
+
+    /// Its weight now.
+    pub fn weight(&self) -> u16 {
+        match self.details.status() {
+            CheckStatus::Passing => self.weights().passing,
+            CheckStatus::Warning | CheckStatus::Critical => self.weights().warning,
+        }
+    }
+}
+
+/// Which lookups have an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    Serving,
+    /// Only Consul's lists.
+    Critical,
+    /// None, but its project keeps the name.
+    Hidden,
+}
+
+/// An instance of a service, by its document.
+#[derive(Debug)]
+pub(crate) struct Instance {
+    pub(super) info: Arc<InstanceInfo>,
+    standing: Standing,
+    /// Its ports, with their addresses.
+    pub(super) endpoints: Vec<Endpoint>,
     /// ID of the network namespace in which the instance's bridge addresses are valid; empty if its addresses
     /// are valid on all hosts.
     network: String,
@@ -38,28 +103,51 @@ pub(super) type ReachabilityMap = BTreeMap<(String, Ipv4Addr), Reachability>;
 
 /// Cached instances of all services, indexed by service name and store key.
 #[derive(Debug, Default)]
-pub(super) struct Instances {
+pub(crate) struct Instances {
     by_service: BTreeMap<String, BTreeMap<String, Instance>>,
-    /// Maps an instance name to the services it belongs to.
-    by_name: BTreeMap<String, BTreeSet<String>>,
+    /// For the name of a service or container: the keys of its documents, each with its service, by project.
+    by_name: BTreeMap<String, BTreeMap<String, BTreeMap<String, String>>>,
 }
 
 /// Parsed service instance metadata, as (service name, store key, instance).
 pub(super) type ParsedInstances = Vec<(String, String, Instance)>;
 
 impl Instances {
-    /// The instances of a service, given its lowercase name.
-    pub(super) fn of_service<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Instance> + use<'a> {
+    /// The instances of a service in any state, given its lowercase name.
+    pub(crate) fn of_service<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Instance> + use<'a> {
         self.by_service.get(service).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// The instances whose own name or service name is `name`.
-    pub(super) fn matching_name<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
-        let services = self.by_name.get(name).into_iter().flatten();
-        let others = services.filter(move |service| *service != name);
-        let others = others.flat_map(|service| self.of_service(service));
-        self.of_service(name)
-            .chain(others.filter(move |instance| instance.name.eq_ignore_ascii_case(name)))
+    /// The instances that some lookup may show.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &InstanceInfo> {
+        let instances = self.by_service.values().flat_map(BTreeMap::values);
+        let shown = instances.filter(|instance| instance.standing != Standing::Hidden);
+        shown.map(|instance| &*instance.info)
+    }
+
+    /// Whether an instance of this name belongs to the project; an empty one is none.
+    pub(crate) fn has_project(&self, name: &str, project: &str) -> bool {
+        self.by_name
+            .get(name)
+            .is_some_and(|projects| projects.contains_key(project))
+    }
+
+    /// The ports of the instances whose own name or service name is `name`.
+    fn endpoints<'a>(&'a self, name: &str, standing: Standing) -> impl Iterator<Item = &'a Endpoint> + use<'a> {
+        let keys = self.by_name.get(name).into_iter().flat_map(BTreeMap::values).flatten();
+        keys.filter_map(|(key, service)| self.by_service.get(service)?.get(key))
+            .filter(move |instance| instance.standing == standing)
+            .flat_map(|instance| &instance.endpoints)
+    }
+
+    /// The documented ports of a name that should have a key.
+    pub(super) fn serving_endpoints<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Endpoint> + use<'a> {
+        self.endpoints(name, Standing::Serving)
+    }
+
+    /// Those that are in maintenance or fail a check.
+    pub(crate) fn critical_endpoints(&self, name: &str) -> Vec<&Endpoint> {
+        self.endpoints(name, Standing::Critical).collect()
     }
 
     pub(super) fn replace(&mut self, documents: ParsedInstances) {
@@ -69,47 +157,47 @@ impl Instances {
         }
     }
 
-    /// Inserts or updates an instance. Returns the affected service and instance names.
+    /// Inserts an instance under a new key. Returns the affected service and instance names.
     pub(super) fn put(&mut self, (service, key, instance): (String, String, Instance)) -> Vec<String> {
-        let name = instance.name.to_ascii_lowercase();
-        let services = self.by_name.entry(name.clone()).or_default();
-        services.insert(service.clone());
-        let instances = self.by_service.entry(service.clone()).or_default();
-        instances.insert(key, instance);
-        vec![service, name]
+        let names = vec![service.clone(), instance.info.container.to_ascii_lowercase()];
+        for name in &names {
+            let projects = self.by_name.entry(name.clone()).or_default();
+            let keys = projects.entry(instance.info.project.clone().unwrap_or_default());
+            keys.or_default().insert(key.clone(), service.clone());
+        }
+        self.by_service.entry(service).or_default().insert(key, instance);
+        names
     }
 
     /// Removes a key recursively. Returns the affected service and instance names.
     pub(super) fn remove(&mut self, directory: &str, key: &str) -> Vec<String> {
-        let below = format!("{}/", key.trim_end_matches('/'));
-        let is_removed = |stored_key: &str| stored_key == key || stored_key.starts_with(&below);
-        let mut names = Vec::new();
-        let only_service = service_name_in_key(directory, key).map(str::to_ascii_lowercase);
-        let services = match &only_service {
-            Some(service) => self.by_service.range_mut(service.clone()..=service.clone()),
-            None => self.by_service.range_mut(String::new()..),
-        };
-        for (service, instances) in services {
-            instances.retain(|stored_key, instance| {
-                if is_removed(stored_key) {
-                    names.extend([service.clone(), instance.name.to_ascii_lowercase()]);
-                }
-                !is_removed(stored_key)
-            });
+        if let Some(service) = service_name_in_key(directory, key) {
+            return self.remove_document(service.to_ascii_lowercase(), key);
         }
-        self.by_service.retain(|_, instances| !instances.is_empty());
+        let mut removed = Vec::new();
+        for (service, instances) in &self.by_service {
+            let keys = instances
+                .keys()
+                .filter(|own| is_within(own.as_bytes(), key.trim_end_matches('/').as_bytes()));
+            removed.extend(keys.map(|own| (service.clone(), own.clone())));
+        }
+        let removed = removed.into_iter();
+        removed
+            .flat_map(|(service, key)| self.remove_document(service, &key))
+            .collect()
+    }
+
+    fn remove_document(&mut self, service: String, key: &str) -> Vec<String> {
+        let Some(instance) = take(&mut self.by_service, &service, key) else {
+            return Vec::new();
+        };
+        let names = vec![service, instance.info.container.to_ascii_lowercase()];
         for name in &names {
-            let Some(services) = self.by_name.get_mut(name) else {
-                continue;
-            };
-            let has_instance = |service: &String| {
-                let instances = self.by_service.get(service);
-                let mut instances = instances.into_iter().flat_map(BTreeMap::values);
-                instances.any(|instance| instance.name.eq_ignore_ascii_case(name))
-            };
-            services.retain(has_instance);
-            if services.is_empty() {
-                self.by_name.remove(name);
+            if let Some(projects) = self.by_name.get_mut(name) {
+                take(projects, instance.info.project.as_deref().unwrap_or_default(), key);
+                if projects.is_empty() {
+                    self.by_name.remove(name);
+                }
             }
         }
         names
@@ -129,6 +217,16 @@ impl Instances {
         }
         changed
     }
+}
+
+/// Removes a value from a map of maps, and leaves no empty one.
+fn take<V>(maps: &mut BTreeMap<String, BTreeMap<String, V>>, outer: &str, inner: &str) -> Option<V> {
+    let map = maps.get_mut(outer)?;
+    let value = map.remove(inner);
+    if map.is_empty() {
+        maps.remove(outer);
+    }
+    value
 }
 
 impl Instance {
@@ -170,9 +268,9 @@ pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>)
     routes.collect_map()
 }
 
-/// Parses the JSON metadata of healthy service instances from store nodes, and checks whether this host can
+/// Parses the JSON metadata of service instances from store nodes, and checks whether this host can
 /// reach their addresses.
-pub(super) fn parse_healthy_instances<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> ParsedInstances {
+pub(super) fn parse_instances<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> ParsedInstances {
     let mut documents: ParsedInstances = nodes
         .filter_map(|node| {
             let service = service_name_in_key(directory, &node.key)?.to_ascii_lowercase();
@@ -197,24 +295,24 @@ fn service_name_in_key<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
 
 fn parse_instance(text: &str) -> Option<Instance> {
     let document: InstanceDocument = berth_wire::json::from_str(text).ok()?;
-    let ports = document.ports.iter();
+    let standing = match document.state.as_str() {
+        STATE_IGNORED => return None,
+        STATE_HEALTHY => Standing::Serving,
+        STATE_MAINTENANCE | STATE_CRITICAL => Standing::Critical,
+        _ => Standing::Hidden,
+    };
+    let ports = document.ports.iter().filter(|_| standing != Standing::Hidden);
     let mut endpoints: Vec<Endpoint> = ports.filter_map(|port| endpoint_for_port(&document, port)).collect();
-    let info = Arc::new(InstanceInfo {
-        project: Some(document.project).filter(|project| !project.is_empty()),
-        container: document.name.clone(),
-        id: document.id.clone(),
-        tags: document.tags.clone(),
-    });
+    let network = document.network.clone();
+    let info = Arc::new(InstanceInfo::new(document));
     for endpoint in &mut endpoints {
         endpoint.instance = Some(Arc::clone(&info));
     }
-    (document.state == STATE_HEALTHY).then_some(Instance {
+    Some(Instance {
+        info,
+        standing,
         endpoints,
-        name: document.name,
-        id: document.id,
-        tags: document.tags,
-        attributes: document.attributes,
-        network: document.network,
+        network,
     })
 }
 

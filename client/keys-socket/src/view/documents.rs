@@ -31,6 +31,9 @@ impl View {
                 document["name"] = json!(instance.container);
                 document["id"] = json!(instance.id);
                 document["tags"] = json!(instance.tags);
+                if !instance.details.meta.is_empty() {
+                    document["meta"] = json!(instance.details.meta);
+                }
             }
             node.value = Some(document.to_string());
         }

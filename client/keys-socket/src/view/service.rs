@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use berth_discovery::services::{FoundKey, InstanceInfo, LastWrite, Services, Visibility};
+use berth_discovery::catalog::{Entry, Meaning, Pending};
+use berth_discovery::services::{InstanceInfo, LastWrite, Services};
 use berth_wire::access::is_within;
 use berth_wire::etcd::{Event, Node};
 use berth_wire::maps::CollectMap as _;
@@ -83,8 +84,8 @@ pub(super) struct ServiceView {
     keys: BTreeMap<String, Change>,
     /// The last event of each `PORT-PROTOCOL` key, and whether that instance is of the container's project.
     choices: BTreeMap<String, (Event, bool)>,
-    /// Any key of the container's project. While there is one, all other instances are hidden.
-    own_key: Option<String>,
+    /// What its name meant at the last comparison.
+    meaning: Meaning,
     /// The keys that wait for the rest of a change, and until when.
     deadlines: BTreeMap<String, Instant>,
 }
@@ -95,17 +96,17 @@ impl ServiceView {
             since,
             keys: BTreeMap::new(),
             choices: BTreeMap::new(),
-            own_key: None,
+            meaning: Meaning::default(),
             deadlines: BTreeMap::new(),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.own_key.is_none() && self.deadlines.is_empty()
+        self.keys.is_empty() && self.deadlines.is_empty()
     }
 
     /// How the cache differs from this view, and when to compare again at the latest. `changed` limits the work to
-    /// these keys, unless they include the project's first or last instance.
+    /// these keys, unless the name has changed its meaning.
     pub(super) fn compare(
         &mut self,
         directory: &str,
@@ -113,24 +114,14 @@ impl ServiceView {
         changed: Option<&BTreeSet<String>>,
         source: &Source<'_>,
     ) -> (Vec<Change>, Option<Instant>) {
-        let found = changed.into_iter().flatten();
-        let mut current: BTreeMap<_, _> = found
-            .flat_map(|key| source.look_up(directory, name, Some(key)))
-            .collect_map();
-        let changed = changed.filter(|changed| match &self.own_key {
-            Some(key) => !changed.contains(key),
-            None => !current.values().any(|found| source.is_own(found)),
-        });
-        if changed.is_none() {
-            current = source.look_up(directory, name, None);
-            self.own_key = current
-                .iter()
-                .rfind(|(_, found)| source.is_own(found))
-                .map(|(key, _)| key.clone());
-        }
-        current.retain(|_, found| {
-            found.visibility != Visibility::Hidden && (self.own_key.is_none() || source.may_be_own(found))
-        });
+        let meaning = source.services.meaning(source.caller, name);
+        let was_same = std::mem::replace(&mut self.meaning, meaning) == meaning;
+        let changed = changed.filter(|_| was_same && !meaning.depends_on_all());
+        let look_up = |only| source.look_up(directory, (name, meaning), only);
+        let current = match changed {
+            Some(changed) => changed.iter().flat_map(|key| look_up(Some(&**key))).collect_map(),
+            None => look_up(None),
+        };
         self.deadlines
             .retain(|key, _| changed.is_some_and(|changed| !changed.contains(key)));
         let mut changes = self.writes_in(&current, source);
@@ -146,23 +137,28 @@ impl ServiceView {
     }
 
     /// The keys that are new or differ. Records the deadlines of those that are undecided.
-    fn writes_in(&mut self, current: &BTreeMap<String, FoundKey<'_>>, source: &Source<'_>) -> Vec<Change> {
+    fn writes_in(&mut self, current: &BTreeMap<String, Entry<'_>>, source: &Source<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
-        for (key, found) in current {
-            match (&found.visibility, self.keys.get(key)) {
-                (Visibility::Hidden, _) => {}
-                (Visibility::Undecided(deadline), _) => self.deadlines.extend(deadline.map(|at| (key.clone(), at))),
-                (Visibility::At(address), Some(known))
-                    if known.event.node.value.as_ref() == Some(address)
-                        && (known.store_index, known.instance.as_ref()) == (found.written.modified, found.instance) => {
-                }
-                (Visibility::At(address), _) => changes.push(Change {
-                    event: event(key.clone(), Some(address.clone()), found.written),
-                    stored_key: found.key.to_owned(),
-                    instance: found.instance.cloned(),
-                    store_index: found.written.modified,
-                    is_of_project: source.is_own(found),
-                }),
+        for (key, entry) in current {
+            if let Some(Pending::Document(deadline)) = entry.pending {
+                self.deadlines.insert(key.clone(), deadline);
+            }
+            let Some(address) = entry.address().filter(|_| entry.pending.is_none()) else {
+                continue;
+            };
+            let (value, instance) = (Some(address.to_string()), &entry.endpoint.instance);
+            let is_known = |known: &Change| {
+                (&known.event.node.value, known.store_index, &known.instance)
+                    == (&value, entry.written.modified, instance)
+            };
+            if !self.keys.get(key).is_some_and(is_known) {
+                changes.push(Change {
+                    event: event(key.clone(), value, entry.written),
+                    stored_key: entry.key.unwrap_or_default().to_owned(),
+                    instance: instance.clone(),
+                    store_index: entry.written.modified,
+                    is_of_project: source.is_own(entry),
+                });
             }
         }
         changes
@@ -185,7 +181,8 @@ impl ServiceView {
         let old = &known.event.node;
         let has_left = new.value.is_some()
             && new.value != old.value
-            && (known.instance != change.instance || self.twin_of(new).is_some())
+            && (known.instance.as_ref().map(|old| &old.id) != change.instance.as_ref().map(|new| &new.id)
+                || self.twin_of(new).is_some())
             && self.twin_of(old).is_none();
         has_left.then(|| Event {
             action: "delete".to_owned(),

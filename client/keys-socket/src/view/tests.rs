@@ -1,17 +1,21 @@
 //! Compares what watchers learn with what lookups return.
 
 use std::cell::Cell;
-use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use berth_discovery::services::{LookupClient, SharedServiceCache};
-use berth_dns::QueryingContainer;
+use berth_access::CallingContainer;
+use berth_discovery::catalog::{Reader, Who};
+use berth_discovery::services::SharedServiceCache;
 use berth_sdk::KeyAnswer;
 
 use super::*;
+use crate::test_engine::TestEngine;
 
 /// A container that reaches even ports, and from the default network all.
 struct Scene {
     cache: SharedServiceCache,
+    engine: Arc<TestEngine>,
     view: View,
     is_on_default_network: bool,
 }
@@ -21,6 +25,7 @@ impl Scene {
         let cache = SharedServiceCache::new("/s");
         cache.replace_from_listing(None);
         Self {
+            engine: TestEngine::default().attach_to(&cache),
             cache,
             view: View::new("/s"),
             is_on_default_network: false,
@@ -49,21 +54,15 @@ impl Scene {
     }
 
     fn read<T>(&mut self, read: impl FnOnce(&mut View, &Source<'_>) -> T) -> T {
-        let is_on_default_network = self.is_on_default_network;
-        let client = LookupClient {
-            container: QueryingContainer {
-                id: "c",
-                is_on_default_network,
-            },
-            project: None,
-            has_ipv6: false,
-            reach: &|to: SocketAddr| (is_on_default_network || to.port().is_multiple_of(2)).then_some(to),
-            local_containers: None,
-        };
+        self.engine
+            .is_on_default_network
+            .store(self.is_on_default_network, Ordering::Relaxed);
+        let container = CallingContainer::default();
+        let caller = &self.cache.caller(Who::Container(&container), Reader::Keys);
         self.cache.with_cached_services(|services| {
             let source = Source {
                 services: services.unwrap(),
-                client,
+                caller,
             };
             self.view.update(&source);
             read(&mut self.view, &source)
@@ -87,8 +86,8 @@ impl Scene {
     }
 }
 
-#[test]
-fn a_client_that_lists_and_then_polls_always_has_the_current_state() {
+#[tokio::test]
+async fn a_client_that_lists_and_then_polls_always_has_the_current_state() {
     let state = Cell::new(1_u64);
     let random = |below: u64| {
         state.set(state.get().wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
@@ -127,8 +126,8 @@ fn a_client_that_lists_and_then_polls_always_has_the_current_state() {
     }
 }
 
-#[test]
-fn a_watch_replays_the_stores_indexes_until_the_history_is_cleared() {
+#[tokio::test]
+async fn a_watch_replays_the_stores_indexes_until_the_history_is_cleared() {
     let mut scene = Scene::new();
     scene.write(10, "/s/db/80-tcp", Some(2));
     scene.write(20, "/s/db/80-tcp.a", Some(4));
@@ -163,8 +162,8 @@ fn a_watch_replays_the_stores_indexes_until_the_history_is_cleared() {
     assert_eq!(scene.list("/s/db").1, 5);
 }
 
-#[test]
-fn a_handover_deletes_the_old_address_and_ends_with_the_new_one() {
+#[tokio::test]
+async fn a_handover_deletes_the_old_address_and_ends_with_the_new_one() {
     let mut scene = Scene::new();
     scene.write(10, "/s/db/80-tcp", Some(2));
     scene.write(11, "/s/db/80-tcp.a", Some(4));

@@ -54,6 +54,17 @@ struct PruneNetworksBody {
 }
 
 impl EngineClient {
+    /// Takes a container out of service lookups for a reason, which may be empty, or with `None` puts it back.
+    ///
+    /// # Errors
+    /// Connection or API errors; 409 if the container is not running.
+    pub async fn set_maintenance(&self, container: &str, reason: Option<&str>) -> Result<(), SdkError> {
+        let mut query = Query::new();
+        query.add_param("enable", if reason.is_some() { "1" } else { "0" });
+        query.add_param("reason", reason.unwrap_or_default());
+        self.post_container_action(container, "/maintenance", &query).await
+    }
+
     /// Renames a container.
     ///
     /// # Errors

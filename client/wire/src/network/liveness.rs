@@ -11,7 +11,7 @@ use super::{HostNetwork, changed_keys};
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Liveness {
-    /// The hosts that have missed a few probes, or are shutting down.
+    /// The hosts that have missed a few probes, are shutting down, or report a fault of their network.
     pub down: BTreeSet<u8>,
     /// The hosts that have missed so many probes that the path counts as broken.
     pub silent: BTreeSet<u8>,

@@ -141,14 +141,16 @@ impl NetworkAgent {
         let (withdrawn, of_peers) = (self.withdrawn_endpoints(), self.withdrawals.borrow().clone());
         let compute = move |tables: &mut AddressTables| {
             let mut network = tables.desired(&view, &own.id, &attachments, &health.down, health.device_mtu)?;
-            add_observations(&mut network, health.silent, withdrawn, of_peers);
+            let mut reach = tables.reach(&health.reachable, &health.down)?;
+            add_observations(&mut network, health.silent, withdrawn.clone(), of_peers);
+            reach.withdrawn = &network.liveness.withdrawn - &withdrawn;
             // A NAT may forward the advertised port to another one.
             network.endpoint.set_port(own.listen.port());
             if let Some(current) = &current {
                 keep_used_overlays(&mut network, current, &attachments);
             }
             let is_changed = current.as_deref() != Some(&network);
-            Some((network, is_changed, tables.reach(&health.reachable)))
+            Some((network, is_changed, reach))
         };
         // A change that concerns thousands of addresses takes long enough to delay the store's requests.
         let mut tables = std::mem::take(&mut last.tables);
@@ -167,7 +169,7 @@ impl NetworkAgent {
         if is_changed || last.reach.is_none() || last.error.is_some() {
             result = self.local.apply(Some(Arc::new(network))).await;
         }
-        last.set_reach(reach.filter(|_| self.local.current().is_some()).or(outside));
+        last.set_reach(Some(reach).filter(|_| self.local.current().is_some()).or(outside));
         result
     }
 }

@@ -94,6 +94,12 @@ pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
     Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
+pub(crate) async fn maintain(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
+    let reason = (params.get("enable").is_none() || params.flag("enable")).then(|| params.get_or_empty("reason"));
+    api.engine.containers().maintain(id, reason).await?;
+    Ok(empty_response(StatusCode::NO_CONTENT))
+}
+
 pub(crate) async fn rename(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     admit(api, id, ContainerCommand::Rename).await?;
     api.engine.containers().rename(id, params.get_or_empty("name")).await?;

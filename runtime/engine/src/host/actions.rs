@@ -18,7 +18,6 @@ mod launch;
 mod layers;
 pub(crate) mod mount_sources;
 mod mounts;
-mod network_probe;
 mod networks;
 mod overlays;
 mod ports;
@@ -63,6 +62,7 @@ use crate::model::start_gate::ClusterStartControl;
 
 use cluster_network::ClusterHost;
 pub(crate) use mounts::InitProgram;
+pub(crate) use networks::NameServers;
 pub(crate) use networks::host_network_config;
 pub(crate) use ports::PortAllocator;
 pub(crate) use probe::DueProbe;

@@ -35,6 +35,7 @@ pub(crate) struct Resolvers {
     round_robin: Arc<RoundRobin>,
     bridge_resolver_address: OnceLock<IpAddr>,
     bridge_resolver: OnceLock<AbortHandle>,
+    is_receiving: watch::Sender<bool>,
 }
 
 impl Resolvers {
@@ -48,6 +49,7 @@ impl Resolvers {
             round_robin: Arc::default(),
             bridge_resolver_address: OnceLock::new(),
             bridge_resolver: OnceLock::new(),
+            is_receiving: watch::Sender::new(true),
         }
     }
 
@@ -75,6 +77,7 @@ impl Resolvers {
         let resolver = Resolver {
             client,
             table: self.table.subscribe(),
+            is_receiving: self.is_receiving.subscribe(),
             names: self.names.clone(),
             servers: Arc::clone(&self.servers),
             round_robin: Arc::clone(&self.round_robin),
@@ -132,6 +135,11 @@ impl Resolvers {
         if let Some(handle) = self.lock_running().remove(container) {
             handle.abort();
         }
+    }
+
+    /// Leaves further queries in the sockets, for the next engine.
+    pub(crate) fn stop_receiving(&self) {
+        self.is_receiving.send_replace(false);
     }
 
     /// Stops the default bridge's resolver.

@@ -5,23 +5,19 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations};
+use berth_access::{CallingContainer, KeysSocketServer, MaintenanceRequest, OwnPorts, SelfRegistrations};
 use berth_plan::Network;
 use berth_tasks::boxed;
 use berth_wire::access::{KEYS_ADDRESS, KeyScope};
 use berth_wire::keys_labels::KEYS_LABEL;
-use berth_wire::registration::SelfRegisteredPort;
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
 use super::actions::send_to_event_loop;
 use crate::model::build::BUILD_CONTAINER_LABEL;
 use crate::model::container::{Address, Container, NetworkState};
-use crate::model::inputs::Input;
-
-/// The server's file in a container's directory.
-const SELF_REGISTERED_FILE: &str = "self-registered.json";
+use crate::model::inputs::{Command, Input};
 
 /// The keys sockets of all running containers.
 #[derive(Debug)]
@@ -35,7 +31,7 @@ pub(crate) struct KeysSockets {
 #[derive(Debug)]
 struct ServedSocket {
     caller: watch::Sender<Arc<CallingContainer>>,
-    ports: watch::Receiver<Vec<SelfRegisteredPort>>,
+    ports: watch::Receiver<OwnPorts>,
     task: AbortHandle,
 }
 
@@ -81,20 +77,24 @@ impl KeysSockets {
         let Some(server) = &self.server else {
             return;
         };
-        let (caller, receiver) = watch::channel(Arc::new(describe(container, is_adopted)));
+        let (caller, receiver) = watch::channel(Arc::new(describe(container)));
         let _entered = self.runtime.enter();
+        let (maintenance, requests) = mpsc::channel(1);
         let registrations = SelfRegistrations {
             ports: watch::Sender::default(),
-            file: directory.join(SELF_REGISTERED_FILE),
+            maintenance,
+            directory: directory.to_owned(),
+            is_adopted,
         };
         let ports = registrations.ports.subscribe();
         let serving = server.serve(receiver, listener, registrations);
         let reporting = report_changes(container.id.clone(), ports.clone(), self.inputs.clone());
+        let maintaining = pass_on_maintenance(container.id.clone(), requests, self.inputs.clone());
         // Locked first, so that the event loop finds the ports on the first report.
         let mut running = self.lock_running();
         let task = self
             .runtime
-            .spawn(boxed(async { tokio::join!(serving, reporting) }))
+            .spawn(boxed(async { tokio::join!(serving, reporting, maintaining) }))
             .abort_handle();
         if let Some(previous) = running.insert(container.id.clone(), ServedSocket { caller, ports, task }) {
             previous.task.abort();
@@ -102,17 +102,23 @@ impl KeysSockets {
     }
 
     /// The ports that a container has registered itself.
-    pub(crate) fn self_registered(&self, id: &str) -> Vec<SelfRegisteredPort> {
+    pub(crate) fn self_registered(&self, id: &str) -> OwnPorts {
         let running = self.lock_running();
         running
             .get(id)
-            .map_or_else(Vec::new, |served| served.ports.borrow().clone())
+            .map(|served| served.ports.borrow().clone())
+            .unwrap_or_default()
+    }
+
+    /// Leaves new connections to the next engine.
+    pub(crate) fn stop_accepting(&self) {
+        self.server.iter().for_each(|server| server.stop_accepting());
     }
 
     /// Notifies the server if the container's name or networks have changed.
     pub(crate) fn update(&self, container: &Container) {
         if let Some(served) = self.lock_running().get(&container.id) {
-            let current = describe(container, served.caller.borrow().is_adopted);
+            let current = describe(container);
             if **served.caller.borrow() != current {
                 served.caller.send_replace(Arc::new(current));
             }
@@ -127,13 +133,31 @@ impl KeysSockets {
     }
 }
 
-async fn report_changes(
-    id: String,
-    mut ports: watch::Receiver<Vec<SelfRegisteredPort>>,
-    inputs: mpsc::WeakSender<Input>,
-) {
+async fn report_changes(id: String, mut ports: watch::Receiver<OwnPorts>, inputs: mpsc::WeakSender<Input>) {
     while ports.changed().await.is_ok() {
         send_to_event_loop(&inputs, Input::SelfRegistered { id: id.clone() }).await;
+    }
+}
+
+async fn pass_on_maintenance(
+    id: String,
+    mut requests: mpsc::Receiver<MaintenanceRequest>,
+    inputs: mpsc::WeakSender<Input>,
+) {
+    while let Some((reason, client)) = requests.recv().await {
+        let (reference, (reply, result)) = (id.clone(), oneshot::channel());
+        send_to_event_loop(
+            &inputs,
+            Input::Command(Command::Maintain {
+                reference,
+                reason,
+                reply,
+            }),
+        )
+        .await;
+        if let Ok(result) = result.await {
+            drop(client.send(result.map(drop).map_err(|failure| failure.to_string())));
+        }
     }
 }
 
@@ -148,7 +172,8 @@ fn labelled_project(container: &Container) -> Option<String> {
         .cloned()
 }
 
-fn describe(container: &Container, is_adopted: bool) -> CallingContainer {
+/// The container as lookups know it.
+pub(crate) fn describe(container: &Container) -> CallingContainer {
     let (name, identity) = (&container.name, container.keys.as_ref());
     let endpoints = || container.run.place.iter().flat_map(NetworkState::addresses);
     let no_keys = || KeyScope {
@@ -160,8 +185,8 @@ fn describe(container: &Container, is_adopted: bool) -> CallingContainer {
         scope: identity.map_or_else(no_keys, |identity| identity.scope(name)),
         service_names: identity.map_or_else(Vec::new, |identity| identity.service_names(name)),
         addresses: endpoints().flat_map(Address::ip_addresses).collect(),
-        is_on_default_network: endpoints().any(Address::is_default_bridge),
+        hostname: container.spec.hostname.clone(),
         project: identity.map_or_else(|| labelled_project(container), |identity| identity.project.clone()),
-        is_adopted,
+        maintenance: container.run.maintenance.clone(),
     }
 }

@@ -58,7 +58,7 @@ impl ServiceLinks {
                 Protocol::Tcp => slots.tcp.for_port(),
                 Protocol::Udp => slots.udp.for_port(),
             };
-            let proxy = services.proxy(port, socket, slots);
+            let proxy = services.proxy(container, port, socket, slots);
             self.runtime.spawn(proxy).abort_handle()
         });
         let tasks = tasks.collect();

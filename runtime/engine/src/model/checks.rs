@@ -22,9 +22,6 @@ const MIN_DURATION_NANOS: i64 = 1_000_000;
 /// Maximum for a health check's interval, timeout or TTL: one day.
 const MAX_DURATION_NANOS: i64 = 86_400_000_000_000;
 
-/// Length limit of a check's path, which goes into the HTTP request line.
-const MAX_PATH_BYTES: usize = 1024;
-
 const INVALID_PORT: &str = "a port is a number from 1 to 65535";
 const INVALID_PATH: &str = "a path begins with a slash and has at most 1024 bytes, none of them a space";
 const INVALID_DURATION: &str = "expected a duration such as 10s, from 1ms to 24h";
@@ -38,6 +35,8 @@ pub(crate) enum Probe {
     Connect(u16),
     /// A health probe that sends an HTTP GET to `path` on `port`.
     Get { port: u16, path: String },
+    /// A health probe that asks gRPC's health service on `port`. An empty `service` is the whole server.
+    Grpc { port: u16, service: String },
     /// Check that the file was modified in the last `within` nanoseconds.
     HeartbeatFile { within: i64, path: String },
 }
@@ -92,6 +91,11 @@ impl LabelChecks {
                 let path = parse_http_path(if rest.is_empty() { "/" } else { rest })?;
                 self.probes.push(Probe::Get { port, path });
             }
+            "grpc" => {
+                let (port, service) = value.split_once('/').unwrap_or((value, ""));
+                let (port, service) = (parse_port(port)?, service.to_owned());
+                self.probes.push(Probe::Grpc { port, service });
+            }
             "script" => self.probes.push(script_probe(value, None, shell)?),
             "ttl" => {
                 let at = value.find('/').unwrap_or(value.len());
@@ -106,7 +110,7 @@ impl LabelChecks {
                 let retries = value.parse::<i64>().ok().filter(|retries| (1..=1000).contains(retries));
                 self.retries = Some(retries.ok_or("expected a number from 1 to 1000")?);
             }
-            _ => return Err("the checks are tcp, http, script and ttl, with interval, timeout and retries"),
+            _ => return Err("the checks are tcp, http, grpc, script and ttl, with interval, timeout and retries"),
         }
         Ok(())
     }
@@ -168,7 +172,7 @@ impl LabelChecks {
     pub(crate) fn only_heartbeats(&self) -> bool {
         self.probes.iter().all(|probe| match probe {
             Probe::HeartbeatFile { .. } => true,
-            Probe::Run { .. } | Probe::Connect(_) | Probe::Get { .. } => false,
+            Probe::Run { .. } | Probe::Connect(_) | Probe::Get { .. } | Probe::Grpc { .. } => false,
         })
     }
 }
@@ -216,8 +220,7 @@ fn parse_port(text: &str) -> Result<u16, &'static str> {
 }
 
 fn parse_http_path(text: &str) -> Result<String, &'static str> {
-    let is_valid =
-        text.starts_with('/') && text.len() <= MAX_PATH_BYTES && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_valid = berth_probe::is_valid_path(text);
     is_valid.then(|| text.to_owned()).ok_or(INVALID_PATH)
 }
 

@@ -92,6 +92,9 @@ pub struct ContainerRun {
     /// When the service discovery state last changed; 0 means at the start of the run.
     #[serde(default)]
     pub(crate) state_since: i64,
+    /// The reason, while the container is in maintenance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) maintenance: Option<String>,
     /// The container is draining connections before a stop. Not persisted across engine restarts.
     #[serde(skip)]
     pub(crate) draining: bool,
@@ -124,6 +127,7 @@ impl ContainerRun {
         self.started_at = started_at;
         self.state_since = 0;
         self.draining = false;
+        self.maintenance = None;
         self.health = has_health_check.then(Health::default);
     }
 }

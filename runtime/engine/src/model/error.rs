@@ -280,6 +280,8 @@ pub enum InvalidRequest {
     Update { id: String, reason: PlanError },
     #[error(transparent)]
     KeysLabel(berth_wire::keys_labels::InvalidKeysLabel),
+    #[error("{0}")]
+    Maintenance(&'static str),
     /// An invalid label or `SERVICE_*` variable.
     #[error("invalid {name}: {value:?}: {reason}")]
     Setting {

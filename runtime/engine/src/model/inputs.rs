@@ -36,6 +36,12 @@ pub(crate) enum Command {
         change: LifecycleOperation,
         reply: Reply<Outcome>,
     },
+    /// Begin a container's maintenance, or with no reason end it.
+    Maintain {
+        reference: String,
+        reason: Option<String>,
+        reply: Reply<Outcome>,
+    },
     /// Rename a container.
     Rename {
         reference: String,

@@ -25,10 +25,11 @@ pub trait RemoteServices: Debug + Send + Sync {
     /// A service's container ports; empty if there is no such service.
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)>;
 
-    /// Returns a future that proxies `socket` to a remote service until dropped. `slots` limits the
+    /// Returns a future that proxies a container's `socket` to a remote service until dropped. `slots` limits the
     /// concurrent clients. Called within a Tokio runtime.
     fn proxy(
         &self,
+        container: &str,
         port: ServicePort,
         socket: RelaySocket,
         slots: SlotPool,

@@ -9,7 +9,7 @@ use berth_images::{ImageError, ImageStore, UnpackThrottle};
 use berth_plan::{HostFeatures, IdMap};
 use berth_registry::Registries;
 use berth_tasks::boxed;
-use berth_wire::network::{Cidr, EngineNetwork};
+use berth_wire::network::EngineNetwork;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -68,7 +68,6 @@ pub struct Engine {
     event_loop: JoinHandle<()>,
     /// Running containers that have no record.
     orphans: Vec<String>,
-    subnet: Subnet,
     _claims: Arc<EngineDirectoryLocks>,
     /// Periodic work, which ends when this is dropped.
     _background: JoinSet<()>,
@@ -87,7 +86,6 @@ struct PreparedEngine {
     orphans: Vec<String>,
     claims: Arc<EngineDirectoryLocks>,
     id: String,
-    subnet: Subnet,
 }
 
 impl Engine {
@@ -138,7 +136,6 @@ impl Engine {
             confirmed: prepared.confirmed,
             event_loop,
             orphans: prepared.orphans,
-            subnet: prepared.subnet,
             _claims: prepared.claims,
             _background: background,
         })
@@ -166,12 +163,6 @@ impl Engine {
     #[must_use]
     pub fn cluster_network(&self) -> Arc<dyn EngineNetwork> {
         Arc::new(NetworkHandle(Arc::downgrade(&self.handle.actions.shared)))
-    }
-
-    /// The default bridge's own subnet, as opposed to its block of the cluster network.
-    #[must_use]
-    pub fn default_subnet(&self) -> Cidr {
-        Cidr::new(self.subnet.network, self.subnet.prefix_len)
     }
 
     /// The channel that notifies the engine when its service registrations have been written to the store.
@@ -226,6 +217,9 @@ impl ClosedEngine {
     /// If host resources cannot be removed.
     pub async fn finish(self) -> Result<(), EngineError> {
         let Engine { handle, event_loop, .. } = self.engine;
+        if !self.teardown {
+            handle.actions.stop_accepting_lookups();
+        }
         let containers = handle.handle.list().await.unwrap_or_default();
         handle.handle.halt().await;
         drop(berth_tasks::spawn_blocking(move || event_loop.join()).await);
@@ -333,15 +327,12 @@ fn prepare_engine(
     };
     let (networks, recovered) = recover_previous_state(config, subnet, &mut records, &recorded, adopted, &actions)?;
     reconcile::spawn(&actions.shared, &claims).map_err(EngineError::Thread)?;
-    Ok(assemble_engine(
-        config, subnet, actions, records, networks, recovered, claims,
-    ))
+    Ok(assemble_engine(config, actions, records, networks, recovered, claims))
 }
 
 /// Builds the event loop and its channels from the recovered state.
 fn assemble_engine(
     config: &EngineConfig,
-    subnet: Subnet,
     actions: Actions,
     records: Records,
     networks: Networks,
@@ -382,7 +373,6 @@ fn assemble_engine(
         orphans: recovered.orphans,
         claims,
         id: load_or_create_id(&config.data_dir),
-        subnet,
     }
 }
 

@@ -285,6 +285,11 @@ impl EventLoop {
                 change,
                 reply,
             } => self.handle_lifecycle_request(&reference, change, reply),
+            Command::Maintain {
+                reference,
+                reason,
+                reply,
+            } => self.maintain(&reference, reason, reply),
             Command::Rename { reference, name, reply } => {
                 let renamed = self.rename(&reference, &name);
                 self.reply_when_durable(reply, renamed);

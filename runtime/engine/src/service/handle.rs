@@ -67,6 +67,16 @@ impl Handle {
         .await
     }
 
+    pub(crate) async fn maintain(&self, reference: &str, reason: Option<String>) -> Result<Outcome, Failure> {
+        let reference = reference.to_owned();
+        self.call(|reply| Command::Maintain {
+            reference,
+            reason,
+            reply,
+        })
+        .await
+    }
+
     pub(crate) async fn rename(&self, reference: &str, name: &str) -> Result<(), Failure> {
         self.call(|reply| Command::Rename {
             reference: reference.to_owned(),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use berth_exec::AdoptedContainer;
 use berth_wire::maps::CollectMap as _;
 
-use crate::host::actions::Actions;
+use crate::host::actions::{Actions, NameServers};
 use crate::model::build::BUILD_CONTAINER_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, ContainerRun, NetworkState, Status, UNKNOWN_EXIT_CODE};
@@ -231,7 +231,7 @@ fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: 
     if on_user_network {
         actions.reopen_dns(container);
     } else {
-        actions.switch_nameservers(container, true);
+        actions.switch_nameservers(container, NameServers::Engine);
     }
     actions.reopen_service_link_listeners(container);
     actions.reopen_keys_socket(container);
@@ -265,6 +265,7 @@ fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Ac
         launching: false,
         drops_volumes: false,
         state_since: 0,
+        maintenance: None,
         draining: false,
         is_automatic: false,
         damped: None,

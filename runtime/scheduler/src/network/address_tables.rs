@@ -8,9 +8,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use berth_wire::network::owner::is_owner_key;
-use berth_wire::network::{HostNetwork, Overlay, OverlayAddress, Reach, SharedMap, changed_keys};
+use berth_wire::network::{HostNetwork, IngressPort, Overlay, OverlayAddress, Reach, SharedMap, changed_keys};
+use imbl::OrdMap;
 
-use super::Attachments;
 use super::changes::ChangedInputs;
 use super::hosts::{HostDocuments, Hosts};
 use super::local_part::LocalPart;
@@ -18,7 +18,8 @@ use super::mtu_search::MIN_MTU;
 use super::service_names::owners_on_older_host;
 use super::service_part::ServicePart;
 use super::service_tables::{NameCounts, ServiceTables};
-use crate::model::State;
+use super::{Attachments, Balancer};
+use crate::model::{State, Stored};
 
 /// The network that `host` should have; `None` if the network is off or the host is not in it. `down` are the peers
 /// that miss its probes. Pass the result through [`super::keep_used_overlays`].
@@ -77,6 +78,9 @@ pub struct AddressTables {
     name_counts: NameCounts,
     containers: SharedMap<String, Vec<OverlayAddress>>,
     addresses: SharedMap<Ipv4Addr, OverlayAddress>,
+    published: SharedMap<String, Vec<IngressPort>>,
+    /// What `published` was computed from.
+    balancers: OrdMap<String, Stored<Balancer>>,
     /// How many services and addresses the last update has computed.
     pub visits: usize,
 }
@@ -121,6 +125,7 @@ impl AddressTables {
             Some(network) => self.update(network, state, &hosts, local),
             None => *self = Self::default(),
         }
+        self.update_published(state);
         (self.state, self.hosts, self.network) = (state.clone(), hosts, network.clone());
         let mut network = network?;
         network.mtu = mtu.clamp(MIN_MTU, network.mtu);
@@ -128,18 +133,42 @@ impl AddressTables {
         Some(network)
     }
 
-    /// What discovery needs to know about the last result of [`Self::desired`].
+    fn update_published(&mut self, state: &State) {
+        let old = std::mem::replace(&mut self.balancers, state.network.balancers.clone());
+        let changed = changed_keys(&old, &self.balancers).flat_map(|id| [old.get(id), self.balancers.get(id)]);
+        let names: BTreeSet<&String> = changed.flatten().map(|balancer| &balancer.name).collect();
+        if names.is_empty() {
+            return;
+        }
+        // A new service may have the name of one whose balancer is not yet deleted.
+        for name in &names {
+            self.published.set((*name).clone(), None);
+        }
+        for balancer in self.balancers.values() {
+            if !balancer.ports.is_empty() && names.contains(&balancer.name) {
+                self.published.set(balancer.name.clone(), Some(balancer.ports.clone()));
+            }
+        }
+    }
+
+    /// What discovery needs to know about the last result of [`Self::desired`], apart from what its peers report.
     #[must_use]
-    pub fn reach(&self, reachable: &BTreeSet<u8>) -> Option<Reach> {
+    pub fn reach(&self, reachable: &BTreeSet<u8>, down: &BTreeSet<u8>) -> Option<Reach> {
         let network = self.network.as_ref()?;
-        let mut reachable = &self.hosts.numbers & reachable;
+        let (mut reachable, mut down) = (&self.hosts.numbers & reachable, &network.liveness.down | down);
         reachable.insert(network.number);
+        down.remove(&network.number);
+        let peers = network.peers.iter().map(|(number, peer)| (*number, peer.endpoint.ip()));
         Some(Reach {
             range: network.range,
             number: network.number,
             reachable,
             containers: self.containers.clone(),
             addresses: self.addresses.clone(),
+            down,
+            withdrawn: BTreeSet::new(),
+            hosts: peers.chain([(network.number, network.endpoint.ip())]).collect(),
+            published: self.published.clone(),
         })
     }
 

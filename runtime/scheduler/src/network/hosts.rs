@@ -142,16 +142,17 @@ impl Hosts {
             number,
             endpoint,
             mtu,
-            liveness: liveness(state),
+            liveness: liveness(state, number),
             ..network
         })
     }
 }
 
-fn liveness(state: &State) -> Liveness {
+fn liveness(state: &State, own: u8) -> Liveness {
     let mut liveness = Liveness::default();
     for (number, tunnel) in usable_tunnels(state) {
-        if tunnel.is_shutting_down {
+        // A host that does not forward packets still responds to probes, and its own tasks are all that it reaches.
+        if tunnel.is_shutting_down || tunnel.problem.is_some() && number != own {
             liveness.down.insert(number);
         }
         // A missing lease proves nothing until the host has been back since a restore.

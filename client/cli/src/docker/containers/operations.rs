@@ -7,7 +7,9 @@ use serde_json::json;
 
 use super::time_args::to_unix_timestamp;
 use super::{engine_client, for_each_name, now_unix_nanos, parse_filters};
-use crate::args::{EventsArgs, GlobalFlags, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs};
+use crate::args::{
+    EventsArgs, GlobalFlags, LogsArgs, MaintenanceArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs,
+};
 use crate::docker::run_request::update_request;
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
@@ -167,6 +169,16 @@ pub(crate) async fn port(global: &GlobalFlags, args: PortArgs) -> Outcome {
         ))),
         Some(_) | None => Ok(0),
     }
+}
+
+pub(crate) async fn maintenance(global: &GlobalFlags, args: MaintenanceArgs) -> Outcome {
+    let (client, reason) = (
+        engine_client(global)?,
+        (args.state == "on").then_some(args.reason.as_str()),
+    );
+    let set = async |name: &str| client.set_maintenance(name, reason).await;
+    let action = format!("maintenance {}", args.state);
+    for_each_name(global, std::slice::from_ref(&args.container), &action, set).await
 }
 
 pub(crate) async fn rename(global: &GlobalFlags, args: RenameArgs) -> Outcome {

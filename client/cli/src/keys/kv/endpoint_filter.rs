@@ -6,8 +6,8 @@ use std::net::SocketAddrV4;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::etcd::Node;
 
-use berth_discovery::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
-use berth_discovery::error_codes::UNAUTHORIZED;
+use berth_discovery::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, Reading, ServiceEndpoint};
+use berth_discovery::error_codes::{KEY_NOT_FOUND, UNAUTHORIZED};
 use berth_discovery::reachability::{Reachability, bridge_reachability};
 
 /// Criteria for selecting a service's endpoints.
@@ -16,18 +16,50 @@ pub(super) struct EndpointFilter<'a> {
     pub(super) store: &'a EtcdClient,
     /// The key prefix of all service registrations.
     pub(super) directory: &'a str,
-    pub(super) service: &'a str,
+    pub(super) name: Reading<'a>,
     pub(super) tag: Option<&'a str>,
 }
 
-impl EndpointFilter<'_> {
+impl<'f> EndpointFilter<'f> {
+    /// A filter for each reading of a name. A user may be allowed only the keys of the name itself.
+    pub(super) async fn all(
+        store: &'f EtcdClient,
+        directory: &'f str,
+        name: &'f str,
+        tag: Option<&'f str>,
+    ) -> Vec<Self> {
+        let mut filters = Vec::new();
+        for name in Reading::all(name) {
+            let filter = Self {
+                store,
+                directory,
+                name,
+                tag,
+            };
+            if name.project.is_none() || filter.is_readable().await {
+                filters.push(filter);
+            }
+        }
+        filters
+    }
+
+    /// The directory of its keys.
+    pub(super) fn key(&self) -> String {
+        format!("{}/{}", self.directory, self.name.stored)
+    }
+
+    async fn is_readable(&self) -> bool {
+        let error = self.store.get(&self.key(), GetOptions::default()).await.err();
+        error.is_none_or(|error| !error.is_store_refusal() || error.store_code() == Some(KEY_NOT_FOUND))
+    }
+
     /// Returns, for each endpoint, whether it passes the filter. Reads the instances' JSON metadata from the
     /// store only when needed.
     pub(super) async fn matches(&self, mut endpoints: Vec<ServiceEndpoint>) -> Result<Vec<bool>, SdkError> {
         let mut instances = Vec::new();
         // Instance metadata is stored under the service name. If the user gave a container name, none is
         // found there, so search the metadata of all services.
-        let own = format!("{}/{INSTANCES_DIR}/{}", self.directory, self.service);
+        let own = format!("{}/{INSTANCES_DIR}/{}", self.directory, self.name.stored);
         for documents in [own, format!("{}/{INSTANCES_DIR}", self.directory)] {
             if !self.needs_instance_documents(&endpoints, &instances) {
                 break;
@@ -39,7 +71,9 @@ impl EndpointFilter<'_> {
         let is_match = |endpoint: &ServiceEndpoint| {
             let tags = holders.owner_of(endpoint).map(|instance| instance.tags.as_slice());
             let is_tagged = |tag: &str| tags.is_some_and(|tags| tags.iter().any(|found| found == tag));
-            !holders.is_shadowed(endpoint) && self.tag.is_none_or(is_tagged)
+            !holders.is_shadowed(endpoint)
+                && self.name.admits(holders.owner_of(endpoint))
+                && self.tag.is_none_or(is_tagged)
         };
         Ok(endpoints.iter().map(is_match).collect())
     }
@@ -47,7 +81,7 @@ impl EndpointFilter<'_> {
     /// Those of `addresses` that are in a container network to which this machine has no route.
     pub(super) async fn without_route<'a>(&self, mut addresses: Vec<&'a str>) -> Result<Vec<&'a str>, SdkError> {
         let all = format!("{}/{INSTANCES_DIR}", self.directory);
-        let mut instances = read_instances(self.store, &format!("{all}/{}", self.service), false).await?;
+        let mut instances = read_instances(self.store, &format!("{all}/{}", self.name.stored), false).await?;
         if instances.is_empty() {
             instances = read_instances(self.store, &all, false).await?;
         }
@@ -69,7 +103,8 @@ impl EndpointFilter<'_> {
         let mut named = endpoints.to_vec();
         holders.fill_ids(&mut named);
         let is_unknown = |endpoint: &ServiceEndpoint| holders.owner_of(endpoint).is_none();
-        holders.needs_instance_metadata(&named) || self.tag.is_some() && named.iter().any(is_unknown)
+        holders.needs_instance_metadata(&named)
+            || self.tag.or(self.name.project).is_some() && named.iter().any(is_unknown)
     }
 }
 

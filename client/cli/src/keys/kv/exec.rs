@@ -38,8 +38,13 @@ async fn watch_service(session: &StoreSession, service: &str, args: ExecWatchArg
         )));
     }
     let directory = services_directory(&args.prefix);
-    let mut follower = DirectoryWatcher::new(session.client(), vec![format!("{directory}/{service}")], DEBOUNCE)
-        .with_logger(print_diagnostic);
+    let filters = EndpointFilter::all(session.client(), &directory, service, None).await;
+    let mut follower = DirectoryWatcher::new(
+        session.client(),
+        filters.iter().map(EndpointFilter::key).collect(),
+        DEBOUNCE,
+    )
+    .with_logger(print_diagnostic);
     let mut signals = Signals::new()?;
     let (mut delivered, mut latest) = (None, None);
     let mut running: Option<Child> = None;
@@ -53,8 +58,12 @@ async fn watch_service(session: &StoreSession, service: &str, args: ExecWatchArg
         tokio::select! {
             change = follower.next() => {
                 let change = change.map_err(|failures| session.request_failure(failures, false))?;
-                let filter = EndpointFilter { store: session.client(), directory: &directory, service, tag: None };
-                latest = Some(format_service_addresses(filter, &change.files, args.port.as_ref()).await);
+                for filter in &filters {
+                    let addresses = format_service_addresses(*filter, &change.files, args.port.as_ref()).await;
+                    if !latest.insert(addresses).is_empty() {
+                        break;
+                    }
+                }
             }
             ended = wait_for_exit(running.as_ref()) => {
                 ended?;
@@ -93,10 +102,10 @@ async fn format_service_addresses(
 ) -> String {
     let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let mut services = endpoints_by_service(filter.directory, files, &EndpointOwners::default());
-    let endpoints = services.remove(filter.service).unwrap_or_default();
-    // Filtering may need to read metadata from the store; if that fails, keep all endpoints.
+    let endpoints = services.remove(filter.name.stored).unwrap_or_default();
+    // Filtering may need to read metadata from the store; if that fails, keep those of the name itself.
     let matches = filter.matches(endpoints.clone()).await;
-    let matches = matches.unwrap_or_else(|_| vec![true; endpoints.len()]);
+    let matches = matches.unwrap_or_else(|_| vec![filter.name.project.is_none(); endpoints.len()]);
     let mut addresses: Vec<&str> = Vec::new();
     for (endpoint, is_match) in endpoints.iter().zip(matches) {
         let fits = port.is_none_or(|port| port.matches(endpoint.port, &endpoint.protocol));

@@ -17,7 +17,7 @@ use crate::terminal::{StopSignals, print, print_diagnostic};
 use berth_discovery::announce::{key_segment_error, parse_endpoint_key, services_directory};
 use berth_discovery::endpoints;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
-use berth_discovery::follow::{Debounce, DirectoryWatcher, StoreBackoff};
+use berth_discovery::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBackoff};
 
 /// Disables debouncing, so that every change to the endpoint list is printed.
 const NO_DEBOUNCE: Debounce = Debounce {
@@ -41,8 +41,7 @@ struct LookupEndpoint {
 /// The parameters of `berth lookup`: which service endpoints to find and how to print them.
 struct LookupQuery<'a> {
     session: &'a StoreSession,
-    directory: String,
-    filter: EndpointFilter<'a>,
+    filters: Vec<EndpointFilter<'a>>,
     port: Option<PortFilter>,
     format: Option<OutputTemplate>,
 }
@@ -57,13 +56,7 @@ pub(crate) async fn lookup(session: &StoreSession, args: LookupArgs) -> Outcome 
     let services = services_directory(&args.prefix);
     let query = LookupQuery {
         session,
-        directory: format!("{services}/{service}"),
-        filter: EndpointFilter {
-            store: session.client(),
-            directory: &services,
-            service,
-            tag: args.tag.as_deref(),
-        },
+        filters: EndpointFilter::all(session.client(), &services, service, args.tag.as_deref()).await,
         port: port.clone(),
         format: args.template.as_deref().map(OutputTemplate::new).transpose()?,
     };
@@ -74,9 +67,9 @@ pub(crate) async fn lookup(session: &StoreSession, args: LookupArgs) -> Outcome 
             signal = stop_signals.next() => Ok(signal_exit_code(session, signal)),
         };
     }
-    let all = query.fetch_endpoints().await?;
-    let is_registered = !all.is_empty() && args.tag.is_none();
-    let endpoints = query.apply_filter(all).await.map_err(exit::store_failure)?;
+    let keys = query.fetch_keys().await?;
+    let is_registered = !query.parse_endpoints(&query.filters[0], &keys).is_empty() && args.tag.is_none();
+    let endpoints = query.select(&keys).await.map_err(exit::store_failure)?;
     if endpoints.is_empty() {
         let tag = args.tag.as_ref().map(|tag| format!(" with the tag {tag:?}"));
         let port = port.as_ref().map(|port| format!(" with port {port}"));
@@ -96,26 +89,43 @@ pub(crate) async fn lookup(session: &StoreSession, args: LookupArgs) -> Outcome 
 }
 
 impl LookupQuery<'_> {
-    /// Fetches the service's current endpoints.
-    async fn fetch_endpoints(&self) -> Result<Vec<LookupEndpoint>, Failure> {
-        let call = KeysCall::get(&self.directory, false, true, false);
-        let nodes = match self.session.send(&call).await {
-            Ok(response) => response.event.node.nodes,
-            Err(failure) if is_key_not_found(&failure) => Vec::new(),
-            Err(failure) => return Err(failure),
-        };
-        let values = nodes.iter().filter_map(|node| Some((&node.key, node.value.as_ref()?)));
-        Ok(self.parse_endpoints(values))
+    async fn fetch_keys(&self) -> Result<KeyValueMap, Failure> {
+        let mut keys = KeyValueMap::new();
+        for filter in &self.filters {
+            let nodes = match self
+                .session
+                .send(&KeysCall::get(&filter.key(), false, true, false))
+                .await
+            {
+                Ok(response) => response.event.node.nodes,
+                Err(failure) if is_key_not_found(&failure) => Vec::new(),
+                Err(failure) => return Err(failure),
+            };
+            keys.extend(nodes.into_iter().filter_map(|node| Some((node.key, node.value?))));
+        }
+        Ok(keys)
     }
 
-    /// Parses key-value pairs into endpoints, keeping those that match the requested port.
-    fn parse_endpoints<'k>(&self, keys: impl Iterator<Item = (&'k String, &'k String)>) -> Vec<LookupEndpoint> {
+    /// The endpoints of the first reading of the name that has any.
+    async fn select(&self, keys: &KeyValueMap) -> Result<Vec<LookupEndpoint>, SdkError> {
+        for filter in &self.filters {
+            let endpoints = apply_filter(filter, self.parse_endpoints(filter, keys)).await?;
+            if !endpoints.is_empty() {
+                return Ok(endpoints);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Parses a filter's keys into endpoints, keeping those that match the requested port.
+    fn parse_endpoints(&self, filter: &EndpointFilter<'_>, keys: &KeyValueMap) -> Vec<LookupEndpoint> {
+        let directory = filter.key();
         let fits = |endpoint: &LookupEndpoint| {
             let port = self.port.as_ref();
             port.is_none_or(|port| port.matches(endpoint.port, &endpoint.protocol))
         };
-        let endpoints = keys.filter_map(|(key, value)| {
-            let name = key.strip_prefix(&self.directory)?.strip_prefix('/')?;
+        let endpoints = keys.iter().filter_map(|(key, value)| {
+            let name = key.strip_prefix(&directory)?.strip_prefix('/')?;
             endpoint_from_key(name, value)
         });
         let mut endpoints: Vec<LookupEndpoint> = endpoints.filter(fits).collect();
@@ -123,25 +133,9 @@ impl LookupQuery<'_> {
         endpoints
     }
 
-    /// Filters a service's endpoints by tag and by reachability from this host.
-    async fn apply_filter(&self, endpoints: Vec<LookupEndpoint>) -> Result<Vec<LookupEndpoint>, SdkError> {
-        let candidates = endpoints.iter().map(|endpoint| endpoints::ServiceEndpoint {
-            port: endpoint.port,
-            protocol: endpoint.protocol.clone(),
-            address: endpoint.address.clone(),
-            id: endpoint.container.clone().unwrap_or_default(),
-        });
-        let matches = self.filter.matches(candidates.collect()).await?;
-        let endpoints = endpoints.into_iter().zip(matches);
-        Ok(endpoints
-            .filter(|(_, is_match)| *is_match)
-            .map(|(endpoint, _)| endpoint)
-            .collect())
-    }
-
     /// Prints the endpoint list and a blank line on every change, until an error occurs.
     async fn follow(&self) -> Result<Infallible, Failure> {
-        let directories = vec![self.directory.clone()];
+        let directories = self.filters.iter().map(EndpointFilter::key).collect();
         let mut follower =
             DirectoryWatcher::new(self.session.client(), directories, NO_DEBOUNCE).with_logger(print_diagnostic);
         let mut retry = StoreBackoff::with_logger(print_diagnostic);
@@ -149,7 +143,7 @@ impl LookupQuery<'_> {
         loop {
             let change = follower.next().await;
             let change = change.map_err(|failures| self.session.request_failure(failures, false))?;
-            let endpoints = match self.apply_filter(self.parse_endpoints(change.files.iter())).await {
+            let endpoints = match self.select(&change.files).await {
                 Ok(endpoints) => endpoints,
                 Err(error) if error.may_pass() => {
                     retry.wait("changes cannot be watched", &error).await;
@@ -175,8 +169,7 @@ impl LookupQuery<'_> {
             return;
         }
         let lines = address_lines(endpoints);
-        let addresses = self
-            .filter
+        let addresses = self.filters[0]
             .without_route(lines.lines().collect())
             .await
             .unwrap_or_default();
@@ -200,6 +193,25 @@ impl LookupQuery<'_> {
         }
         Ok(address_lines(endpoints))
     }
+}
+
+/// Filters a service's endpoints by project, tag and by reachability from this host.
+async fn apply_filter(
+    filter: &EndpointFilter<'_>,
+    endpoints: Vec<LookupEndpoint>,
+) -> Result<Vec<LookupEndpoint>, SdkError> {
+    let candidates = endpoints.iter().map(|endpoint| endpoints::ServiceEndpoint {
+        port: endpoint.port,
+        protocol: endpoint.protocol.clone(),
+        address: endpoint.address.clone(),
+        id: endpoint.container.clone().unwrap_or_default(),
+    });
+    let matches = filter.matches(candidates.collect()).await?;
+    let endpoints = endpoints.into_iter().zip(matches);
+    Ok(endpoints
+        .filter(|(_, is_match)| *is_match)
+        .map(|(endpoint, _)| endpoint)
+        .collect())
 }
 
 /// Formats one line per distinct address. Duplicates occur when a port is registered for both TCP and UDP.

@@ -9,7 +9,7 @@ use super::reader::StoreReader;
 use super::values::{Arguments, register_function, string_value};
 use crate::args::parse_port_filter;
 use berth_discovery::announce::key_segment_error;
-use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
+use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, Reading, ServiceEndpoint};
 use berth_wire::maps::CollectMap as _;
 
 /// Fields of an endpoint record. Lower-case names follow `berth lookup`, capitalized ones consul-template.
@@ -94,6 +94,25 @@ fn lookup_service_endpoints(
     if let Some(reason) = key_segment_error(name) {
         return Err(args.error(&format!("{name:?} is not a valid service name: {reason}")));
     }
+    for reading in Reading::all(name) {
+        match read_service(store, args, prefix, name, reading) {
+            Ok(endpoints) if !endpoints.is_empty() => return Ok(endpoints),
+            // A user may be allowed only the keys of the name itself.
+            Err(error) if reading.project.is_none() || store.cache().failure.is_some() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(Vec::new())
+}
+
+fn read_service(
+    store: &StoreReader,
+    args: Arguments<'_>,
+    prefix: &str,
+    asked: &str,
+    reading: Reading<'_>,
+) -> Result<Vec<Value>, TemplateError> {
+    let name = reading.stored;
     let key = format!("{prefix}/{name}");
     let mut instances = read_instances(store, args, &format!("{prefix}/{INSTANCES_DIR}/{name}"))?;
     let mut known = read_endpoints(store, args, (prefix, &key), &instances)?;
@@ -104,10 +123,11 @@ fn lookup_service_endpoints(
         instances = read_instances(store, args, &format!("{prefix}/{INSTANCES_DIR}"))?;
         known = read_endpoints(store, args, (prefix, &key), &instances)?;
     }
-    let known = known.remove(name).unwrap_or_default();
+    let (mut known, owners) = (known.remove(name).unwrap_or_default(), EndpointOwners::new(&instances));
+    known.retain(|endpoint| reading.admits(owners.owner_of(endpoint)));
     let endpoints = filter_by_port(args, &known)?;
     Ok(endpoints
-        .map(|endpoint| endpoint_value(name, endpoint, &instances))
+        .map(|endpoint| endpoint_value(asked, endpoint, &instances))
         .collect())
 }
 

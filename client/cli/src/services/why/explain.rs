@@ -14,6 +14,7 @@ use berth_discovery::announce::{
     ChangeLogEntry, InstanceDocument, STATE_HEALTHY, STATE_IGNORED, key_segment_error, parse_endpoint_key,
     why_unreachable,
 };
+use berth_discovery::catalog::qualified_name;
 use berth_discovery::reachability::{Reachability, unreachable_message};
 
 /// Maximum number of recent registration changes that `berth why` prints.
@@ -92,12 +93,13 @@ struct InstanceDiagnosis {
     reason: String,
 }
 
-/// Whether `name` is the instance's service name, container name or ID prefix, or a service name that it
-/// failed to register under.
+/// Whether `name` is the instance's service name, also with its project, its container name or ID prefix, or a
+/// service name that it failed to register under.
 pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
     let by_id = name.len() >= MIN_ID_PREFIX_LEN && instance.id.starts_with(name);
     let warning = RegistrationWarning::parse(&instance.reason);
     instance.service == name
+        || qualified_name(&instance.project, &instance.name, &instance.service) == name
         || instance.name == name
         || by_id
         || !name.is_empty()

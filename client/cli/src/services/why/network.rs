@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_wire::network::{NetworkReport, PathReport};
+use berth_wire::network::{HostReport, NetworkReport, PathReport};
 use tokio::time::timeout;
 
 use super::engine::{ContainerLookup, ENGINE_TIMEOUT, find_container};
@@ -48,7 +48,7 @@ pub(super) async fn fetch_report(global: &GlobalFlags) -> Option<NetworkReport> 
     Some(timeout(ENGINE_TIMEOUT, report).await.ok()?.unwrap_or_default())
 }
 
-/// One note for each of the explained containers that only its own host reaches.
+/// Notes on the explained containers that only their own host reaches, or whose host the mesh avoids.
 pub(super) fn local_notes(report: &NetworkReport, evidence: &DiscoveryEvidence) -> Vec<String> {
     let mut names: BTreeSet<&String> = evidence.instances.iter().map(|instance| &instance.name).collect();
     if let ContainerLookup::Found(container) = &evidence.container {
@@ -58,5 +58,15 @@ pub(super) fn local_notes(report: &NetworkReport, evidence: &DiscoveryEvidence) 
         let local = host.local_containers.iter().filter(|name| names.contains(name));
         local.map(move |name| local_note(host, name))
     });
-    notes.collect()
+    let has_instance = |host: &&HostReport| evidence.instances.iter().any(|instance| instance.host == host.name);
+    let avoided = report.hosts.iter().filter(has_instance).filter_map(|host| {
+        let is_missed = report.hosts.iter().any(|other| other.unreachable.contains(&host.name));
+        (is_missed || host.problem.is_some()).then(|| {
+            format!(
+                "lookups on other hosts omit {}, unless no instance would remain: see berth network check",
+                host.name
+            )
+        })
+    });
+    notes.chain(avoided).collect()
 }

@@ -26,6 +26,7 @@ fn test_balancer(services: &SharedServiceCache, port: PortRule) -> Balancer {
         service: "DB".to_owned(),
         port,
         protocol: "tcp",
+        container: None,
     };
     Balancer::new(services.clone(), target)
 }

@@ -32,6 +32,7 @@ impl Fixture {
             service: "db".to_owned(),
             port: PortRule::Exactly(1),
             protocol: "tcp",
+            container: None,
         };
         let timeouts = RouteTimeouts {
             connect: connect_timeout,

@@ -156,6 +156,7 @@ async fn fenced_off_container_is_not_written_to_v3() {
         fences,
         registered: watch::Sender::new(None),
         self_registered: watch::Sender::default(),
+        running: watch::Sender::default(),
     };
     let announcer = Announcer::new(store.client.clone(), "services", 3, None, RegisteredKeys::in_memory())
         .with_layouts(vec![RegistryLayout::Skydns])

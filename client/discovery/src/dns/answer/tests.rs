@@ -3,14 +3,55 @@
 mod network;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
+use berth_access::{CallingContainer, LocalEngine};
 use berth_wire::etcd::Node;
 use hickory_resolver::proto::op::Edns;
 use hickory_resolver::proto::rr::{DNSClass, Name, RecordType};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::*;
-use crate::services::SharedServiceCache;
+use crate::catalog::{Reader, Who};
+use crate::services::{LocalContainers, SharedServiceCache};
+
+/// An engine whose containers reach what a function says, given their ID.
+#[derive(Debug)]
+struct Engine(fn(&str, SocketAddr) -> Option<SocketAddr>);
+
+impl LocalEngine for Engine {
+    fn container_at(&self, _: IpAddr) -> Option<String> {
+        None
+    }
+
+    fn describe(&self, _: &str) -> Option<Arc<CallingContainer>> {
+        None
+    }
+
+    fn is_on_default_network(&self, container: &str) -> bool {
+        container.starts_with("default")
+    }
+
+    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
+        self.0(container, target)
+    }
+
+    fn defines(&self, _: &str, _: &str) -> bool {
+        false
+    }
+}
+
+impl Engine {
+    fn attach_to(self, cache: &SharedServiceCache) {
+        cache.set_local_containers(LocalContainers {
+            engine: Arc::new(self),
+            is_store_external: false,
+            changes: watch::channel(()).1,
+            registrations: watch::channel(Arc::default()).1,
+        });
+    }
+}
 
 /// A service cache with sample registrations.
 fn sample_service_cache() -> SharedServiceCache {
@@ -71,40 +112,21 @@ fn sample_hostname_cache() -> HostnameCache {
     hosts
 }
 
-fn query_locally(
-    cache: &SharedServiceCache,
-    question: &[u8],
-    is_tcp: bool,
-    reach: Option<&AddressTranslator<'_>>,
-) -> QueryOutcome {
-    query_as_client((true, reach), cache, question, is_tcp)
-}
-
-/// Runs a query as a local or a remote client.
-fn query_as_client(
-    (is_local, reach): (bool, Option<&AddressTranslator<'_>>),
-    cache: &SharedServiceCache,
-    question: &[u8],
-    is_tcp: bool,
-) -> QueryOutcome {
+fn query_as(who: Who<'_>, cache: &SharedServiceCache, question: &[u8], is_tcp: bool) -> QueryOutcome {
     let zone = Zone::parse("berth").expect("a domain").expect("a domain");
     let hosts = sample_hostname_cache();
     let context = QueryContext {
         zone: &zone,
         is_tcp,
         rotation: None,
-        reach,
-        own_project: None,
-        is_local,
-        local_containers: None,
-        network: None,
+        caller: &cache.caller(who, Reader::Dns),
         hosts: Some(&hosts),
     };
     cache.with_cached_services(|services| answer_query(services, question, &context))
 }
 
 fn query_and_parse_response(cache: &SharedServiceCache, question: &[u8], is_tcp: bool) -> Message {
-    let bytes = match query_locally(cache, question, is_tcp, None) {
+    let bytes = match query_as(Who::Host, cache, question, is_tcp) {
         QueryOutcome::Answer(bytes) => bytes,
         QueryOutcome::Forward => {
             berth_dns::error_response(question, ResponseCode::Refused).expect("a REFUSED response")
@@ -247,11 +269,7 @@ fn hostnames_are_resolved_before_responding() {
             zone: &zone,
             is_tcp: false,
             rotation: None,
-            reach: None,
-            own_project: None,
-            is_local: true,
-            local_containers: None,
-            network: None,
+            caller: &cache.caller(Who::Host, Reader::Dns),
             hosts: Some(hosts),
         };
         cache.with_cached_services(|services| answer_query(services, &build_query(name, kind, None), &context))
@@ -297,10 +315,7 @@ fn unsupported_queries_are_rejected() {
     let mut response = question();
     response.metadata.message_type = MessageType::Response;
     let response = response.to_vec().expect("bytes");
-    assert_eq!(
-        self::query_locally(&cache, &response, false, None),
-        QueryOutcome::Ignore
-    );
+    assert_eq!(query_as(Who::Host, &cache, &response, false), QueryOutcome::Ignore);
 }
 
 #[test]
@@ -356,17 +371,20 @@ fn status_record_reports_cache_staleness() {
     assert!(state(&cache).contains("state=current"));
 }
 
-#[test]
-fn only_addresses_reachable_by_the_client_are_returned() {
+#[tokio::test]
+async fn only_addresses_reachable_by_the_client_are_returned() {
     let cache = sample_service_cache();
     // Simulate a client that reaches the first endpoint at a different IP, the second at a different IP and
     // port, and no others.
-    let reach = |address: SocketAddr| match address.to_string().as_str() {
+    let engine = Engine(|_, address| match address.to_string().as_str() {
         "10.0.0.2:80" => Some(SocketAddr::from(([10, 9, 0, 2], 80))),
         "10.0.0.3:80" => Some(SocketAddr::from(([10, 9, 0, 1], 8000))),
         _ => None,
-    };
-    let ask = |name: &str, kind| match query_locally(&cache, &build_query(name, kind, None), false, Some(&reach)) {
+    });
+    engine.attach_to(&cache);
+    let client = CallingContainer::default();
+    let ask = |name: &str, kind| match query_as(Who::Container(&client), &cache, &build_query(name, kind, None), false)
+    {
         QueryOutcome::Answer(bytes) => {
             format_record_data(&Message::from_vec(&bytes).expect("a message").answers).join(", ")
         }
@@ -407,7 +425,8 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
     ] {
         cache.replace_instances(Some(&listed(json!([document("h2", network, "127.0.0.9:80")]))));
         let question = build_query("db.berth.", RecordType::A, Some(1232));
-        let QueryOutcome::Answer(bytes) = query_as_client((is_local, None), &cache, &question, false) else {
+        let who = if is_local { Who::Host } else { Who::OtherMachine };
+        let QueryOutcome::Answer(bytes) = query_as(who, &cache, &question, false) else {
             panic!("no answer")
         };
         let message = Message::from_vec(&bytes).expect("a message");
@@ -452,7 +471,7 @@ fn random_input_never_panics() {
                 bytes.truncate(random.usize(..16));
             }
         }
-        if let QueryOutcome::Answer(answer) = query_locally(&cache, &bytes, round % 2 == 0, None) {
+        if let QueryOutcome::Answer(answer) = query_as(Who::Host, &cache, &bytes, round % 2 == 0) {
             Message::from_vec(&answer).expect("an answer");
         }
     }

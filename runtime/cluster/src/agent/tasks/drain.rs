@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::SHORT_ID_LEN;
+use berth_discovery::announce::{SHORT_ID_LEN, own_documents};
 use berth_scheduler::RunState;
 use berth_scheduler::network::BalancerTask;
 use berth_scheduler::services::{Task, TaskRef, TaskReport};
@@ -21,7 +21,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because each batch of an update waits for its drains.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// traefik's Docker provider applies at most one change in 2 s, and sends requests until then.
+/// traefik's Docker and Consul providers apply at most one change in 2 s, and send requests until then.
 const TRAEFIK_DRAIN: Duration = Duration::from_secs(3);
 
 /// The number of LISTEN in `/proc/net/tcp`.
@@ -58,8 +58,8 @@ pub(super) async fn drain(agent: &AgentState, id: &str) {
     let has_own_network = revision.is_some_and(|revision| revision.spec.network_mode != "host");
     let settings = &service.current.settings;
     let [min, max] = [settings.min_drain_ms, settings.max_drain_ms].map(Duration::from_millis);
-    let is_routed =
-        revision.is_some_and(|revision| is_routed_by_traefik(&revision.spec.template.container_spec.labels));
+    let is_routed = is_routed_by_traefik(&tags_as_labels(agent, id))
+        || revision.is_some_and(|revision| is_routed_by_traefik(&revision.spec.template.container_spec.labels));
     let min = if is_routed { min.max(TRAEFIK_DRAIN) } else { min };
     if task.is_retired() {
         wait_until_withdrawn(agent, task, report).await;
@@ -72,6 +72,23 @@ pub(super) async fn drain(agent: &AgentState, id: &str) {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Through Consul's API, traefik reads its labels from the tags `NAME=VALUE`.
+fn tags_as_labels(agent: &AgentState, id: &str) -> BTreeMap<String, String> {
+    let running = Arc::clone(&agent.running.borrow());
+    let own = running.iter().filter(|one| one.container_id == id);
+    let mut labels = BTreeMap::new();
+    for tag in own
+        .flat_map(|own| own_documents(own))
+        .flat_map(|document| document.tags)
+    {
+        labels.extend(
+            tag.split_once('=')
+                .map(|(name, value)| (name.to_owned(), value.to_owned())),
+        );
+    }
+    labels
 }
 
 fn is_routed_by_traefik(labels: &BTreeMap<String, String>) -> bool {

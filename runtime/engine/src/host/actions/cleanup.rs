@@ -7,6 +7,7 @@ use berth_plan::Plan;
 use berth_tasks::boxed_fn;
 
 use super::Actions;
+use super::NameServers;
 use crate::model::container::{Address, Container, NetworkState, Status};
 use crate::model::inputs::Input;
 
@@ -125,6 +126,14 @@ impl Actions {
         }
     }
 
+    /// Leaves new lookups to the next engine, and finishes those that have begun.
+    pub(crate) fn stop_accepting_lookups(&self) {
+        if self.shared.launcher.holds_sockets() {
+            self.shared.resolvers.stop_receiving();
+            self.shared.keys.stop_accepting();
+        }
+    }
+
     /// Shuts down the launcher. With `teardown`, also kills running containers and removes the engine's host setup.
     pub(crate) fn shutdown(&self, teardown: bool, containers: &[Arc<Container>]) -> Result<(), ExecError> {
         if teardown {
@@ -135,8 +144,16 @@ impl Actions {
         let running = containers
             .iter()
             .filter(|container| !teardown && container.run.status == Status::Running);
-        running.for_each(|container| self.switch_nameservers(container, false));
-        self.stop_bridge_resolver();
+        let is_held = !teardown && self.shared.launcher.holds_sockets();
+        let servers = if is_held {
+            NameServers::EngineThenHost
+        } else {
+            NameServers::Host
+        };
+        running.for_each(|container| self.switch_nameservers(container, servers));
+        if !is_held {
+            self.stop_bridge_resolver();
+        }
         let closed = self.shared.cluster.close(&self.shared, teardown);
         self.shared.launcher.shutdown(!teardown)?;
         // A tunnel that could not be removed keeps the rules that guard it.

@@ -38,8 +38,8 @@ impl Actions {
         let self_registered = self.shared.keys.self_registered(&container.id);
         ports.extend(
             self_registered
-                .into_iter()
-                .map(|port| (port.address.port(), port.protocol)),
+                .all()
+                .map(|port| (port.address.port(), port.protocol.clone())),
         );
         self.shared.runtime.spawn(boxed(async move {
             let id = &container.id;

@@ -28,7 +28,7 @@ impl Actions {
         if container.spec.network != Network::Bridge {
             return;
         }
-        let reopen = |pid| shared.launcher.reopen_keys_socket(pid, || self.check_running(id));
+        let reopen = |pid| shared.launcher.reopen_keys_socket(id, pid, || self.check_running(id));
         match running_pid(container).and_then(reopen) {
             Ok(listener) => shared.keys.serve(container, &self.container_dir(id), listener, true),
             Err(error) => tracing::error!(container = id, error = chain(&error), "cannot reopen the keys socket"),

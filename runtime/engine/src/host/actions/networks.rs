@@ -270,9 +270,9 @@ impl Actions {
         }
     }
 
-    /// Points the `resolv.conf` of a running container on the default bridge at the engine, or at the host's
-    /// servers while the engine is down. Servers added by the user are kept.
-    pub(crate) fn switch_nameservers(&self, container: &Container, with_engine: bool) {
+    /// Chooses the servers in the `resolv.conf` of a running container on the default bridge. Servers added by the user
+    /// are kept.
+    pub(crate) fn switch_nameservers(&self, container: &Container, wanted: NameServers) {
         let state = container.run.place.as_ref();
         let on_default_bridge =
             state.is_some_and(|state| state.endpoint.is_some() && state.addresses().all(Address::is_default_bridge));
@@ -280,20 +280,23 @@ impl Actions {
         let Some(server) = resolvers.bridge_resolver_address().filter(|_| on_default_bridge) else {
             return;
         };
-        let with_engine = with_engine && resolvers.bridge_resolver().is_some();
         let text = |host: String| berth_plan::render_resolv_conf(&container.spec, &host, false);
         let (engine_conf, host_conf) = (text(resolv_conf_with_server(server)), text(resolv_conf(false)));
-        let (before, after) = if with_engine {
-            (host_conf, engine_conf)
-        } else {
-            (engine_conf, host_conf)
-        };
-        if before == after {
+        if engine_conf == host_conf {
             return;
         }
+        let both = [&*engine_conf, &*host_conf].concat();
+        let after = match wanted {
+            NameServers::Engine if resolvers.bridge_resolver().is_some() => &engine_conf,
+            NameServers::EngineThenHost if resolvers.bridge_resolver().is_some() => &both,
+            NameServers::Engine | NameServers::EngineThenHost | NameServers::Host => &host_conf,
+        };
         let path = self.container_dir(&container.id).join("resolv.conf");
-        let current = std::fs::read_to_string(&path).ok();
-        let Some(text) = current.and_then(|current| replace_name_servers(&current, &before, &after)) else {
+        let current = std::fs::read_to_string(&path).unwrap_or_default();
+        let mut others = [&engine_conf, &host_conf, &both]
+            .into_iter()
+            .filter(|before| *before != after);
+        let Some(text) = others.find_map(|before| replace_name_servers(&current, before, after)) else {
             return;
         };
         if let Err(error) = berth_exec::write_file(&path, ETC_FILE_MODE, &text) {
@@ -323,7 +326,8 @@ impl Actions {
 
     /// Reopens and serves a running container's DNS sockets.
     pub(crate) fn reopen_dns(&self, container: &Container) {
-        let reopened = running_pid(container).and_then(|pid| self.shared.launcher.reopen_dns_sockets(pid));
+        let reopened =
+            running_pid(container).and_then(|pid| self.shared.launcher.reopen_dns_sockets(&container.id, pid));
         let sockets = reopened.and_then(|sockets| self.check_running(&container.id).map(|()| sockets));
         match sockets {
             Ok(sockets) => self.shared.resolvers.serve(&container.id, sockets),
@@ -353,6 +357,15 @@ impl Actions {
             }
         }
     }
+}
+
+/// Whom the containers on the default bridge ask.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NameServers {
+    Engine,
+    /// While no engine runs. A query waits for the next one, and goes to the host's servers if that takes too long.
+    EngineThenHost,
+    Host,
 }
 
 /// Host-side name of the resolver's veth pair, derived from its address, which is unique on this host.

@@ -1,4 +1,4 @@
-//! Runs health probes (exec, TCP, HTTP or heartbeat file), each with a timeout.
+//! Runs health probes (exec, TCP, HTTP, gRPC or heartbeat file), each with a timeout.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_exec::AttachStreams;
+use berth_probe::Request;
 use berth_tasks::boxed;
 use bytes::BytesMut;
 use futures_util::future::join_all;
 
-use super::network_probe::{probe_http, probe_tcp};
 use super::{Actions, send_to_event_loop};
 use crate::host::attached::AttachedOutput;
 use crate::model::clock;
@@ -33,6 +33,8 @@ pub(crate) enum DueProbe {
     Connect(SocketAddr),
     /// A health probe that sends an HTTP GET to `path` at `address`.
     Get { address: SocketAddr, path: String },
+    /// A health probe that asks gRPC's health service at `address`.
+    Grpc { address: SocketAddr, service: String },
     /// Check that a file in the container was modified in the last `within` nanoseconds.
     HeartbeatFile {
         container: Arc<Container>,
@@ -48,8 +50,22 @@ impl DueProbe {
     fn exec_id(&self) -> Option<String> {
         match self {
             Self::Run(pending) => Some(pending.handle.exec.id.clone()),
-            Self::Connect(_) | Self::Get { .. } | Self::HeartbeatFile { .. } | Self::Unavailable(_) => None,
+            Self::Connect(_)
+            | Self::Get { .. }
+            | Self::Grpc { .. }
+            | Self::HeartbeatFile { .. }
+            | Self::Unavailable(_) => None,
         }
+    }
+}
+
+/// Both `Ok` and `Err` have the probe's output.
+async fn over_network(address: SocketAddr, request: Request<'_>) -> Result<String, String> {
+    let outcome = berth_probe::probe(address, request).await;
+    if outcome.is_healthy {
+        Ok(outcome.output)
+    } else {
+        Err(outcome.output)
     }
 }
 
@@ -110,11 +126,17 @@ impl Actions {
 
     /// Runs one probe and returns its exit code and output, synthesized for non-exec probes.
     async fn execute_probe(&self, probe: DueProbe, limit: i64) -> (i64, String) {
+        let is_secure = false;
         let attempt = async {
             match probe {
                 DueProbe::Run(pending) => Err(pending),
-                DueProbe::Connect(address) => Ok(probe_tcp(address).await),
-                DueProbe::Get { address, path } => Ok(probe_http(address, &path).await),
+                DueProbe::Connect(address) => Ok(over_network(address, Request::Tcp).await),
+                DueProbe::Get { address, ref path } => {
+                    Ok(over_network(address, Request::Http { path, is_secure }).await)
+                }
+                DueProbe::Grpc { address, ref service } => {
+                    Ok(over_network(address, Request::Grpc { service, is_secure }).await)
+                }
                 DueProbe::HeartbeatFile {
                     container,
                     within,

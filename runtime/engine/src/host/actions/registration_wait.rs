@@ -21,7 +21,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Whether to stop waiting for service registration: either the container's current endpoints are registered,
 /// or the store is not responding.
 fn is_registration_wait_over(announced: &LastRegistrationWrite, container: &Registration) -> bool {
-    let is_current = |entry: &Registration| entry.is_found() && entry.endpoints == container.endpoints;
+    let is_current = |entry: &Registration| entry.state == container.state && entry.endpoints == container.endpoints;
     announced.as_ref().is_none_or(|announced| {
         let is_stalled = announced.store_unavailable || announced.wait_timed_out.load(Ordering::Relaxed);
         let all = &announced.registrations;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_dns::{
-    HostNameServers, QueryingContainer, ServiceAnswer, ServiceNameResolver, error_response,
-    nxdomain_for_local_ptr_query, read_message, truncate_forwarded, write_message,
+    HostNameServers, ServiceAnswer, ServiceNameResolver, error_response, nxdomain_for_local_ptr_query, read_message,
+    truncate_forwarded, write_message,
 };
 use berth_exec::DnsSockets;
 use berth_tasks::boxed;
@@ -21,7 +21,6 @@ use tokio::time::timeout;
 use super::resolve::{LocalResolution, resolve_local};
 use super::round_robin::RoundRobin;
 use super::table::NameTable;
-use crate::model::attachments::BRIDGE_NETWORK_ID;
 
 /// In-flight UDP queries per container. Excess queries are dropped; the client retries.
 const MAX_CONCURRENT_QUERIES: usize = 1024;
@@ -75,6 +74,7 @@ impl DnsClient {
 pub(super) struct Resolver {
     pub(super) client: DnsClient,
     pub(super) table: watch::Receiver<NameTable>,
+    pub(super) is_receiving: watch::Receiver<bool>,
     pub(super) names: Option<Arc<dyn ServiceNameResolver>>,
     pub(super) servers: Arc<HostNameServers>,
     pub(super) round_robin: Arc<RoundRobin>,
@@ -107,7 +107,9 @@ impl PerClientLimits {
     }
 }
 
-pub(super) async fn serve(resolver: Resolver, sockets: DnsSockets) {
+pub(super) async fn serve(mut resolver: Resolver, sockets: DnsSockets) {
+    // Queries that have waited for this engine need the names of the containers that it adopts.
+    drop(resolver.table.wait_for(|table| table.host.is_some()).await);
     let opened =
         UdpSocket::from_std(sockets.udp).and_then(|datagrams| Ok((datagrams, TcpListener::from_std(sockets.tcp)?)));
     match opened {
@@ -124,6 +126,17 @@ pub(super) async fn serve(resolver: Resolver, sockets: DnsSockets) {
 }
 
 impl Resolver {
+    /// Runs `receive` unless the engine shuts down first. Then it never returns, so that open queries still end.
+    async fn while_receiving<T>(&self, receive: impl Future<Output = T>) -> T {
+        let mut is_receiving = self.is_receiving.clone();
+        let stopped = async { is_receiving.wait_for(|is_receiving| !is_receiving).await.is_ok() };
+        tokio::select! {
+            biased;
+            _ = stopped => std::future::pending().await,
+            received = receive => received,
+        }
+    }
+
     async fn resolve(&self, from: IpAddr, query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
         let by_address = || self.table.borrow().container_at(from).map(str::to_owned);
         let container = match &self.client {
@@ -163,20 +176,8 @@ impl Resolver {
 
     async fn resolve_service(&self, container: &str, query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
         let names = self.names.as_ref()?;
-        let is_on_default_network = self.table.borrow().is_member(container, BRIDGE_NETWORK_ID);
-        let client = QueryingContainer {
-            id: container,
-            is_on_default_network,
-        };
         for _ in 0..MAX_LOOKUP_ATTEMPTS {
-            let result = names.resolve(
-                query,
-                is_tcp,
-                client,
-                &|address| self.table.borrow().reachable_address(container, address),
-                &|name| self.table.borrow().own_project(container, name),
-            );
-            match result {
+            match names.resolve(query, is_tcp, container) {
                 ServiceAnswer::Message(response) => return Some(response),
                 ServiceAnswer::Unknown => return None,
                 ServiceAnswer::Later(lookup) => lookup.await,
@@ -192,7 +193,7 @@ async fn serve_udp(resolver: Resolver, socket: Arc<UdpSocket>) {
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_BYTES];
     loop {
-        let (length, from) = match socket.recv_from(&mut buffer).await {
+        let (length, from) = match resolver.while_receiving(socket.recv_from(&mut buffer)).await {
             Ok(received) => received,
             Err(error) => {
                 back_off(&resolver, &error).await;
@@ -231,7 +232,7 @@ async fn serve_tcp(resolver: Resolver, listener: TcpListener) {
             return;
         };
         while connections.try_join_next().is_some() {}
-        match listener.accept().await {
+        match resolver.while_receiving(listener.accept()).await {
             Ok((stream, from)) => {
                 let Some(quota) = quotas.take(resolver.client.quota_key(from.ip())) else {
                     continue;

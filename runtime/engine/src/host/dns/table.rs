@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
+use berth_access::CallingContainer;
 use berth_plan::ipam::overlap;
 use berth_wire::network::HostNetwork;
 
@@ -19,7 +20,8 @@ pub(crate) struct NameTable {
     pub(crate) views: BTreeMap<String, DnsView>,
     /// Container IP addresses, keyed by network ID and then by lowercase DNS name.
     pub(crate) names: BTreeMap<String, BTreeMap<String, BTreeSet<IpAddr>>>,
-    /// The owner keys of local containers, also of stopped ones: network ID, key and container ID.
+    /// The owner keys of local containers, also of stopped ones: network ID, key and container ID. The names under which
+    /// they register have an empty network ID.
     pub(crate) owners: BTreeSet<(String, String, String)>,
     /// Reverse lookup names, keyed by network ID and address.
     pub(crate) addresses: BTreeMap<String, BTreeMap<IpAddr, String>>,
@@ -52,6 +54,8 @@ pub(crate) struct DnsView {
     pub(crate) networks: Vec<(String, String)>,
     /// The container's addresses, each with its network's ID.
     pub(crate) addresses: Vec<(String, IpAddr)>,
+    /// The container, as lookups of services know it.
+    pub(crate) caller: Arc<CallingContainer>,
     /// Its stack or Compose project.
     pub(crate) project: Option<String>,
     /// The lower-case names of Compose services that its project defines, even if they have no container.

@@ -13,6 +13,7 @@ fn format_checks(checks: &LabelChecks) -> String {
         Probe::Run { command, port } => format!("run {} {port:?}", command.join("|")),
         Probe::Connect(port) => format!("tcp {port}"),
         Probe::Get { port, path } => format!("http {port} {path}"),
+        Probe::Grpc { port, service } => format!("grpc {port} {service}"),
         Probe::HeartbeatFile { within, path } => format!("ttl {} {path}", within / 1_000_000_000),
     };
     let mut parts: Vec<String> = checks.probes.iter().map(probe).collect();
@@ -33,6 +34,7 @@ fn parses_check_labels() {
         (&["berth.check.tcp=80"], "tcp 80"),
         (&["berth.check.http=80/health?a=b"], "http 80 /health?a=b"),
         (&["berth.check.http=8080"], "http 8080 /"),
+        (&["berth.check.grpc=9090/orders"], "grpc 9090 orders"),
         (&["berth.check.script=test -e /a b"], "run /bin/sh|-c|test -e /a b None"),
         (&["berth.check.ttl=30s"], "ttl 30 /tmp/alive"),
         (&["berth.check.ttl=1m/run/a"], "ttl 60 /run/a"),
@@ -54,7 +56,7 @@ fn parses_check_labels() {
 
 #[test]
 fn invalid_label_error_names_the_label() {
-    let long = format!("berth.check.http=80/{}", "x".repeat(MAX_PATH_BYTES));
+    let long = format!("berth.check.http=80/{}", "x".repeat(1024));
     for (label, reason) in [
         ("berth.check.tcp=http", INVALID_PORT),
         ("berth.check.tcp=0", INVALID_PORT),
@@ -72,7 +74,7 @@ fn invalid_label_error_names_the_label() {
         ("berth.check.retries=0", "expected a number from 1 to 1000"),
         (
             "berth.check.https=443",
-            "the checks are tcp, http, script and ttl, with interval, timeout and retries",
+            "the checks are tcp, http, grpc, script and ttl, with interval, timeout and retries",
         ),
     ] {
         let (name, value) = label.split_once('=').expect("a label");

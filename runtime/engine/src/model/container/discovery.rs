@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use berth_access::OwnPorts;
 use berth_plan::Network;
 use berth_wire::keys_labels::PROJECT_LABEL;
 use berth_wire::maps::CollectMap as _;
-use berth_wire::registration::SelfRegisteredPort;
 
 use super::{Container, Status};
 use crate::model::checks::LabelChecks;
@@ -63,11 +63,7 @@ impl Container {
     /// The container's service discovery registration; `None` if the container has no ports, is neither
     /// running nor restarting, or is unreachable. `owner` is the container that owns the network namespace
     /// (this one or the one it joined), or `None` if that container has exited.
-    pub(crate) fn registration(
-        &self,
-        owner: Option<&Self>,
-        self_registered: &[SelfRegisteredPort],
-    ) -> Option<Registration> {
+    pub(crate) fn registration(&self, owner: Option<&Self>, self_registered: &OwnPorts) -> Option<Registration> {
         let endpoint = owner.and_then(Self::address);
         let address = endpoint
             .filter(|_| self.run.damped.is_none())
@@ -88,7 +84,7 @@ impl Container {
             return None;
         }
         let ports = self.ports();
-        if ports.is_empty() && self_registered.is_empty() {
+        if ports.is_empty() && self_registered.all().next().is_none() {
             return None;
         }
         let endpoints = ports.into_iter().take(MAX_REGISTERED_PORTS).map(|(port, protocol)| {
@@ -122,15 +118,24 @@ impl Container {
             since: clock::render(self.state_since()),
         };
         self.add_self_registered(&mut registration, self_registered);
+        if let Some(reason) = self.run.maintenance.as_ref().filter(|_| registration.is_found()) {
+            registration.begin_maintenance(reason);
+        }
         Some(registration)
     }
 
     /// Also warns of an ignored check: checks start with the container, before these ports are known.
-    fn add_self_registered(&self, registration: &mut Registration, ports: &[SelfRegisteredPort]) {
-        for port in ports {
+    fn add_self_registered(&self, registration: &mut Registration, ports: &OwnPorts) {
+        for port in ports.all() {
             registration.add_self_registered(port);
         }
-        if let Some(port) = ports.first().map(|own| own.address.port())
+        for (port, (_, description)) in &ports.described {
+            registration.describe(*port, description);
+        }
+        for port in &ports.taken_over {
+            registration.take_over(*port);
+        }
+        if let Some(port) = ports.all().next().map(|own| own.address.port())
             && registration.is_found()
             && let Some(invalid) = self.service_checks().1.first()
         {

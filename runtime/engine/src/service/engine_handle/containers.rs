@@ -9,6 +9,7 @@ use std::time::Duration;
 use berth_exec::{AttachStreams, ExecError, Usage};
 use berth_wire::docker::{CreateRequest, HostConfig};
 use berth_wire::host_paths::{docker_data_error, shows_engine_data};
+use berth_wire::registration::details::maintenance_reason;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
@@ -22,7 +23,7 @@ use crate::host::stats::Sample;
 use crate::model::build::BUILD_CONTAINER_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
-use crate::model::error::Failure;
+use crate::model::error::{Failure, InvalidRequest};
 use crate::model::inputs::{AssignedIds, ContainerSnapshot, CreateSpec, CreatedContainer, LifecycleOperation};
 use crate::model::lifecycle::Outcome;
 use crate::model::processes::PsFormat;
@@ -179,6 +180,16 @@ impl Containers<'_> {
             drop(tokio::time::timeout(KILL_WAIT_TIMEOUT, exited).await);
         }
         Ok(())
+    }
+
+    /// Takes a container out of lookups for a reason, or with none puts it back.
+    ///
+    /// # Errors
+    /// If it is not running, or the reason is too long.
+    pub async fn maintain(self, reference: &str, reason: Option<&str>) -> Result<(), Failure> {
+        let reason = reason.map(maintenance_reason).transpose();
+        let reason = reason.map_err(InvalidRequest::Maintenance)?;
+        self.0.handle.maintain(reference, reason).await.map(drop)
     }
 
     /// Renames a container.

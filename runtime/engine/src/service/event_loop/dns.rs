@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 
 use berth_wire::access::KEYS_HOST;
 use berth_wire::labels::{ALIAS_LABEL, NEIGHBOURS_LABEL};
-use berth_wire::network::owner::{ambiguity_warning, project_of};
+use berth_wire::network::owner::{NameOwner, ambiguity_warning, project_of};
 
 use super::{ContainerTable, EventLoop};
 use crate::host::dns::{ContainerDnsEntry, ContainerEndpoints, DnsView, NameTable};
-use crate::host::keys_sockets::KeysSockets;
+use crate::host::keys_sockets::{KeysSockets, describe};
 use crate::model::container::{Address, Container, NetworkState, PortMapping, Status};
 use crate::model::lifecycle::Phase;
 use crate::model::names::Names;
@@ -172,7 +172,11 @@ impl PublishedNames {
 impl DnsSources<'_> {
     /// A container's entries in [`NameTable::owners`].
     fn owners(&self, container: &Container) -> Vec<(String, String, String)> {
-        let mut owners = Vec::new();
+        let (mut owners, caller) = (Vec::new(), describe(container));
+        if let Some(project) = caller.project.as_deref().map(NameOwner::Project) {
+            let keys = caller.service_names.iter().map(|name| project.key(name));
+            owners.extend(keys.map(|key| (String::new(), key, container.id.clone())));
+        }
         for attachment in &container.attachments {
             if let Some(network) = self
                 .networks
@@ -193,6 +197,7 @@ impl DnsSources<'_> {
         let is_task = labels.get("com.docker.swarm.task.name") == Some(&container.name);
         let mut view = DnsView {
             addresses: endpoints.addresses.clone(),
+            caller: Arc::new(describe(container)),
             project: project.map(str::to_owned),
             neighbours: neighbours
                 .flat_map(|list| list.split(','))

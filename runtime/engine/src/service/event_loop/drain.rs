@@ -9,11 +9,9 @@ use crate::model::{clock, drain};
 
 impl EventLoop {
     /// Wraps a stop or restart request in `Drain` if the container must first be removed from service
-    /// discovery. A restart is wrapped only if a drain time is configured, since connections opened during
-    /// the drain would be cut off.
+    /// discovery.
     pub(super) fn wrap_in_drain_if_needed(&self, id: &str, request: Input) -> Input {
-        let stops = matches!(request, Input::Stop { .. });
-        if !stops && !matches!(request, Input::Restart { .. }) {
+        if !matches!(request, Input::Stop { .. } | Input::Restart { .. }) {
             return request;
         }
         let entry = &self.containers[id];
@@ -24,7 +22,7 @@ impl EventLoop {
         let registration = self.registration(container);
         let has_drain_time = drain::drain_time(&container.config.labels).is_ok_and(|time| !time.is_zero());
         let is_discoverable = registration.as_ref().is_some_and(Registration::is_found);
-        let waits_for_keys = stops && is_discoverable && self.confirmed.borrow().is_some();
+        let waits_for_keys = is_discoverable && self.confirmed.borrow().is_some();
         if container.run.draining || waits_for_keys || (has_drain_time && registration.is_some()) {
             Input::Drain(Box::new(request))
         } else {

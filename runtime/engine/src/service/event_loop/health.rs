@@ -88,6 +88,9 @@ impl EventLoop {
                 Some(address) => DueProbe::Get { address, path },
                 None => no_address(),
             },
+            Probe::Grpc { port, service } => {
+                at(port).map_or_else(no_address, |address| DueProbe::Grpc { address, service })
+            }
             Probe::HeartbeatFile { within, path } => DueProbe::HeartbeatFile {
                 container,
                 within,

@@ -1,11 +1,15 @@
 //! Publishes containers' service discovery registrations.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
+
+use berth_wire::network::owner::project_of;
 
 use super::EventLoop;
 use crate::host::proc;
-use crate::model::container::{Container, Status};
+use crate::model::clock;
+use crate::model::container::{Address, Container, Status};
 use crate::model::error::Failure;
 use crate::model::inputs::Reply;
 use crate::model::lifecycle::Outcome;
@@ -72,10 +76,47 @@ impl EventLoop {
 
     /// Builds a container's current service discovery registration.
     pub(super) fn registration(&self, container: &Container) -> Option<Registration> {
-        let mut self_registered = self.actions.shared.keys.self_registered(&container.id);
         // The socket is served before the launch is recorded.
-        self_registered.retain(|_| container.run.status == Status::Running);
-        container.registration(self.network_owner(container), &self_registered)
+        let runs = container.run.status == Status::Running;
+        let self_registered = runs.then(|| self.actions.shared.keys.self_registered(&container.id));
+        let owner = self.network_owner(container);
+        let mut registration = container.registration(owner, &self_registered.unwrap_or_default())?;
+        if let Some(address) = owner.and_then(|owner| self.proxy_address(container, owner)) {
+            registration.set_proxy_address(address.into());
+        }
+        Some(registration)
+    }
+
+    /// The address in the network that Traefik's label names. Like Traefik, this also tries the project's network.
+    fn proxy_address(&self, container: &Container, owner: &Container) -> Option<Ipv4Addr> {
+        let labels = &container.config.labels;
+        let name = labels.get("traefik.docker.network")?;
+        let of_project = project_of(labels).map(|project| format!("{project}_{name}"));
+        [name].into_iter().chain(&of_project).find_map(|name| {
+            let is_named = |own: &&Address| self.networks.get(&own.network).is_some_and(|one| one.name == *name);
+            Some(owner.run.place.as_ref()?.addresses().find(is_named)?.address)
+        })
+    }
+
+    /// Takes a running container out of lookups, or with no reason puts it back.
+    pub(super) fn maintain(&mut self, reference: &str, reason: Option<String>, reply: Reply<Outcome>) {
+        let changed = self.resolve_container_id(reference).and_then(|id| {
+            if self.containers[&id].container.run.status != Status::Running {
+                return Err(Failure::ContainerNotRunning { id });
+            }
+            self.save_then_update(&id, |container| {
+                if container.run.maintenance.is_some() != reason.is_some() {
+                    container.run.state_since = clock::now();
+                }
+                container.run.maintenance = reason;
+            })?;
+            Ok(id)
+        });
+        self.publish_registrations();
+        match changed {
+            Ok(id) => self.reply_after_registration(&id, reply),
+            Err(failure) => drop(reply.send(Err(failure))),
+        }
     }
 
     pub(super) fn on_self_registered(&mut self, id: &str) {
@@ -108,7 +149,7 @@ impl EventLoop {
         let entry = self.containers.get(container);
         let discoverable = entry.and_then(|entry| {
             let registration = self.registration(&entry.container)?;
-            Some((registration, entry.run.subscribe())).filter(|(discoverable, _)| discoverable.is_found())
+            (registration.is_found() || registration.is_in_maintenance()).then(|| (registration, entry.run.subscribe()))
         });
         let (actions, confirmed) = (self.actions.clone(), self.confirmed.clone());
         self.run_when_durable(move |written| match (written, discoverable) {

@@ -6,10 +6,12 @@ use std::time::Instant;
 use berth_plan::Plan;
 
 use super::EventLoop;
+use crate::model::clock;
 use crate::model::container::{Container, NetworkState, PortMapping, Status};
 use crate::model::error::{LaunchFailure, RecordError};
 use crate::model::inputs::{AfterClaim, LaunchedContainer, PersistedLaunch, ProcessExit};
 use crate::model::lifecycle::{self, Phase};
+use crate::model::registration::InstanceState;
 
 impl EventLoop {
     pub(super) fn launch(&mut self, container: &Arc<Container>) {
@@ -195,14 +197,16 @@ impl EventLoop {
         self.step_lifecycle(id, lifecycle::Input::Exited);
     }
 
-    /// Keeps the container registered in service discovery while it restarts.
+    /// Keeps the container's document while it restarts, so that its history shows no stop. Its keys go at once.
     fn retain_registration(&mut self, id: &str) {
-        let registration = self.registration(&self.containers[id].container);
+        let mut registration = self.registration(&self.containers[id].container);
         if let Some(entry) = self.containers.get_mut(id) {
-            // Also keep the registration of a container that is marked unhealthy for flapping, so that it is
-            // not deleted and recreated on every restart.
-            let is_damped = entry.container.run.damped.is_some();
-            entry.retained_registration = registration.filter(|found| is_damped || found.is_found()).map(Arc::new);
+            // One that flaps keeps its state, so that its document is not rewritten on every restart.
+            if let Some(ended) = registration.as_mut().filter(|_| entry.container.run.damped.is_none()) {
+                (ended.state, ended.reason) = (InstanceState::Starting, "it is started again".to_owned());
+                ended.since = clock::render(clock::now());
+            }
+            entry.retained_registration = registration.map(Arc::new);
             let exits = entry.run.borrow().exits + 1;
             self.actions.schedule_deregistration(id, exits);
         }

@@ -187,7 +187,7 @@ impl Documents {
 /// As text, because `==` uses the same structural comparison as the updates.
 fn text(tables: &mut AddressTables, state: &State, local: &Attachments) -> String {
     let network = tables.desired(state, "a", local, &BTreeSet::new(), 1390);
-    serde_json::to_string(&(network, tables.reach(&[2].into()))).unwrap()
+    serde_json::to_string(&(network, tables.reach(&[2].into(), &[].into()))).unwrap()
 }
 
 #[test]

@@ -1,11 +1,9 @@
 //! Tests the answers of host 1 while the cluster network is on. It reaches host 2, but not host 3.
 
-use std::sync::Arc;
-
-use berth_dns::QueryingContainer;
 use berth_wire::network::{Cidr, OverlayAddress, Reach};
 
 use super::*;
+use crate::network::Network;
 use crate::reachability::own_network_namespace_id;
 
 /// Name, own address, and published address if any. Names that start with `near` are on host 1.
@@ -64,38 +62,27 @@ fn cluster_network() -> Network {
             .map(|(_, all)| (all[0].address, all[0].clone()))
             .collect(),
         containers: members.into(),
+        ..Reach::outside(subnet)
     }))
 }
 
 /// The answers for the host, the default network, an internal overlay, a bridge network and another machine.
 fn answers(name: &str, kind: RecordType) -> [String; 5] {
-    let (cache, network) = (registered(), cluster_network());
+    let cache = registered();
+    Engine(|id, address| (!id.starts_with("member")).then_some(address)).attach_to(&cache);
     let zone = Zone::parse("berth").expect("a domain").expect("a domain");
-    let container = |id, is_on_default_network| {
-        Client::Container(QueryingContainer {
-            id,
-            is_on_default_network,
-        })
-    };
-    let no_egress: &AddressTranslator<'_> = &|_| None;
-    let clients = [
-        (Client::Host, None),
-        (container("default00000", true), None),
-        (container("member000000", false), Some(no_egress)),
-        (container("bridge000000", false), None),
-        (Client::OtherMachine, None),
-    ];
-    clients.map(|(client, reach)| {
+    let containers = ["default00000", "member000000", "bridge000000"].map(|id| CallingContainer {
+        id: id.to_owned(),
+        ..CallingContainer::default()
+    });
+    let [default, member, bridge] = containers.each_ref().map(Who::Container);
+    [Who::Host, default, member, bridge, Who::OtherMachine].map(|who| {
         let context = QueryContext {
             zone: &zone,
             is_tcp: false,
             rotation: None,
-            reach,
-            own_project: None,
-            is_local: !matches!(client, Client::OtherMachine),
-            local_containers: None,
+            caller: &cache.caller(who, Reader::Dns).in_network(cluster_network()),
             hosts: None,
-            network: Some((&network, client)),
         };
         let question = build_query(name, kind, None);
         let outcome = cache.with_cached_services(|services| answer_query(services, &question, &context));
@@ -106,8 +93,8 @@ fn answers(name: &str, kind: RecordType) -> [String; 5] {
     })
 }
 
-#[test]
-fn each_client_gets_an_address_that_it_reaches() {
+#[tokio::test]
+async fn each_client_gets_an_address_that_it_reaches() {
     for (name, wanted) in [
         ("near", ["10.56.4.2", "10.56.4.2", "", "192.0.2.1", "192.0.2.1"]),
         ("web", ["10.56.8.2", "10.56.8.2", "", "192.0.2.2", "192.0.2.2"]),
@@ -125,8 +112,8 @@ fn each_client_gets_an_address_that_it_reaches() {
     assert_eq!(answers("nearold.berth.", RecordType::A)[0], "10.56.12.9");
 }
 
-#[test]
-fn own_addresses_come_with_own_ports_and_names() {
+#[tokio::test]
+async fn own_addresses_come_with_own_ports_and_names() {
     let (own, published) = ("0 1 80 10-56-8-2.web.berth.", "0 1 8000 192-0-2-2.web.berth.");
     assert_eq!(
         answers("web.berth.", RecordType::SRV),

@@ -64,14 +64,16 @@ impl NameTable {
         })
     }
 
-    /// A container's project, if that has the name in one of the container's networks.
-    pub(crate) fn own_project(&self, container: &str, name: &str) -> Option<String> {
-        let view = self.views.get(container)?;
-        let project = view.project.as_deref()?;
-        let mut candidates = view.networks.iter().map(|(network, _)| Candidate { network, name });
-        let is_own = view.neighbours.contains(&name.to_lowercase())
-            || candidates.any(|one| self.has_owner(one, NameOwner::Project(project)));
-        is_own.then(|| project.to_owned())
+    /// Whether a container's project has a lower-case name on this host, or in one of the container's networks.
+    pub(crate) fn defines(&self, container: &str, name: &str) -> bool {
+        let Some(view) = self.views.get(container) else {
+            return false;
+        };
+        let mut networks = view.networks.iter().map(|(network, _)| network.as_str()).chain([""]);
+        view.caller.project.as_deref().is_some_and(|project| {
+            view.neighbours.contains(name)
+                || networks.any(|network| self.has_owner(Candidate { network, name }, NameOwner::Project(project)))
+        })
     }
 
     /// The lower-case names of the projects that have a name in a network.

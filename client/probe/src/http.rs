@@ -1,11 +1,10 @@
-//! TCP and HTTP health probes.
+//! One HTTP GET, of which only the status counts.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// Size limit of the HTTP status line.
@@ -18,39 +17,34 @@ const MAX_DRAIN_BYTES: u64 = 64 << 10;
 /// Timeout for reading and discarding the rest of an HTTP health probe's response.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Checks that a TCP connection succeeds. Both `Ok` and `Err` carry the health probe's output text.
-pub(super) async fn probe_tcp(address: SocketAddr) -> Result<String, String> {
-    match TcpStream::connect(address).await {
-        Ok(_) => Ok(format!("TCP {address}: connected")),
-        Err(error) => Err(format!("TCP {address}: {error}")),
-    }
-}
-
-/// Checks that a GET returns a status from 200 to 399. Redirects are not followed.
-pub(super) async fn probe_http(address: SocketAddr, path: &str) -> Result<String, String> {
-    let label = format!("GET http://{address}{path}");
+/// Returns the status, and its line or else the failure.
+pub(crate) async fn get(address: SocketAddr, path: &str, is_secure: bool) -> (Option<u16>, Result<String, String>) {
     let exchange = async {
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream = crate::connect(address, is_secure.then_some("http/1.1")).await?;
         let request = format!(
             "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: berth\r\nAccept: */*\r\nConnection: close\r\n\r\n"
         );
         stream.write_all(request.as_bytes()).await?;
+        stream.flush().await?;
         let line = read_status_line(&mut stream).await?;
         let rest = async { tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut tokio::io::sink()).await };
         // Ignore errors while discarding the rest of the response: the health probe needs only the status line.
         drop(timeout(DRAIN_TIMEOUT, rest).await);
         Ok::<_, io::Error>(line)
     };
-    let line = exchange.await.map_err(|error| format!("{label}: {error}"))?;
+    let line = match exchange.await {
+        Ok(line) => line,
+        Err(error) => return (None, Err(error.to_string())),
+    };
     let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
     match status.and_then(|status| status.parse::<u16>().ok()) {
-        Some(200..=399) => Ok(format!("{label}: {line}")),
-        Some(_) => Err(format!("{label}: {line}")),
-        None => Err(format!("{label}: the response is not HTTP")),
+        status @ Some(200..=399) => (status, Ok(line)),
+        status @ Some(_) => (status, Err(line)),
+        None => (None, Err("the response is not HTTP".to_owned())),
     }
 }
 
-async fn read_status_line(stream: &mut TcpStream) -> io::Result<String> {
+async fn read_status_line(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
     let mut line = Vec::new();
     let mut chunk = [0; 512];
     while line.len() < MAX_STATUS_LINE_BYTES {
@@ -72,6 +66,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::{Request, probe};
 
     /// Probes a one-shot server that sends `response`.
     async fn probe_with_response(response: &'static [u8]) -> Result<String, String> {
@@ -84,15 +79,13 @@ mod tests {
             stream.write_all(response).await.expect("a reader");
             String::from_utf8_lossy(&request[..count]).into_owned()
         });
-        let result = probe_http(address, "/health?a=b").await;
+        let result = get(address, "/health?a=b", false).await.1;
         let request = server.await.expect("a request");
         assert!(
             request.starts_with("GET /health?a=b HTTP/1.1\r\nHost: 127.0.0.1:"),
             "{request}"
         );
-        let prefix = format!("GET http://{address}/health?a=b: ");
-        let short = |text: String| text.replace(&prefix, "");
-        result.map(short).map_err(short)
+        result
     }
 
     #[tokio::test]
@@ -120,10 +113,16 @@ mod tests {
     async fn probes_fail_on_closed_port() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        assert!(probe_tcp(address).await.is_ok());
+        assert!(probe(address, Request::Tcp).await.is_healthy);
         drop(listener);
-        let refused = probe_tcp(address).await.expect_err("the port is closed");
-        assert!(refused.contains("refused"), "{refused}");
-        assert!(probe_http(address, "/").await.is_err());
+        let (path, service, is_secure) = ("/", "", true);
+        for request in [
+            Request::Tcp,
+            Request::Http { path, is_secure },
+            Request::Grpc { service, is_secure },
+        ] {
+            let outcome = probe(address, request).await;
+            assert!(!outcome.is_healthy && outcome.output.contains("refused"), "{outcome:?}");
+        }
     }
 }

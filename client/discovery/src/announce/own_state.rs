@@ -1,0 +1,99 @@
+//! Gives this host's lookups the state of its containers while the store does not take it, as without a majority.
+//!
+//! Usually the store has a change within milliseconds. Lookups then wait for it, so that watchers get each change once,
+//! with the store's index.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_wire::etcd::Node;
+use berth_wire::registration::{Registration, Registrations};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::key_cache::ContainerKeys;
+use super::{INSTANCES_SUBDIR, SHORT_ID_LEN};
+use crate::services::SharedServiceCache;
+
+/// How long the store may lack a change.
+const STORE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the cache then gets to read what the store has taken.
+const CACHE_DELAY: Duration = Duration::from_secs(1);
+
+/// What the announcer knows the store to have.
+#[derive(Debug, Default)]
+pub(super) struct Stored {
+    /// The containers of its last successful round; `None` before that.
+    pub(super) containers: Option<Registrations>,
+    /// The short IDs of those that had keys when it started.
+    pub(super) ids: BTreeSet<String>,
+}
+
+/// Runs until the engine or the announcer ends.
+pub(super) async fn follow(
+    cache: SharedServiceCache,
+    mut running: watch::Receiver<Registrations>,
+    mut stored: watch::Receiver<Stored>,
+    build_keys: impl Fn(&Registration) -> ContainerKeys,
+) -> Option<()> {
+    cache.clear_own_state();
+    loop {
+        let current = Arc::clone(&running.borrow_and_update());
+        let is_stored = has_all(&stored.borrow_and_update(), &current);
+        if is_stored {
+            running.changed().await.ok()?;
+            continue;
+        }
+        // Under load the announcer skips lists, so any progress will do.
+        if let Ok(progress) = timeout(STORE_TIMEOUT, stored.changed()).await {
+            progress.ok()?;
+            continue;
+        }
+        let mut ids = stored.borrow().ids.clone();
+        ids.extend(stored.borrow().containers.iter().flat_map(short_ids));
+        loop {
+            let current = Arc::clone(&running.borrow_and_update());
+            ids.extend(short_ids(&current));
+            publish(&cache, ids.clone(), current.iter().map(|one| build_keys(one)));
+            let caught_up = async {
+                let is_stored = stored.wait_for(|stored| has_all(stored, &current)).await.is_ok();
+                sleep(CACHE_DELAY).await;
+                is_stored.then_some(())
+            };
+            tokio::select! {
+                changed = running.changed() => changed.ok()?,
+                result = caught_up => break result?,
+            }
+        }
+        cache.clear_own_state();
+    }
+}
+
+fn short_ids(containers: &Registrations) -> impl Iterator<Item = String> {
+    let ids = containers.iter().filter_map(|one| one.container_id.get(..SHORT_ID_LEN));
+    ids.map(str::to_owned)
+}
+
+fn has_all(stored: &Stored, current: &Registrations) -> bool {
+    stored
+        .containers
+        .as_ref()
+        .is_some_and(|list| Arc::ptr_eq(list, current))
+}
+
+fn publish(cache: &SharedServiceCache, ids: BTreeSet<String>, containers: impl Iterator<Item = ContainerKeys>) {
+    let node = |key, value| Node {
+        key,
+        value: Some(value),
+        ..Node::default()
+    };
+    let (mut keys, mut documents) = (Vec::new(), Vec::new());
+    let directory = format!("{}/{INSTANCES_SUBDIR}/", cache.directory());
+    for ContainerKeys { instances, own } in containers {
+        keys.extend(instances.into_iter().map(|one| node(one.secondary_key, one.value)));
+        let own = own.into_iter().filter(|one| one.key.starts_with(&directory));
+        documents.extend(own.map(|one| node(one.key, one.value)));
+    }
+    cache.set_own_state(ids, keys, documents);
+}

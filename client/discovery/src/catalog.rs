@@ -1,0 +1,211 @@
+//! What a caller sees of a name. DNS, links, v2 lookups and Consul's API only render the result of
+//! [`Services::catalog`], so they agree (ADR 41). The rules are the tables in `docs/reference/discovery.md`.
+//!
+//! ```text
+//!   the store's keys and documents ─┐
+//!   this host's own containers ─────┼─► which project? ─► which address? ─► is its host up? ─► entries
+//!   the mesh's probes ──────────────┘     (names.rs)        (address.rs)
+//! ```
+//!
+//! No I/O.
+
+mod address;
+mod caller;
+mod names;
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+pub use address::Address;
+pub use caller::{Caller, Reader, Who};
+pub use names::{Meaning, qualified_name, splits};
+
+use crate::services::{Endpoint, InstanceInfo, LastWrite, Services};
+
+/// One port of one instance, as a caller gets it.
+#[derive(Debug)]
+pub struct Entry<'a> {
+    /// Its key in the store; `None` if it is critical, which only Consul's lists show.
+    pub key: Option<&'a str>,
+    /// The project that goes before the stored name, if the caller has asked for `PROJECT_NAME`.
+    pub project_prefix: Option<&'a str>,
+    /// The registration.
+    pub endpoint: &'a Endpoint,
+    /// The key's last change.
+    pub written: &'a LastWrite,
+    /// Where the caller connects, or why it does not see the instance.
+    pub verdict: Result<Address, Hidden>,
+    /// Set while the cache has only a part of a change. A reader that can wait asks again.
+    pub pending: Option<Pending>,
+}
+
+/// Why a caller does not see an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hidden {
+    /// To this caller, the name means another project's service.
+    OtherProject,
+    /// It reaches none of the instance's addresses.
+    OutOfReach,
+    /// The instance's host misses probes, and another instance remains.
+    HostDown,
+    /// The instance's host has said that it is gone, but cannot tell the store.
+    Withdrawn,
+}
+
+/// What the cache is about to learn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pending {
+    /// The key's document or its deletion, by this time.
+    Document(Instant),
+    /// The deletion of the key, since its container on this host has exited.
+    Deletion,
+}
+
+/// A registration under one stored name.
+struct Candidate<'a> {
+    key: Option<&'a str>,
+    endpoint: &'a Endpoint,
+    written: &'a LastWrite,
+}
+
+impl<'a> Entry<'a> {
+    /// Where the caller connects, if it sees the instance.
+    pub fn address(&self) -> Option<&Address> {
+        self.verdict.as_ref().ok()
+    }
+
+    /// The instance, if it has a document.
+    pub fn instance(&self) -> Option<&'a InstanceInfo> {
+        self.endpoint.instance.as_deref()
+    }
+}
+
+impl Services {
+    /// The instances of a lowercase name that pass `filter`, with those that the caller does not see.
+    pub fn catalog(&self, caller: &Caller<'_>, name: &str, filter: &dyn Fn(&Endpoint) -> bool) -> Vec<Entry<'_>> {
+        self.entries(caller, name, self.meaning(caller, name), None, filter)
+    }
+
+    /// Like [`Self::catalog`], for a reader that keeps the name's [`Meaning`]. Unless that
+    /// [depends on all instances](Meaning::depends_on_all), `only` limits the work to one key, with the name as asked.
+    pub fn entries(
+        &self,
+        caller: &Caller<'_>,
+        name: &str,
+        meaning: Meaning,
+        only: Option<&str>,
+        filter: &dyn Fn(&Endpoint) -> bool,
+    ) -> Vec<Entry<'_>> {
+        let mut entries = Vec::new();
+        for (project, stored) in splits(name).filter(|_| meaning.has_aliases) {
+            let start = self.directory.len() + 1;
+            let only = only.map(|key| [&key[..start], &key[start + project.len() + 1..]].concat());
+            for found in self.candidates(caller, stored, only.as_deref()) {
+                let instance = found.endpoint.instance.as_deref();
+                let prefix = instance.and_then(|instance| names::alias_prefix(instance, project, stored, name));
+                if prefix.is_some() && filter(found.endpoint) {
+                    entries.push(self.judge(caller, name, meaning, found, prefix));
+                }
+            }
+        }
+        for found in self.candidates(caller, name, only) {
+            if filter(found.endpoint) {
+                entries.push(self.judge(caller, name, meaning, found, None));
+            }
+        }
+        avoid_doubtful_hosts(caller, &mut entries);
+        entries
+    }
+
+    /// What is registered under a stored name. While the store lacks changes of this host's containers, the engine's
+    /// state replaces theirs.
+    fn candidates(&self, caller: &Caller<'_>, name: &str, only: Option<&str>) -> Vec<Candidate<'_>> {
+        let mut found = Vec::from_iter(self.stored_candidates(caller, name, only));
+        let Some(own) = &self.own_state else { return found };
+        let mut unmatched = Vec::from_iter(own.services.stored_candidates(caller, name, None));
+        found.retain_mut(|stored| {
+            let is_same = |current: &Candidate<'_>| {
+                current.key.is_some() == stored.key.is_some() && current.endpoint.replaces(stored.endpoint)
+            };
+            match unmatched.iter().position(is_same) {
+                Some(index) => stored.endpoint = unmatched.swap_remove(index).endpoint,
+                None => return !own.has(stored.endpoint),
+            }
+            true
+        });
+        found.extend(unmatched);
+        found
+    }
+
+    fn stored_candidates<'a>(
+        &'a self,
+        caller: &Caller<'_>,
+        name: &str,
+        only: Option<&str>,
+    ) -> impl Iterator<Item = Candidate<'a>> + use<'a> {
+        let keys = self.keys_of(name, only).map(|(key, endpoint)| (Some(&**key), endpoint));
+        let critical = match caller.reader {
+            Reader::Consul => self.instances.critical_endpoints(name),
+            Reader::Dns | Reader::Link | Reader::Keys => Vec::new(),
+        };
+        let all = keys.chain(critical.into_iter().map(|endpoint| (None, endpoint)));
+        all.map(|(key, endpoint)| Candidate {
+            key,
+            endpoint,
+            written: &endpoint.written,
+        })
+    }
+
+    fn judge<'a>(
+        &self,
+        caller: &Caller<'_>,
+        name: &str,
+        meaning: Meaning,
+        Candidate { key, endpoint, written }: Candidate<'a>,
+        project_prefix: Option<&'a str>,
+    ) -> Entry<'a> {
+        let verdict = if meaning.admits(caller, name, endpoint, project_prefix.is_some()) {
+            caller.address_of(endpoint)
+        } else {
+            Err(Hidden::OtherProject)
+        };
+        let can_wait = matches!(caller.reader, Reader::Keys | Reader::Consul);
+        let is_settled = endpoint.instance.is_some() && verdict == Err(Hidden::OtherProject);
+        let pending = (can_wait && !is_settled).then(|| {
+            let has_exited = verdict
+                .as_ref()
+                .is_ok_and(|address| caller.has_exited(endpoint, address));
+            let document = self.document_deadline(endpoint).map(Pending::Document);
+            document.or(has_exited.then_some(Pending::Deletion))
+        });
+        Entry {
+            key,
+            project_prefix,
+            endpoint,
+            written,
+            verdict,
+            pending: pending.flatten(),
+        }
+    }
+}
+
+/// Probes alone never take a port's last instance, since they may be all that fails.
+fn avoid_doubtful_hosts(caller: &Caller<'_>, entries: &mut [Entry<'_>]) {
+    let Some(network) = caller.network().filter(|network| network.has_doubts()) else {
+        return;
+    };
+    let serving = entries
+        .iter()
+        .filter(|entry| entry.key.is_some() && entry.verdict.is_ok());
+    let served: BTreeSet<(u16, &str)> = serving
+        .map(|entry| entry.endpoint)
+        .filter(|endpoint| !network.is_down(endpoint))
+        .map(|endpoint| (endpoint.port, &*endpoint.protocol))
+        .collect();
+    for entry in entries.iter_mut().filter(|entry| entry.verdict.is_ok()) {
+        let endpoint = entry.endpoint;
+        if network.is_down(endpoint) && served.contains(&(endpoint.port, &*endpoint.protocol)) {
+            entry.verdict = Err(Hidden::HostDown);
+        }
+    }
+}

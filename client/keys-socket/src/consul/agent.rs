@@ -1,0 +1,315 @@
+//! The routes below `agent/`. They cover only the calling container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_discovery::announce::{
+    InstanceDocument, STATE_HEALTHY, STATE_IGNORED, engine_registers, hostname, own_documents,
+};
+use berth_discovery::services::{InstanceInfo, Services, is_service_name};
+use berth_wire::registration::details::{CheckState, CheckStatus, Details, maintenance_reason};
+use berth_wire::registration::{Registration, SelfRegisteredPort};
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::json;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::checks::Kind;
+use super::definition::{self, CheckUpdate, own_address};
+use super::documents::{Check, Item, default_id, node_id, node_name};
+use super::query::Query;
+use super::registry::{Record, State};
+use super::{DATACENTER, Refusal, Write, to_json};
+use crate::caller::Caller;
+use crate::rate::REGISTRATION_COST;
+use crate::register::{MAX_REGISTRATIONS, NAME_RULE, denied_name, find_caller, short_id};
+
+/// How long a write waits until the container's own lookups show it. It has succeeded anyway, also without quorum.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn registration(caller: &Caller) -> Option<Arc<Registration>> {
+    find_caller(caller, &caller.host.services.local_containers()?.registrations.borrow())
+}
+
+/// The container's documents that lookups may show.
+fn documents(own: Option<&Registration>) -> Vec<InstanceDocument> {
+    let mut documents = own.map(own_documents).unwrap_or_default();
+    documents.retain(|document| document.state != STATE_IGNORED);
+    documents
+}
+
+/// The container's entries in Consul's lists, with its own address. A task's short name comes before the long one.
+fn entries(caller: &Caller) -> Vec<(InstanceInfo, BTreeMap<String, String>, SocketAddr)> {
+    let mut documents = documents(registration(caller).as_deref());
+    documents.sort_by_key(|document| document.name.starts_with(&format!("{}.", document.service)));
+    let mut ports = BTreeSet::new();
+    let entries = documents
+        .into_iter()
+        .filter(|one| !one.unlisted)
+        .filter_map(|document| {
+            let tcp = document.ports.iter().filter(|port| port.protocol == "tcp");
+            let address: SocketAddr = tcp.min_by_key(|port| port.port)?.address.parse().ok()?;
+            let attributes = document.attributes.clone();
+            ports
+                .insert(address.port())
+                .then(|| (InstanceInfo::new(document), attributes, address))
+        });
+    entries.collect()
+}
+
+pub(super) fn describe(caller: Option<&Caller>, is_pretty: bool) -> Bytes {
+    let container = caller.map(Caller::container);
+    let name = container
+        .as_ref()
+        .map_or_else(hostname, |own| node_name(&own.scope.name, &hostname()));
+    let id = node_id(container.as_deref().map_or("", short_id));
+    let address = container
+        .and_then(|own| own_address(&own, "").ok())
+        .unwrap_or(Ipv4Addr::LOCALHOST);
+    let document = json!({
+        "Config": {"Datacenter": DATACENTER, "NodeName": name, "NodeID": id, "Server": false},
+        "Member": {"Name": name, "Addr": address, "Status": 1},
+        "Meta": {"host": hostname()},
+    });
+    to_json(&document, is_pretty)
+}
+
+pub(super) fn services(caller: Option<&Caller>, is_pretty: bool) -> Bytes {
+    let entries = caller.map(entries).unwrap_or_default();
+    let items = entries.iter().map(|(instance, attributes, address)| Item {
+        service: &instance.service,
+        instance: Some(instance),
+        attributes: Some(attributes),
+        container_port: address.port(),
+        host: address.ip().to_string(),
+        port: address.port(),
+        is_direct: true,
+    });
+    let (items, mut by_id) = (Vec::from_iter(items), BTreeMap::new());
+    by_id.extend(items.iter().map(|item| (item.id(), item.service())));
+    to_json(&by_id, is_pretty)
+}
+
+/// Unlike the lists, these have each check's latest output.
+pub(super) fn checks(caller: Option<&Caller>, is_pretty: bool) -> Bytes {
+    let Some(caller) = caller else {
+        return Bytes::from_static(b"{}");
+    };
+    let (container, records) = (caller.container(), caller.registry.read(|state| state.records.clone()));
+    let mut states = Vec::from_iter(
+        container
+            .maintenance
+            .iter()
+            .map(|why| (CheckState::node_maintenance(why), None)),
+    );
+    for record in records.values() {
+        let own = record.checks.iter().map(|check| CheckState {
+            output: check.run.output.as_ref().unwrap_or(&check.state.output).clone(),
+            ..check.state.clone()
+        });
+        states.extend(own.chain(record.maintenance_check()).map(|state| (state, Some(record))));
+    }
+    let mut by_id = BTreeMap::new();
+    for (state, record) in &states {
+        let mut check = Check::new(node_name(&container.scope.name, &hostname()), state);
+        if let Some(record) = record {
+            check = check.of_service(record.id().to_owned(), &record.port.service, &record.description.tags);
+        }
+        by_id.insert(&state.id, check);
+    }
+    to_json(&by_id, is_pretty)
+}
+
+pub(super) async fn write(caller: &Caller, write: Write<'_>, query: &Query, body: &[u8]) -> Result<(), Refusal> {
+    let before = documents(registration(caller).as_deref());
+    if !matches!(write, Write::Check(..)) {
+        caller.admit(REGISTRATION_COST).await?;
+    }
+    let is_changed = match write {
+        Write::Register => register(caller, body, &before)?,
+        Write::Deregister(id) => deregister(caller, id, &before)?,
+        Write::ServiceMaintenance(id) => maintain_service(caller, id, reason(query)?, &before)?,
+        Write::NodeMaintenance => maintain_container(caller, reason(query)?).await?,
+        Write::Check(id, Some(status)) => heartbeat(caller, id, status, &query.text).await?,
+        Write::Check(id, None) => {
+            let CheckUpdate { status, output } = definition::decode(body)?;
+            heartbeat(caller, id, status, &output).await?
+        }
+    };
+    if is_changed {
+        drop(timeout(LOOKUP_TIMEOUT, wait_for_lookups(caller, &before)).await);
+    }
+    Ok(())
+}
+
+/// The reason for a maintenance; `None` ends it.
+fn reason(query: &Query) -> Result<Option<String>, Refusal> {
+    let enable = query
+        .enable
+        .ok_or_else(|| Refusal::invalid("Missing value for enable"))?;
+    enable
+        .then(|| maintenance_reason(&query.text))
+        .transpose()
+        .map_err(Refusal::invalid)
+}
+
+/// From now on only the container registers this port, if the engine has so far.
+fn take_over(caller: &Caller, state: &mut State, port: u16, documents: &[InstanceDocument]) {
+    let own = registration(caller);
+    let is_exposed = |own: &Registration| {
+        own.endpoints
+            .iter()
+            .any(|one| one.port == port && one.protocol == "tcp")
+    };
+    if let Some(own) = own.filter(|own| is_exposed(own)) {
+        let names = documents.iter().map(|document| &document.service).chain([&own.name]);
+        let names = names.filter(|name| engine_registers(&own, name, port, "tcp"));
+        state.taken_over.entry(port).or_default().extend(names.cloned());
+    }
+}
+
+fn register(caller: &Caller, body: &[u8], documents: &[InstanceDocument]) -> Result<bool, Refusal> {
+    let container = caller.container();
+    let record = definition::parse(&container, body)?;
+    let (name, port) = (record.port.service.clone(), record.port.address.port());
+    if !is_service_name(&name) {
+        return Err(Refusal::invalid(NAME_RULE));
+    }
+    let plain = caller.ledger.count();
+    caller.registry.write(|state| {
+        take_over(caller, state, port, documents);
+        if !state.may_register(&container, &name, port) {
+            return Err(Refusal::denied(caller.named(&denied_name(&container, &name))));
+        }
+        state.insert(record)?;
+        if state.records.len() + plain > MAX_REGISTRATIONS {
+            let text = caller.named(&format!("more than {MAX_REGISTRATIONS} registrations"));
+            return Err(Refusal(StatusCode::TOO_MANY_REQUESTS, text));
+        }
+        Ok(())
+    })
+}
+
+/// The exposed port that is listed under this ID.
+fn exposed_port(caller: &Caller, id: &str) -> Option<SelfRegisteredPort> {
+    let own = registration(caller)?;
+    let (instance, _, address) = entries(caller)
+        .into_iter()
+        .find(|(.., at)| default_id(at.port()) == id)?;
+    engine_registers(&own, &instance.service, address.port(), "tcp").then(|| SelfRegisteredPort {
+        service: instance.service,
+        protocol: "tcp".to_owned(),
+        address,
+    })
+}
+
+/// An unknown ID is no error, since an app that stops asks for what is already true.
+fn deregister(caller: &Caller, id: &str, documents: &[InstanceDocument]) -> Result<bool, Refusal> {
+    caller.registry.write(|state| {
+        if let Some(port) = state.port_of(id) {
+            state.records.remove(&port);
+        } else if let Some(exposed) = exposed_port(caller, id) {
+            take_over(caller, state, exposed.address.port(), documents);
+        }
+        Ok(())
+    })
+}
+
+fn maintain_service(
+    caller: &Caller,
+    id: &str,
+    reason: Option<String>,
+    documents: &[InstanceDocument],
+) -> Result<bool, Refusal> {
+    caller.registry.write(|state| {
+        let unknown = || {
+            Refusal(
+                StatusCode::NOT_FOUND,
+                format!("this container has no service with the ID {id:?}"),
+            )
+        };
+        if state.port_of(id).is_none() {
+            let exposed = exposed_port(caller, id).ok_or_else(unknown)?;
+            take_over(caller, state, exposed.address.port(), documents);
+            let details = Details {
+                service_id: id.to_owned(),
+                ..Details::default()
+            };
+            state.insert(Record {
+                is_implicit: true,
+                ..Record::new(exposed, Vec::new(), details, Vec::new())
+            })?;
+        }
+        let port = state.port_of(id).ok_or_else(unknown)?;
+        let record = state.records.get_mut(&port).ok_or_else(unknown)?;
+        record.maintenance = reason;
+        if record.is_implicit && record.maintenance.is_none() {
+            state.records.remove(&port);
+            state.taken_over.remove(&port);
+        }
+        Ok(())
+    })
+}
+
+async fn maintain_container(caller: &Caller, reason: Option<String>) -> Result<bool, Refusal> {
+    let (reply, result) = oneshot::channel();
+    drop(caller.maintenance.send((reason, reply)).await);
+    let result = result
+        .await
+        .unwrap_or_else(|_| Err("the engine is shutting down".to_owned()));
+    result.map(|()| true).map_err(Refusal::failed)
+}
+
+/// On 404, Spring and Kratos register again.
+async fn heartbeat(caller: &Caller, id: &str, status: CheckStatus, output: &str) -> Result<bool, Refusal> {
+    let (found, is_changed) = caller.registry.update(|state| {
+        let check = state.check_mut(|check| check.state.id == id && matches!(check.kind, Kind::Ttl(_)));
+        check.map(|check| check.record(status, output))
+    });
+    let text = || format!("Unknown check ID {id:?}: this container has no such check with a TTL");
+    found.ok_or_else(|| Refusal(StatusCode::NOT_FOUND, text()))?;
+    caller.registry.written.notify_one();
+    if is_changed {
+        caller.rate.pay(REGISTRATION_COST).await;
+    }
+    Ok(is_changed)
+}
+
+/// Waits until the engine has the registry's state, and the cache the documents and keys that follow from that.
+async fn wait_for_lookups(caller: &Caller, before: &[InstanceDocument]) -> Option<()> {
+    let (cache, container) = (&caller.host.services, caller.container());
+    let (mut registrations, mut updates) = (cache.local_containers()?.registrations.clone(), cache.updates());
+    loop {
+        let own = registration(caller);
+        if caller.registry.is_reflected_in(own.as_deref()) {
+            let wanted = documents(own.as_deref());
+            let mut names = before.iter().chain(&wanted).map(|document| &document.service);
+            let has_all = |all: &Services| names.all(|name| is_cached(all, name, short_id(&container), &wanted));
+            if cache.with_cached_services(|services| services.is_some_and(has_all)) {
+                return Some(());
+            }
+        }
+        tokio::select! {
+            changed = registrations.changed() => changed.ok()?,
+            changed = updates.changed() => changed.ok()?,
+        }
+    }
+}
+
+fn is_cached(services: &Services, name: &str, id: &str, documents: &[InstanceDocument]) -> bool {
+    let wanted = Vec::from_iter(documents.iter().filter(|document| document.service == name));
+    let cached = Vec::from_iter(services.documents_of(name, id));
+    let is_cached = |one: &&InstanceDocument| {
+        cached
+            .iter()
+            .any(|all| (&all.details, &all.tags) == (&one.details, &one.tags))
+    };
+    let healthy = wanted.iter().filter(|document| document.state == STATE_HEALTHY);
+    let ports = healthy.flat_map(|document| &document.ports).map(|port| port.port);
+    cached.len() <= wanted.len()
+        && wanted.iter().all(is_cached)
+        && services.ports_with_keys(name, id) == ports.collect()
+}

@@ -1,0 +1,382 @@
+//! Reads the body of `agent/service/register`. Every address in it must be the container's own. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use berth_access::CallingContainer;
+use berth_wire::duration::nanoseconds;
+use berth_wire::registration::SelfRegisteredPort;
+use berth_wire::registration::details::{CheckState, CheckStatus, Details, TaggedAddress, Weights};
+use http::Uri;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::Refusal;
+use super::checks::{Check, Kind, Probe, Protocol};
+use super::registry::Record;
+
+const MAX_CHECKS: usize = 8;
+/// Consul's limits for `Meta`.
+const MAX_META_PAIRS: usize = 64;
+const MAX_META_KEY_BYTES: usize = 128;
+const MAX_META_VALUE_BYTES: usize = 512;
+/// As with Consul, a shorter interval is raised to this.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The fields whose keys are the user's text.
+const FREE_FORM: [&str; 2] = ["meta", "header"];
+const UNSUPPORTED_IN_SERVICE: [&str; 4] = ["kind", "proxy", "connect", "socketpath"];
+const UNSUPPORTED_IN_CHECK: [&str; 12] = [
+    "args",
+    "script",
+    "scriptargs",
+    "shell",
+    "dockercontainerid",
+    "aliasnode",
+    "aliasservice",
+    "udp",
+    "h2ping",
+    "osservice",
+    "header",
+    "body",
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ServiceDefinition {
+    id: String,
+    name: String,
+    tags: Vec<String>,
+    address: String,
+    port: u16,
+    meta: BTreeMap<String, String>,
+    weights: Option<WeightsDefinition>,
+    taggedaddresses: BTreeMap<String, AddressDefinition>,
+    check: Option<Map<String, Value>>,
+    checks: Vec<Map<String, Value>>,
+    #[serde(flatten)]
+    others: Map<String, Value>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WeightsDefinition {
+    passing: u16,
+    warning: u16,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AddressDefinition {
+    address: String,
+    port: u16,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CheckDefinition {
+    checkid: String,
+    id: String,
+    name: String,
+    notes: String,
+    status: Option<CheckStatus>,
+    http: String,
+    method: String,
+    tcp: String,
+    grpc: String,
+    grpcusetls: bool,
+    ttl: Value,
+    interval: Value,
+    timeout: Value,
+    successbeforepassing: u32,
+    failuresbeforecritical: u32,
+}
+
+/// The body of `agent/check/update`.
+#[derive(Deserialize)]
+pub(super) struct CheckUpdate {
+    pub(super) status: CheckStatus,
+    #[serde(default)]
+    pub(super) output: String,
+}
+
+/// Whether Go would take the value for absent.
+fn is_zero(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(value) => !value,
+        Value::Number(number) => number.as_u64() == Some(0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+    }
+}
+
+/// Spells field names in lower case without underscores, and drops the fields that are absent.
+fn normalize(value: &mut Value) {
+    if let Value::Array(list) = value {
+        list.iter_mut().for_each(normalize);
+    }
+    let Value::Object(fields) = value else { return };
+    for (name, mut value) in std::mem::take(fields) {
+        let name = name.replace('_', "").to_ascii_lowercase();
+        if let Some(by_tag) = value.as_object_mut().filter(|_| name == "taggedaddresses") {
+            by_tag.values_mut().for_each(normalize);
+        } else if !FREE_FORM.contains(&&*name) {
+            normalize(&mut value);
+        }
+        if !is_zero(&value) {
+            fields.insert(name, value);
+        }
+    }
+}
+
+fn decoding_failed(error: serde_json::Error) -> Refusal {
+    Refusal::invalid(format!("Request decode failed: {error}"))
+}
+
+pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
+    let mut value = serde_json::from_slice(body).map_err(decoding_failed)?;
+    normalize(&mut value);
+    serde_json::from_value(value).map_err(decoding_failed)
+}
+
+/// The address at which the container is registered, given what it calls itself.
+pub(super) fn own_address(container: &CallingContainer, host: &str) -> Result<Ipv4Addr, Refusal> {
+    let given = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    let first_label = |name: &str| name.split('.').next().unwrap_or_default().to_ascii_lowercase();
+    let is_own = match given {
+        Some(address) => address.is_loopback() || address.is_unspecified() || container.addresses.contains(&address),
+        None => {
+            let names = [&container.scope.name].into_iter().chain(&container.service_names);
+            host.is_empty()
+                || ["localhost", &container.hostname]
+                    .map(first_label)
+                    .contains(&first_label(host))
+                || names.into_iter().any(|name| name.eq_ignore_ascii_case(host))
+        }
+    };
+    if !is_own {
+        return Err(Refusal::denied(format!(
+            "{host:?} is not this container's address or host name: it can register and check only itself"
+        )));
+    }
+    let mut addresses = given
+        .iter()
+        .filter(|one| container.addresses.contains(one))
+        .chain(&container.addresses);
+    let address = addresses.find_map(|address| match address {
+        IpAddr::V4(address) => Some(*address),
+        IpAddr::V6(_) => None,
+    });
+    address.ok_or_else(|| Refusal::invalid("the container has no IPv4 address"))
+}
+
+/// Parses a URL or `HOST:PORT/REST` of the container.
+fn own_url(container: &CallingContainer, text: &str, default_port: Option<u16>) -> Result<TaggedAddress, Refusal> {
+    let (scheme, location) = text.split_once("://").unwrap_or(("", text));
+    // Go takes an empty host for this machine.
+    let host = if location.starts_with(':') { "localhost" } else { "" };
+    let invalid = || Refusal::invalid(format!("{text:?} is not an address with a port"));
+    let url: Uri = format!("x://{host}{location}").parse().map_err(|_| invalid())?;
+    if url
+        .authority()
+        .is_some_and(|authority| authority.as_str().contains('@'))
+    {
+        return Err(Refusal::invalid("an address cannot have a user or password"));
+    }
+    own_address(container, url.host().unwrap_or_default())?;
+    let is_scheme = scheme
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+    let port = url.port_u16().or(default_port).filter(|port| *port > 0 && is_scheme);
+    let rest = location.find(['/', '?']).map_or("", |start| &location[start..]);
+    Ok(TaggedAddress {
+        scheme: scheme.to_ascii_lowercase(),
+        port: port.ok_or_else(invalid)?,
+        rest: rest.split('#').next().unwrap_or_default().to_owned(),
+    })
+}
+
+/// Reads a duration such as `10s`, or a number of nanoseconds.
+fn duration(name: &str, value: &Value) -> Result<Option<Duration>, Refusal> {
+    let nanos = value.as_str().and_then(nanoseconds).or(value.as_i64());
+    match nanos.and_then(|nanos| u64::try_from(nanos).ok()) {
+        Some(nanos) => Ok(Some(Duration::from_nanos(nanos)).filter(|time| !time.is_zero())),
+        None if value.is_null() => Ok(None),
+        None => Err(Refusal::invalid(format!(
+            "{name} {value} is not a duration such as \"10s\""
+        ))),
+    }
+}
+
+impl CheckDefinition {
+    /// What to probe; `None` for a heartbeat.
+    fn target(&self, container: &CallingContainer) -> Result<Option<(Protocol, u16)>, Refusal> {
+        let (protocol, port) = match [&*self.http, &*self.tcp, &*self.grpc] {
+            ["", "", ""] => return Ok(None),
+            [url, "", ""] => {
+                let is_secure = url.to_ascii_lowercase().starts_with("https:");
+                let TaggedAddress { scheme, port, rest } =
+                    own_url(container, url, Some(if is_secure { 443 } else { 80 }))?;
+                let path = format!("{}{rest}", if rest.starts_with('/') { "" } else { "/" });
+                if !matches!(&*scheme, "http" | "https") || !berth_probe::is_valid_path(&path) {
+                    return Err(Refusal::invalid(format!(
+                        "{url:?} is not an HTTP URL of ordinary length"
+                    )));
+                }
+                (Protocol::Http { path, is_secure }, port)
+            }
+            ["", address, ""] => (Protocol::Tcp, own_url(container, address, None)?.port),
+            ["", "", address] => {
+                let TaggedAddress { port, rest, .. } = own_url(container, address, None)?;
+                let (service, is_secure) = (rest.trim_start_matches('/').to_owned(), self.grpcusetls);
+                (Protocol::Grpc { service, is_secure }, port)
+            }
+            _ => return Err(Refusal::invalid("a check has only one of HTTP, TCP and GRPC")),
+        };
+        Ok(Some((protocol, port)))
+    }
+
+    fn kind(&self, container: &CallingContainer) -> Result<Kind, Refusal> {
+        if !self.method.is_empty() && !self.method.eq_ignore_ascii_case("GET") {
+            return Err(Refusal::invalid("an HTTP check can only use GET"));
+        }
+        let times = (duration("TTL", &self.ttl)?, duration("Interval", &self.interval)?);
+        match (self.target(container)?, times) {
+            (None, (Some(ttl), None)) => Ok(Kind::Ttl(ttl)),
+            (Some((protocol, port)), (None, Some(interval))) => Ok(Kind::Probe(Probe {
+                protocol,
+                port,
+                interval: interval.max(MIN_INTERVAL),
+                timeout: duration("Timeout", &self.timeout)?.unwrap_or(DEFAULT_TIMEOUT),
+                successes: self.successbeforepassing,
+                failures: self.failuresbeforecritical,
+            })),
+            _ => Err(Refusal::invalid(
+                "a check needs either a TTL, or an Interval with HTTP, TCP or GRPC",
+            )),
+        }
+    }
+}
+
+impl ServiceDefinition {
+    fn take_checks(&mut self, container: &CallingContainer) -> Result<Vec<Check>, Refusal> {
+        let mut definitions = Vec::from_iter(self.check.take().into_iter().chain(std::mem::take(&mut self.checks)));
+        definitions.retain(|fields| !fields.is_empty());
+        if definitions.len() > MAX_CHECKS {
+            return Err(Refusal::invalid(format!("a service has at most {MAX_CHECKS} checks")));
+        }
+        let (is_only, mut checks, mut ids) = (definitions.len() == 1, Vec::new(), BTreeSet::new());
+        for (number, fields) in (1..).zip(definitions) {
+            if let Some(name) = UNSUPPORTED_IN_CHECK.iter().find(|name| fields.contains_key(**name)) {
+                return Err(Refusal::invalid(format!(
+                    "a check with {name:?} is not supported: use HTTP, TCP, GRPC or TTL, or the container's health check"
+                )));
+            }
+            let definition: CheckDefinition = serde_json::from_value(fields.into()).map_err(decoding_failed)?;
+            let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+            let suffix = if is_only { String::new() } else { format!(":{number}") };
+            let id = given(&definition.checkid).or_else(|| given(&definition.id));
+            let id = id.unwrap_or_else(|| format!("service:{}{suffix}", self.id));
+            if id.starts_with('_') || id == "serfHealth" || !ids.insert(id.clone()) {
+                return Err(Refusal::invalid(format!(
+                    "the CheckID {id:?} is reserved, or used twice"
+                )));
+            }
+            let state = CheckState {
+                id,
+                name: given(&definition.name).unwrap_or_else(|| format!("Service '{}' check", self.name)),
+                status: definition.status.unwrap_or_default(),
+                notes: definition.notes.clone(),
+                output: String::new(),
+            };
+            checks.push(Check::new(state, definition.kind(container)?));
+        }
+        Ok(checks)
+    }
+
+    fn tagged(&self, container: &CallingContainer) -> Result<BTreeMap<String, TaggedAddress>, Refusal> {
+        let mut tagged = BTreeMap::new();
+        for (name, AddressDefinition { address, port }) in &self.taggedaddresses {
+            let port = if *port == 0 { self.port } else { *port };
+            let own = if address.contains("://") {
+                own_url(container, address, Some(port))?
+            } else {
+                own_address(container, address)?;
+                TaggedAddress {
+                    port,
+                    ..TaggedAddress::default()
+                }
+            };
+            tagged.insert(name.clone(), own);
+        }
+        Ok(tagged)
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        let is_key = |key: &str| {
+            (1..=MAX_META_KEY_BYTES).contains(&key.len())
+                && key
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
+        };
+        let is_default = |name: &str| self.others.get(name).is_none_or(|value| value == "default");
+        let unsupported = UNSUPPORTED_IN_SERVICE
+            .into_iter()
+            .find(|name| self.others.contains_key(*name));
+        let text = if self.name.is_empty() {
+            "Missing service name".to_owned()
+        } else if self.port == 0 {
+            "a service needs a Port from 1 to 65535".to_owned()
+        } else if let Some(name) = unsupported.or(["namespace", "partition"].into_iter().find(|name| !is_default(name)))
+        {
+            format!("a service with {name:?} is not supported")
+        } else if self.weights.as_ref().is_some_and(|weights| weights.passing == 0) {
+            "Invalid Weights: Passing must be greater than 0".to_owned()
+        } else if self.meta.len() > MAX_META_PAIRS
+            || !self
+                .meta
+                .iter()
+                .all(|(key, value)| is_key(key) && value.len() <= MAX_META_VALUE_BYTES)
+        {
+            format!(
+                "Invalid Service Meta: it has at most {MAX_META_PAIRS} pairs, keys of {MAX_META_KEY_BYTES} letters, \
+                 digits, - and _, and values of {MAX_META_VALUE_BYTES} bytes"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::invalid(text))
+    }
+}
+
+/// Whether the container may use the name is for the caller to check.
+pub(super) fn parse(container: &CallingContainer, body: &[u8]) -> Result<Record, Refusal> {
+    let mut definition: ServiceDefinition = decode(body)?;
+    definition.check()?;
+    if definition.id.is_empty() {
+        definition.id.clone_from(&definition.name);
+    }
+    let address = own_address(container, &definition.address)?;
+    let (checks, tagged) = (definition.take_checks(container)?, definition.tagged(container)?);
+    let weights = definition
+        .weights
+        .map(|WeightsDefinition { passing, warning }| Weights { passing, warning });
+    let port = SelfRegisteredPort {
+        service: definition.name,
+        protocol: "tcp".to_owned(),
+        address: (address, definition.port).into(),
+    };
+    let details = Details {
+        service_id: definition.id,
+        meta: definition.meta,
+        weights,
+        tagged,
+        checks: Vec::new(),
+    };
+    Ok(Record::new(port, definition.tags, details, checks))
+}

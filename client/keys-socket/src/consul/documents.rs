@@ -1,0 +1,281 @@
+//! Instances as Consul's JSON documents.
+
+use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
+
+use berth_discovery::services::InstanceInfo;
+use berth_wire::registration::details::{CheckState, CheckStatus, NODE_MAINTENANCE_ID, TaggedAddress};
+use serde::Serialize;
+
+use super::DATACENTER;
+
+/// One port of an instance, as one caller sees it.
+pub(super) struct Item<'a> {
+    /// The name that the caller has asked for.
+    pub(super) service: &'a str,
+    /// `None` for a key without a document.
+    pub(super) instance: Option<&'a InstanceInfo>,
+    pub(super) attributes: Option<&'a BTreeMap<String, String>>,
+    pub(super) container_port: u16,
+    pub(super) host: String,
+    pub(super) port: u16,
+    /// Whether `host` is the container's own address, which has all its ports.
+    pub(super) is_direct: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Node<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    node: String,
+    address: &'a str,
+    datacenter: &'static str,
+    meta: BTreeMap<&'static str, &'a str>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Service<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    service: &'a str,
+    tags: &'a [String],
+    address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tagged_addresses: BTreeMap<&'a str, Tagged>,
+    meta: BTreeMap<&'a str, &'a str>,
+    port: u16,
+    weights: Weights,
+    enable_tag_override: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Tagged {
+    address: String,
+    port: u16,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Weights {
+    passing: u16,
+    warning: u16,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Check<'a> {
+    node: String,
+    #[serde(rename = "CheckID")]
+    pub(super) id: &'a str,
+    name: &'a str,
+    status: CheckStatus,
+    notes: &'a str,
+    output: &'a str,
+    /// Empty for a check of the node.
+    #[serde(rename = "ServiceID")]
+    pub(super) service_id: String,
+    service_name: &'a str,
+    service_tags: &'a [String],
+}
+
+/// An element of `health/service`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Health<'a> {
+    node: Node<'a>,
+    service: Service<'a>,
+    checks: Vec<Check<'a>>,
+}
+
+/// An element of `catalog/service`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Placement<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    node: String,
+    address: &'a str,
+    datacenter: &'static str,
+    node_meta: BTreeMap<&'static str, &'a str>,
+    #[serde(rename = "ServiceID")]
+    service_id: String,
+    service_name: &'a str,
+    service_tags: &'a [String],
+    service_address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    service_tagged_addresses: BTreeMap<&'a str, Tagged>,
+    service_weights: Weights,
+    service_meta: BTreeMap<&'a str, &'a str>,
+    service_port: u16,
+    service_enable_tag_override: bool,
+}
+
+/// Replicas may share a service's ID, and Traefik merges equal IDs on one node. So each container is a node.
+pub(super) fn node_name(container: &str, host: &str) -> String {
+    format!("{container}.{host}")
+}
+
+/// A UUID that ends with a container's short ID.
+pub(super) fn node_id(short_id: &str) -> String {
+    format!("00000000-0000-0000-0000-{short_id:0>12}")
+}
+
+/// The ID of a port that the container has not given one.
+pub(super) fn default_id(port: u16) -> String {
+    format!("{port}-tcp")
+}
+
+impl<'a> Check<'a> {
+    /// A check of the node.
+    pub(super) fn new(node: String, state: &'a CheckState) -> Self {
+        Self {
+            node,
+            id: &state.id,
+            name: &state.name,
+            status: state.status,
+            notes: &state.notes,
+            output: &state.output,
+            service_id: String::new(),
+            service_name: "",
+            service_tags: &[],
+        }
+    }
+
+    pub(super) fn of_service(self, service_id: String, service_name: &'a str, service_tags: &'a [String]) -> Self {
+        Self {
+            service_id,
+            service_name,
+            service_tags,
+            ..self
+        }
+    }
+}
+
+impl Item<'_> {
+    pub(super) fn node_name(&self) -> String {
+        match self.instance {
+            Some(instance) => node_name(&instance.container, &instance.host),
+            None => format!("{}:{}", self.host, self.port),
+        }
+    }
+
+    pub(super) fn id(&self) -> String {
+        let own = self.instance.map(|instance| &instance.details.service_id);
+        own.filter(|id| !id.is_empty())
+            .cloned()
+            .unwrap_or_else(|| default_id(self.container_port))
+    }
+
+    pub(super) fn tags(&self) -> &[String] {
+        self.instance.map_or(&[], |instance| &instance.tags)
+    }
+
+    fn node(&self) -> Node<'_> {
+        let meta = self.instance.map(|instance| ("host", &*instance.host));
+        Node {
+            id: self.instance.map(|instance| node_id(&instance.id)).unwrap_or_default(),
+            node: self.node_name(),
+            address: &self.host,
+            datacenter: DATACENTER,
+            meta: meta.into_iter().collect(),
+        }
+    }
+
+    /// A further address with the caller's host in it; `None` if that has no such port.
+    fn tagged(&self, TaggedAddress { scheme, port, rest }: &TaggedAddress) -> Option<Tagged> {
+        let port = if *port == self.container_port {
+            self.port
+        } else {
+            Some(*port).filter(|_| self.is_direct)?
+        };
+        let address = match &self.host {
+            host if scheme.is_empty() => host.clone(),
+            host if host.parse::<Ipv6Addr>().is_ok() => format!("{scheme}://[{host}]:{port}{rest}"),
+            host => format!("{scheme}://{host}:{port}{rest}"),
+        };
+        Some(Tagged { address, port })
+    }
+
+    pub(super) fn service(&self) -> Service<'_> {
+        let details = self.instance.map(|instance| &instance.details);
+        let (mut meta, mut tagged_addresses) = (BTreeMap::new(), BTreeMap::new());
+        for (name, value) in self
+            .attributes
+            .into_iter()
+            .chain(details.map(|all| &all.meta))
+            .flatten()
+        {
+            meta.insert(&**name, &**value);
+        }
+        for (name, address) in details.iter().flat_map(|details| &details.tagged) {
+            tagged_addresses.extend(self.tagged(address).map(|tagged| (&**name, tagged)));
+        }
+        let weights = self.instance.map(InstanceInfo::weights);
+        let (passing, warning) = weights.map_or((1, 1), |weights| (weights.passing, weights.warning));
+        Service {
+            id: self.id(),
+            service: self.service,
+            tags: self.tags(),
+            address: &self.host,
+            tagged_addresses,
+            meta,
+            port: self.port,
+            weights: Weights { passing, warning },
+            enable_tag_override: false,
+        }
+    }
+
+    /// Consul's own check of a live node comes first. A container that is not healthy is in no list.
+    pub(super) fn checks(&self) -> Vec<Check<'_>> {
+        let mut checks = vec![Check {
+            node: self.node_name(),
+            id: "serfHealth",
+            name: "Serf Health Status",
+            status: CheckStatus::Passing,
+            notes: "",
+            output: "Agent alive and reachable",
+            service_id: String::new(),
+            service_name: "",
+            service_tags: &[],
+        }];
+        for state in self.instance.iter().flat_map(|instance| &instance.details.checks) {
+            let check = Check::new(self.node_name(), state);
+            checks.push(match &*state.id {
+                NODE_MAINTENANCE_ID => check,
+                _ => check.of_service(self.id(), self.service, self.tags()),
+            });
+        }
+        checks
+    }
+
+    pub(super) fn health(&self) -> Health<'_> {
+        Health {
+            node: self.node(),
+            service: self.service(),
+            checks: self.checks(),
+        }
+    }
+
+    pub(super) fn placement(&self) -> Placement<'_> {
+        let (node, service) = (self.node(), self.service());
+        Placement {
+            id: node.id,
+            node: node.node,
+            address: node.address,
+            datacenter: node.datacenter,
+            node_meta: node.meta,
+            service_id: service.id,
+            service_name: service.service,
+            service_tags: service.tags,
+            service_address: service.address,
+            service_tagged_addresses: service.tagged_addresses,
+            service_weights: service.weights,
+            service_meta: service.meta,
+            service_port: service.port,
+            service_enable_tag_override: false,
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! What one container has registered through Consul's API. A file keeps it for the next engine process. It is not that
+//! of the keys API, so an older version, which runs no checks, forgets these registrations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use berth_access::{CallingContainer, OwnPorts, SelfRegistrations};
+use berth_wire::clock;
+use berth_wire::registration::details::{CheckState, CheckStatus, Description, Details, SERVICE_MAINTENANCE_PREFIX};
+use berth_wire::registration::{Registration, SelfRegisteredPort};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::Refusal;
+use super::checks::{Check, Due};
+use super::definition::own_address;
+use crate::ledger::{load, save};
+use crate::lock;
+
+const FILE: &str = "consul.json";
+
+/// One registration.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) port: SelfRegisteredPort,
+    /// Without the checks.
+    pub(super) description: Description,
+    pub(super) checks: Vec<Check>,
+    /// The reason, while it is in maintenance.
+    pub(super) maintenance: Option<String>,
+    /// It stands in for an exposed port during a maintenance.
+    pub(super) is_implicit: bool,
+}
+
+impl Record {
+    pub(super) fn new(port: SelfRegisteredPort, tags: Vec<String>, details: Details, checks: Vec<Check>) -> Self {
+        let since = String::new();
+        Self {
+            port,
+            description: Description { tags, since, details },
+            checks,
+            maintenance: None,
+            is_implicit: false,
+        }
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.description.details.service_id
+    }
+
+    /// The check that stands for its maintenance.
+    pub(super) fn maintenance_check(&self) -> Option<CheckState> {
+        self.maintenance.as_ref().map(|reason| CheckState {
+            id: format!("{SERVICE_MAINTENANCE_PREFIX}{}", self.id()),
+            name: "Service Maintenance Mode".to_owned(),
+            notes: reason.clone(),
+            ..CheckState::default()
+        })
+    }
+
+    fn describe(&self) -> Description {
+        let (mut description, states) = (
+            self.description.clone(),
+            self.checks.iter().map(|check| check.state.clone()),
+        );
+        description.details.checks = states.chain(self.maintenance_check()).collect();
+        description
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct State {
+    pub(super) records: BTreeMap<u16, Record>,
+    /// The exposed ports that the container has taken over, each with the names that the engine had given it.
+    pub(super) taken_over: BTreeMap<u16, BTreeSet<String>>,
+}
+
+impl State {
+    pub(super) fn port_of(&self, id: &str) -> Option<u16> {
+        let mut records = self.records.iter();
+        records.find(|(_, record)| record.id() == id).map(|(port, _)| *port)
+    }
+
+    pub(super) fn check_mut(&mut self, is_wanted: impl Fn(&Check) -> bool) -> Option<&mut Check> {
+        let mut checks = self.records.values_mut().flat_map(|record| &mut record.checks);
+        checks.find(|check| is_wanted(check))
+    }
+
+    /// The same rule as for the keys API, where the engine's names for a port count too.
+    pub(super) fn may_register(&self, container: &CallingContainer, name: &str, port: u16) -> bool {
+        container.service_names.iter().any(|own| own == name)
+            || self.taken_over.get(&port).is_some_and(|names| names.contains(name))
+    }
+
+    /// Replaces the registrations with the same ID or port. Their maintenance stays, and so does the status of a check
+    /// that is the same, or an app that registers again and again would drop out each time.
+    pub(super) fn insert(&mut self, mut record: Record) -> Result<(), Refusal> {
+        let port = record.port.address.port();
+        let replaced = [self.port_of(record.id()), Some(port)].map(|port| self.records.remove(&port?));
+        for old in replaced.into_iter().flatten() {
+            record.maintenance = record.maintenance.or(old.maintenance);
+            record.description.since = old.description.since;
+            for check in &mut record.checks {
+                let mut same = old.checks.iter();
+                if let Some(same) = same.find(|old| (&old.state.id, &old.kind) == (&check.state.id, &check.kind)) {
+                    (check.state.status, check.run) = (same.state.status, same.run.clone());
+                    check.state.output.clone_from(&same.state.output);
+                }
+            }
+        }
+        for check in &record.checks {
+            if self.check_mut(|other| other.state.id == check.state.id).is_some() {
+                let text = format!("another service of this container has the check {:?}", check.state.id);
+                return Err(Refusal::invalid(text));
+            }
+        }
+        self.records.insert(port, record);
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Registry {
+    file: PathBuf,
+    ports: watch::Sender<OwnPorts>,
+    state: Mutex<State>,
+    /// Tells the checks of new records and heartbeats.
+    pub(super) written: Notify,
+}
+
+impl Registry {
+    pub(crate) fn open(engine: &SelfRegistrations, container: &CallingContainer) -> Self {
+        let file = engine.directory.join(FILE);
+        let registry = Self {
+            state: Mutex::new(load(&file, engine.is_adopted)),
+            file,
+            ports: engine.ports.clone(),
+            written: Notify::new(),
+        };
+        registry.revalidate(container);
+        registry
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.state).records.len()
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&lock(&self.state))
+    }
+
+    /// Whether the engine has this state in a container's registration.
+    pub(super) fn is_reflected_in(&self, own: Option<&Registration>) -> bool {
+        let ports = self.ports.borrow();
+        let Some(own) = own else {
+            return ports.described.is_empty();
+        };
+        let is_current = |port: &SelfRegisteredPort| {
+            let wanted = ports
+                .described
+                .get(&port.address.port())
+                .filter(|_| port.protocol == "tcp");
+            own.description(port.address.port(), &port.protocol).as_ref() == wanted.map(|(_, description)| description)
+        };
+        own.self_registered().all(|port| is_current(&port))
+            && ports.described.values().all(|(port, _)| is_current(port))
+            && (ports.taken_over.is_empty() || own.chooses_ports())
+    }
+
+    /// Changes nothing on an error, also if the file cannot be written. Returns whether others see a change.
+    pub(super) fn write(&self, change: impl FnOnce(&mut State) -> Result<(), Refusal>) -> Result<bool, Refusal> {
+        let mut state = lock(&self.state);
+        let mut planned = state.clone();
+        change(&mut planned)?;
+        let is_removal = planned.records.len() < state.records.len();
+        if serde_json::to_vec(&planned).ok() != serde_json::to_vec(&*state).ok()
+            && let Err(error) = save(&self.file, &planned)
+            && !is_removal
+        {
+            return Err(Refusal::failed(format!(
+                "this host cannot record the registration: {error}"
+            )));
+        }
+        *state = planned;
+        self.written.notify_one();
+        Ok(self.publish(&mut state))
+    }
+
+    /// For the results of checks, which count even on a full disk. Returns whether others see a change.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> (T, bool) {
+        let mut state = lock(&self.state);
+        (change(&mut state), self.publish(&mut state))
+    }
+
+    fn publish(&self, state: &mut State) -> bool {
+        let is_changed = self.ports.send_if_modified(|ports| {
+            let mut described = BTreeMap::new();
+            for (port, record) in &mut state.records {
+                let mut description = record.describe();
+                let old = ports
+                    .described
+                    .get(port)
+                    .map(|(_, old)| old.details.obstacle().map(|(state, _)| state));
+                let is_new = record.description.since.is_empty();
+                if is_new || old.is_some_and(|old| old != description.details.obstacle().map(|(state, _)| state)) {
+                    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                    record.description.since = clock::render(now.as_nanos().try_into().unwrap_or_default());
+                    description.since.clone_from(&record.description.since);
+                }
+                described.insert(*port, (record.port.clone(), description));
+            }
+            let taken_over = state.taken_over.keys().copied().collect();
+            let is_changed = (&described, &taken_over) != (&ports.described, &ports.taken_over);
+            (ports.described, ports.taken_over) = (described, taken_over);
+            is_changed
+        });
+        if is_changed && let Err(error) = save(&self.file, state) {
+            tracing::warn!(file = %self.file.display(), %error, "cannot record self-registrations");
+            // The next engine process must not bring back what has failed or was dropped.
+            drop(std::fs::remove_file(&self.file));
+        }
+        is_changed
+    }
+
+    /// Follows a rename, and a change of the container's networks.
+    pub(super) fn revalidate(&self, container: &CallingContainer) {
+        self.update(|state| {
+            for (port, mut record) in std::mem::take(&mut state.records) {
+                let address = own_address(container, &record.port.address.ip().to_string());
+                if let Ok(address) = address.or_else(|_| own_address(container, ""))
+                    && state.may_register(container, &record.port.service, port)
+                {
+                    record.port.address.set_ip(address.into());
+                    state.records.insert(port, record);
+                }
+            }
+        });
+    }
+
+    /// Returns the probes that are due, and when the next check is.
+    pub(super) fn advance(&self) -> (Vec<Due>, Option<Instant>) {
+        let (mut due, mut times, now) = (Vec::new(), Vec::new(), Instant::now());
+        self.update(|state| {
+            for Record { port, checks, .. } in state.records.values_mut() {
+                let next = checks
+                    .iter_mut()
+                    .filter_map(|check| check.advance(port.address.ip(), now, &mut due));
+                times.extend(next);
+            }
+        });
+        (due, times.into_iter().min())
+    }
+
+    pub(super) fn record_probe(&self, due: &Due, status: CheckStatus, output: &str) {
+        self.update(|state| {
+            let check = state.check_mut(|check| check.awaits(due));
+            check.map(|check| check.record(status, output))
+        });
+    }
+}
