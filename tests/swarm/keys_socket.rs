@@ -1,6 +1,8 @@
 //! The keys API as containers see it. Clients run in a container's network namespace, which is its identity.
 
 mod boot;
+mod catalog;
+mod consul;
 mod flood;
 mod lookups;
 mod names;

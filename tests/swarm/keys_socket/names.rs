@@ -16,10 +16,35 @@ fn lookups_keep_projects_apart_and_labels_only_add_rights() {
     let plain = App::run(&docker, "plain", stage);
     let labelled = App::run(&docker, "side", &format!("{stage} -l berth.keys.write=/services/"));
     no_other_project_stands_in(&docker, [&plain, &labelled]);
+    commands_on_a_host_find_a_project(&hosts, &docker, &plain);
     a_label_adds_other_keys(&plain, &labelled);
     a_task_registers_under_both_names(&docker, &plain);
     errors_are_the_stores(&plain);
     an_index_of_the_previous_store_is_rejected(&mut hosts, &plain);
+}
+
+fn commands_on_a_host_find_a_project(hosts: &Hosts, docker: &DockerCli, client: &App) {
+    let [_, address] = ["my", "my_shop"].map(|project| {
+        let flags = format!("--expose 80 -l com.docker.compose.project={project} -l com.docker.compose.service=db");
+        App::run(docker, project, &flags);
+        client.expect_reachable(&format!("services/{project}_db/80-tcp"))
+    });
+    assert_eq!(hosts.run_berth(1, &["lookup", "my_shop_db"]).ok(), address);
+    hosts
+        .run_berth(1, &["lookup", "other_db"])
+        .assert_fails("no running container");
+    let why = hosts.run_berth(1, &["why", "my_shop_db"]);
+    assert!(
+        why.ok().matches("found at").count() == 1 && why.stdout.contains(&address),
+        "{}",
+        why.stdout
+    );
+    let template = hosts.path(1, "template");
+    std::fs::write(&template, r#"{{range service "my_shop_db"}}{{.address}}{{end}}"#).unwrap();
+    assert_eq!(
+        hosts.run_berth(1, &["template", template.to_str().unwrap()]).ok(),
+        address
+    );
 }
 
 fn no_other_project_stands_in(docker: &DockerCli, clients: [&App; 2]) {
