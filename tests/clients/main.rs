@@ -11,6 +11,7 @@
 mod buildx;
 mod clientv3;
 mod compose_files;
+mod consul;
 mod debian13;
 mod discovery;
 mod docker_py;

@@ -1,11 +1,11 @@
-//! A loopback-only network namespace per test, so all ports are free and no traffic leaves the machine.
+//! Network namespaces for clients, so all ports are free and no traffic leaves the machine.
 
 use std::panic::resume_unwind;
 use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{need_root, run};
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 
 /// Timeout for bringing up the loopback interface.
 const LINK_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,4 +32,15 @@ pub(crate) fn run_in_new_netns(test: impl FnOnce() + Send) {
     if let Err(panic) = result {
         resume_unwind(panic);
     }
+}
+
+/// Runs `work` in the network namespace of a process. So the programs that it starts are that container, without an
+/// image.
+pub(crate) fn run_in_netns_of<T: Send>(pid: &str, work: impl FnOnce() -> T + Send) -> T {
+    let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).unwrap();
+    let inside = || {
+        setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(inside).join()).unwrap_or_else(|panic| resume_unwind(panic))
 }

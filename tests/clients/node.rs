@@ -9,14 +9,16 @@ use crate::network::run_in_new_netns;
 use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
 use crate::server::{PORT, Server};
 
-const NODE_BINARY: &str = "/usr/bin/node";
+pub(crate) const NODE_BINARY: &str = "/usr/bin/node";
 const NPM: &str = "/usr/bin/npm";
-/// The pinned npm package.
-const PINNED_PACKAGE: &str = "node-etcd@7.0.0";
 
 /// Installs node-etcd and returns its directory.
 pub(crate) fn install_node_etcd() -> PathBuf {
-    install_once("node-etcd-7.0.0", |dir| {
+    install_from_npm("node-etcd@7.0.0")
+}
+
+pub(crate) fn install_from_npm(package: &str) -> PathBuf {
+    install_once(&package.replace('@', "-"), |dir| {
         let mut npm = Command::new(NPM);
         npm.args([
             "install",
@@ -27,7 +29,7 @@ pub(crate) fn install_node_etcd() -> PathBuf {
             "--prefix",
         ])
         .arg(dir)
-        .arg(PINNED_PACKAGE);
+        .arg(package);
         npm
     })
 }

@@ -10,18 +10,22 @@ use crate::network::run_in_new_netns;
 use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
 use crate::server::{PORT, Server};
 
-const PYTHON: &str = "/usr/bin/python3";
+pub(crate) const PYTHON: &str = "/usr/bin/python3";
 /// Pinned versions of python-etcd and its dependencies.
 const PINNED_PACKAGES: &[&str] = &["python-etcd==0.4.5", "urllib3==1.26.18", "dnspython==2.6.1"];
 
 /// Installs python-etcd and returns its directory.
 pub(crate) fn install_python_etcd() -> PathBuf {
-    install_once("python-etcd-0.4.5", |dir| {
+    install_from_pypi("python-etcd-0.4.5", PINNED_PACKAGES)
+}
+
+pub(crate) fn install_from_pypi(name: &str, packages: &[&str]) -> PathBuf {
+    install_once(name, |dir| {
         let mut pip = Command::new(PYTHON);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
             .args(["--root-user-action=ignore", "--target"])
             .arg(dir)
-            .args(PINNED_PACKAGES);
+            .args(packages);
         pip
     })
 }

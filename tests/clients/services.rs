@@ -2,6 +2,7 @@
 
 pub(crate) mod ansible;
 mod cli;
+pub(crate) mod consul;
 mod prometheus;
 pub(crate) mod traefik;
 
@@ -10,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use berth_harness::{Berth, CommandOutput, Hosts, Scratch, Swarm, need_root, run, until};
-use nix::sched::{CloneFlags, setns};
 
 use crate::docker_py::{DEBIAN_DOCKER_PY, PYTHON, install_latest_docker_py};
+use crate::network::run_in_netns_of;
 use crate::programs::{LONG_TIMEOUT, command_with_clean_env, require_package, source_path};
 
 /// Three hosts with the images `web:1` and `web:2`, which serve `one` and `two`.
@@ -111,20 +112,12 @@ impl Fixture {
         self.docker(&format!("service update -q --no-resolve-image {flags} web"))
     }
 
-    /// Creates the overlay `shared`, and runs `work` in the network namespace of a container in it. So the programs
-    /// that it starts reach tasks as they would from a container, and need no image.
+    /// Creates the overlay `shared`, and runs `work` as a container in it.
     fn in_new_overlay(&self, work: impl FnOnce() + Send) {
         self.docker("network create -d overlay --attachable shared").ok();
         self.docker("run -d --name client --network shared --stop-signal KILL app sleep 10000")
             .ok();
-        let pid = self.swarm.docker(0).inspect("client", "/State/Pid");
-        let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).unwrap();
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
-                work();
-            });
-        });
+        run_in_netns_of(&self.swarm.docker(0).inspect("client", "/State/Pid"), work);
     }
 }
 

@@ -2,7 +2,9 @@
 
 use berth_harness::is_full_run;
 
-use crate::{debian13, docker_py, kubernetes, laptop, libkv, migration, node, projects, python, rust_crate, services};
+use crate::{
+    consul, debian13, docker_py, kubernetes, laptop, libkv, migration, node, projects, python, rust_crate, services,
+};
 
 #[test]
 fn clients_are_installed() {
@@ -15,12 +17,16 @@ fn clients_are_installed() {
         projects::install_debian_rootfs(),
         python::install_python_etcd(),
         rust_crate::build_client(),
+        services::consul::install_npm_consul(),
+        services::consul::install_py_consul(),
     ];
     if is_full_run() {
         paths.extend([
+            consul::install_consul(),
             debian13::DockerClients::for_this_run().docker,
             kubernetes::binaries_dir(),
             services::ansible::install_ansible(),
+            services::consul::install_prometheus(),
             services::traefik::install_traefik(),
         ]);
     }

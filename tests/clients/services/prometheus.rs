@@ -1,5 +1,7 @@
 //! Prometheus with `dockerswarm_sd_configs`, which joins tasks with their services, nodes and networks.
 
+use std::path::Path;
+
 use berth_harness::{Process, eventually, request};
 use serde_json::{Value, json};
 
@@ -8,19 +10,14 @@ use crate::programs::LONG_TIMEOUT;
 
 const ADDRESS: &str = "127.0.0.1:9090";
 
-fn start_prometheus(cluster: &Fixture) -> Process {
-    let config = json!({"scrape_configs": [{
-        "job_name": "tasks",
-        "scrape_interval": "1s",
-        "metrics_path": "/index.html",
-        "dockerswarm_sd_configs": [{"host": cluster.socket_url(), "role": "tasks", "refresh_interval": "1s"}],
-        "relabel_configs": [
-            {"action": "keep", "source_labels": ["__meta_dockerswarm_task_desired_state"], "regex": "running"},
-            {"action": "labelmap", "regex": "__meta_dockerswarm_(.+)"},
-        ],
-    }]});
+/// Scrapes the targets that the discovery settings of `job` find.
+pub(super) fn start(cluster: &Fixture, program: &Path, mut job: Value) -> Process {
+    job["job_name"] = "tasks".into();
+    job["scrape_interval"] = "1s".into();
+    job["metrics_path"] = "/index.html".into();
+    let config = json!({"scrape_configs": [job]});
     std::fs::write(cluster.scratch.join("prometheus.yml"), config.to_string()).unwrap();
-    let mut command = cluster.command("prometheus");
+    let mut command = cluster.command(program);
     command.args([
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=data",
@@ -31,7 +28,7 @@ fn start_prometheus(cluster: &Fixture) -> Process {
 }
 
 /// Waits until Prometheus has exactly `count` targets and has scraped them all. Returns their labels.
-fn expect_targets(count: usize) -> Vec<Value> {
+pub(super) fn expect_targets(count: usize) -> Vec<Value> {
     eventually(&format!("{count} scraped tasks"), LONG_TIMEOUT, || {
         let response = request(ADDRESS.parse().unwrap(), "GET", "/api/v1/targets", &[], b"").ok()?;
         let document: Value = serde_json::from_slice(&response.body).ok()?;
@@ -47,7 +44,14 @@ fn prometheus_scrapes_the_tasks_on_all_hosts_and_follows_scaling() {
     cluster.swarm.build_app("exporter", "orders_total 1\n");
     cluster.in_new_overlay(|| {
         cluster.create_web("--replicas 3 --replicas-max-per-node 1 --network shared -l team=shop exporter");
-        let _prometheus = start_prometheus(&cluster);
+        let discovery = json!({
+            "dockerswarm_sd_configs": [{"host": cluster.socket_url(), "role": "tasks", "refresh_interval": "1s"}],
+            "relabel_configs": [
+                {"action": "keep", "source_labels": ["__meta_dockerswarm_task_desired_state"], "regex": "running"},
+                {"action": "labelmap", "regex": "__meta_dockerswarm_(.+)"},
+            ],
+        });
+        let _prometheus = start(&cluster, Path::new("prometheus"), discovery);
         let mut targets = expect_targets(3);
         targets.sort_by_key(|labels| labels["node_hostname"].to_string());
         for (index, labels) in (0..3).zip(&targets) {

@@ -5,6 +5,7 @@
 
 mod berth;
 mod cluster;
+mod consul;
 mod disk;
 mod dns;
 mod docker;
@@ -31,6 +32,7 @@ mod wait;
 
 pub use berth::{Berth, Engine, Store};
 pub use cluster::{Cluster, Member};
+pub use consul::Consul;
 pub use disk::{Disk, FileSystem};
 pub use dns::{TestDnsServer, Zone, srv_zone};
 pub use docker::{DOCKER, DockerCli, installed_docker_clis};
