@@ -16,9 +16,9 @@ use crate::network::traffic::Endpoint;
 use crate::network::{start_endpoint, wait_until_healthy};
 use crate::stats::{compare_in_turns, configured_rounds, print_table};
 
-const KEYS_API: SocketAddr = SocketAddr::new(IpAddr::V4(KEYS_ADDRESS), KEYS_PORT);
+pub(crate) const KEYS_API: SocketAddr = SocketAddr::new(IpAddr::V4(KEYS_ADDRESS), KEYS_PORT);
 const LOOKUP_TARGET: &str = "/v2/keys/services/db/80-tcp";
-const CONNECTION_COUNT: u32 = 64;
+pub(crate) const CONNECTION_COUNT: u32 = 64;
 /// Registrations in each direction; four of them lie beyond the 99th percentile.
 const REGISTRATION_COUNT: usize = 400;
 /// Keeps a DELETE and a PUT per round below a container's rate limit, whose delay would otherwise be measured.

@@ -37,6 +37,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     measure_dns_propagation(&berth)?;
     measure_name_lookups(&berth)?;
     crate::container_keys::run()?;
+    crate::catalog::run()?;
     crate::older::compare_client_port()?;
     cluster::measure_leader_failover(configured_rounds(LEADER_KILL_COUNT))
 }

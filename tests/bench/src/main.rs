@@ -4,6 +4,7 @@
 
 mod backups;
 mod builds;
+mod catalog;
 mod clients;
 mod cluster;
 mod cluster_growth;
@@ -46,7 +47,7 @@ use stats::configured_rounds;
 
 const USAGE: &str = "usage: berth-bench [release [PART..]|store|watches|v3|cluster|cluster-run|network [tunnel]|services|\
  projects [copies]|backups [pause|transfer|changes]|\
- kills|soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|port]|growth [PART]|--plot FOLDER] \
+ kills|soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|catalog|port]|growth [PART]|--plot FOLDER] \
  (default: store, including watches, and containers)";
 
 fn main() -> ExitCode {
@@ -74,6 +75,7 @@ fn main() -> ExitCode {
         ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
         ["discovery", "keys"] => container_keys::run(),
+        ["discovery", "catalog"] => catalog::run(),
         ["discovery", "port"] => older::compare_client_port(),
         ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),
         ["growth", part] => sizes::run(&[part]),

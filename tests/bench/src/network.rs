@@ -151,6 +151,10 @@ fn inspect(socket: &Path, name: &str) -> anyhow::Result<Value> {
 
 pub(crate) fn start_endpoint(socket: &Path, name: &str, network: &str) -> anyhow::Result<Endpoint> {
     start_container(socket, name, network)?;
+    find_endpoint(socket, name, network)
+}
+
+pub(crate) fn find_endpoint(socket: &Path, name: &str, network: &str) -> anyhow::Result<Endpoint> {
     let container = inspect(socket, name)?;
     let address = container["NetworkSettings"]["Networks"][network]["IPAddress"].as_str();
     Ok(Endpoint {

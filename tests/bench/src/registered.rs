@@ -52,6 +52,25 @@ pub(crate) fn register_service_names(member: SocketAddr, names: &[(String, Ipv4A
     Ok(())
 }
 
+/// Registers instances of services with their documents, as the engines of other hosts would.
+pub(crate) fn register_instances(member: SocketAddr, instances: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
+    for (host, instances) in instances.chunks(CONTAINERS_PER_HOST).enumerate() {
+        let writes = instances.iter().flat_map(|(service, ip)| {
+            let (id, address) = (format!("{:012x}", ip.to_bits()), format!("{ip}:80"));
+            let document = json!({
+                "service": service, "name": format!("c{id}"), "id": id, "host": format!("h{host}"), "state": "healthy",
+                "ports": [{"port": 80, "protocol": "tcp", "address": address}],
+            });
+            [
+                json!({"action": "set", "key": format!("/services/_instances/{service}/{id}"), "value": document.to_string()}),
+                json!({"action": "set", "key": format!("/services/{service}/80-tcp.{id}"), "value": address}),
+            ]
+        });
+        send_transaction(member, &Vec::from_iter(writes))?;
+    }
+    Ok(())
+}
+
 /// A cluster's members, whose CPU time is summed.
 struct Members {
     clients: Vec<SocketAddr>,
