@@ -176,9 +176,10 @@ impl World {
         };
         let old = std::mem::replace(&mut volume.copy, copy.clone());
         volume.restored_from = None;
-        let owed = self.ledger.get_mut(name);
-        if let Some(owed) = owed.filter(|owed| owed.copy == old && volume.writes == owed.writes) {
-            (owed.copy, owed.untraced_at) = (copy.clone(), self.now);
+        if let Some(owed) = self.ledger.get_mut(name).filter(|owed| owed.copy == old) {
+            if volume.writes == owed.writes {
+                (owed.copy, owed.untraced_at) = (copy.clone(), self.now);
+            }
             if owed.is_reverted {
                 owed.kept.clone_from(&old);
             }

@@ -53,6 +53,7 @@ impl Owed {
     pub(super) fn give_up(&mut self, now: u64) {
         *self = Self {
             untraced_at: now,
+            kept: std::mem::take(&mut self.kept),
             ..Self::default()
         };
     }
