@@ -146,11 +146,7 @@ fn update_waits_for_each_new_task_to_register() {
         "--replicas 2 -p mode=host,target=80 -e SERVICE_80_IGNORE=1 --stop-signal KILL app httpd -f",
     );
     old.iter().for_each(|task| register(&cluster, task));
-    eventually("the hosts to report both registrations", TIMEOUT, || {
-        let parts = crate::network::stored_documents(cluster.hosts(), "parts/status");
-        let reported = parts.iter().filter(|part| part["self-registered"].is_string());
-        (reported.count() == 2).then_some(())
-    });
+    expect_reported_registrations(&cluster, 2);
     cluster.update("orders", "-d --force").ok();
     let mut registered = String::new();
     for _ in &old {
@@ -170,4 +166,27 @@ fn update_waits_for_each_new_task_to_register() {
     }
     cluster.expect_update_state("orders", "completed");
     cluster.expect_registered("orders", 2);
+}
+
+#[test]
+fn an_app_that_registers_only_its_leader_is_updated() {
+    let cluster = Fixture::start_berth();
+    let old = cluster.run_service("orders", 2, "--replicas 2 --stop-signal KILL app httpd -f");
+    App::find(&cluster.swarm.docker(old[1].host.unwrap()), &old[1].container).put(KEY, "ttl=600");
+    expect_reported_registrations(&cluster, 1);
+    cluster.update("orders", "-d --force").ok();
+    // The new standby is waited for, and then counts as running.
+    eventually("the end of the update", 3 * TIMEOUT, || {
+        let state = cluster.inspect("orders")["UpdateStatus"]["State"].take();
+        (state == "completed").then_some(())
+    });
+    cluster.expect_replaced("orders", &old);
+}
+
+pub(super) fn expect_reported_registrations(cluster: &Fixture, count: usize) {
+    eventually(&format!("{count} hosts to report a registration"), TIMEOUT, || {
+        let parts = crate::network::stored_documents(cluster.hosts(), "parts/status");
+        let reported = parts.iter().filter(|part| part["self-registered"].is_string());
+        (reported.count() == count).then_some(())
+    });
 }

@@ -169,7 +169,8 @@ async fn reconcile(
     };
     agent.tasks.endpoints.observe(view, &local).await;
     offline.track(agent, view, &local);
-    awaited.hold_back(view, &agent.self_registered.borrow(), &mut local);
+    let containers = Arc::clone(&agent.running.borrow());
+    awaited.hold_back(view, &agent.self_registered.borrow(), &containers, &mut local);
     let (own, tasks) = (agent.identity.as_agent(), &agent.tasks);
     if !own.sees_own_lease(view) {
         return true;

@@ -1,12 +1,16 @@
 //! Keeps a replacement in the state `starting` until it has registered itself, if its service's other tasks have.
 //! An app takes a while to do so, and an update would meanwhile stop all the instances that clients can find.
+//! For the same reason, a new task whose checks fail again within the update's monitor period fails too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use berth_discovery::announce::own_documents;
 use berth_scheduler::services::agent::LocalTasks;
 use berth_scheduler::services::{Change, Phase, Service, Switch, Task, TaskState};
 use berth_scheduler::{RunState, State, StoredStatus};
+use berth_wire::registration::Registrations;
+use berth_wire::registration::details::STATE_CRITICAL;
 use tokio::time::{Instant, sleep};
 
 /// After this long a healthy task fails if it [`must_register`], and otherwise counts as running.
@@ -14,20 +18,43 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A registration alone does not wake the task agent.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Since when each of this host's tasks has been held back, by ID; `None` after the timeout.
+/// This host's new tasks, by ID.
 #[derive(Debug, Default)]
-pub(super) struct AwaitedRegistrations(BTreeMap<String, Option<Instant>>);
+pub(super) struct AwaitedRegistrations {
+    /// Since when each has been held back; `None` after the timeout.
+    held: BTreeMap<String, Option<Instant>>,
+    /// Those that have registered, and are in their monitor period.
+    monitored: BTreeSet<String>,
+}
 
 impl AwaitedRegistrations {
     /// Marks the healthy containers whose registration is missing as starting. `registered` has the short IDs of
     /// this host's containers that have one, which a view that is behind may not show.
-    pub(super) fn hold_back(&mut self, state: &State, registered: &BTreeSet<String>, local: &mut LocalTasks) {
-        let mut known = std::mem::take(&mut self.0);
+    pub(super) fn hold_back(
+        &mut self,
+        state: &State,
+        registered: &BTreeSet<String>,
+        running: &Registrations,
+        local: &mut LocalTasks,
+    ) {
+        let Self {
+            held: mut known,
+            monitored,
+        } = std::mem::take(self);
         for (id, task) in local {
+            let has_registered = registered.contains(StoredStatus::short_id(id));
+            if (has_registered || monitored.contains(id)) && is_monitored(state, &task.record) {
+                self.monitored.insert(id.clone());
+                if let Some(container) = task.container.as_mut().filter(|_| !has_registered)
+                    && let Some(reason) = failing_check(running, id)
+                {
+                    container.problem = reason;
+                }
+            }
             if let Some(container) = &mut task.container
                 && container.run_state == RunState::Running
                 && !container.is_starting
-                && !registered.contains(StoredStatus::short_id(id))
+                && !has_registered
                 && should_register(state, &task.record)
             {
                 let mut since = known.remove(id).unwrap_or_else(|| Some(Instant::now()));
@@ -38,24 +65,38 @@ impl AwaitedRegistrations {
                     );
                 }
                 if since.is_none() && must_register(state, &task.record) {
-                    container.problem = format!(
-                        "it has not registered itself within {} s, as the old tasks did: give a slow app a health \
-                         check, or set the service label {}=true",
-                        REGISTRATION_TIMEOUT.as_secs(),
-                        Switch::OptionalRegistration.label()
-                    );
+                    container.problem = describe_failure(running, id);
                 }
                 container.is_starting = since.is_some();
-                self.0.insert(id.clone(), since);
+                self.held.insert(id.clone(), since);
             }
         }
     }
 
-    /// Waits until the tasks that are held back should be checked again; `None` if there are none.
+    /// Waits until the tasks that are held back or monitored should be checked again; `None` if there are none.
     pub(super) async fn next_check(&self) -> Option<()> {
-        self.0.values().flatten().next()?;
+        (self.held.values().any(Option::is_some) || !self.monitored.is_empty()).then_some(())?;
         sleep(POLL_INTERVAL).await;
         Some(())
+    }
+}
+
+/// Why a check keeps a port of the container out of lookups.
+fn failing_check(running: &Registrations, id: &str) -> Option<String> {
+    let own = running.iter().filter(|one| one.container_id == id);
+    let mut documents = own.flat_map(|own| own_documents(own));
+    Some(documents.find(|document| document.state == STATE_CRITICAL)?.reason)
+}
+
+fn describe_failure(running: &Registrations, id: &str) -> String {
+    let seconds = REGISTRATION_TIMEOUT.as_secs();
+    match failing_check(running, id) {
+        Some(reason) => format!("it has registered itself, but after {seconds} s {reason}"),
+        None => format!(
+            "it has not registered itself within {seconds} s, as the old tasks did: give a slow app a health check, or \
+             set the service label {}=true",
+            Switch::OptionalRegistration.label()
+        ),
     }
 }
 
@@ -66,37 +107,40 @@ fn should_register(state: &State, task: &Task) -> bool {
         && services
             .task(&task.id)
             .is_some_and(|own| own.state() < TaskState::Running)
-        && !has_registered(state, task)
+        && !task.has_registered(state)
         && services
             .tasks_of(&task.service)
-            .filter(|other| has_registered(state, other.task))
+            .filter(|other| other.task.has_registered(state))
             .any(|other| other.is_serving() && !other.is_on_lost_host(state))
 }
 
-/// Only an update that is under way fails, and only on evidence that the service has no standby: all its other tasks
-/// have registered. A revision that has registered in another task is merely slow, and one that a rollback returns to
-/// is known to work.
+/// Only an update that is under way fails, and only if the service had no standby. A revision that has registered in
+/// another task is merely slow, and one that a rollback returns to is known to work.
 fn must_register(state: &State, task: &Task) -> bool {
     let services = &state.services;
-    let registered = services.tasks_where(|other| other.revision == task.revision && has_registered(state, other));
-    let mut others = services
-        .tasks_of(&task.service)
-        .filter(|other| other.task.id != task.id);
-    let is_updating = |service: &Service| {
-        let phase = services.status(service).map(|status| status.phase).unwrap_or_default();
-        service.change == Change::Update && phase == Phase::Deploying && !Switch::OptionalRegistration.is_on(service)
-    };
-    registered.is_empty()
-        && others.all(|other| !other.is_serving() || other.is_on_lost_host(state) || has_registered(state, other.task))
-        && services
-            .all
-            .get(&task.service)
-            .is_some_and(|service| is_updating(service))
+    let registered = services.tasks_where(|other| other.revision == task.revision && other.has_registered(state));
+    registered.is_empty() && strict_update(state, task).is_some()
 }
 
-fn has_registered(state: &State, task: &Task) -> bool {
-    let (status, id) = (state.status.get(&task.host), StoredStatus::short_id(&task.id));
-    status.is_some_and(|status| status.monitoring.self_registered.contains(id))
+/// The task's service, while an update of it relies on registrations.
+fn strict_update<'a>(state: &'a State, task: &Task) -> Option<&'a Service> {
+    let service = state.services.all.get(&task.service)?;
+    let status = state.services.status(service);
+    let is_strict = service.change == Change::Update
+        && status.is_none_or(|status| status.phase == Phase::Deploying && !status.has_standby)
+        && !Switch::OptionalRegistration.is_on(service);
+    is_strict.then_some(service)
+}
+
+fn is_monitored(state: &State, task: &Task) -> bool {
+    let Some(service) = strict_update(state, task).filter(|service| service.current.revision == task.revision) else {
+        return false;
+    };
+    let report = state.services.task(&task.id).and_then(|own| own.report);
+    let since = report.map(|report| report.running_since).filter(|since| *since > 0);
+    let age = since.map(|since| UNIX_EPOCH + Duration::from_nanos(since.unsigned_abs()));
+    let age = age.and_then(|since| since.elapsed().ok()).unwrap_or_default();
+    task.is_planned && !task.is_retired() && age < Duration::from_millis(service.current.settings.update.monitor_ms)
 }
 
 #[cfg(test)]
@@ -131,6 +175,15 @@ mod tests {
             let spec = json!({ "Labels": { "berth.optional-registration": is_optional } });
             (service.change, service.current.spec) = (Change::Update, spec.try_into().unwrap());
             service.id = "s".to_owned();
+            let status = ServiceStatus {
+                phase: if other == "paused" {
+                    Phase::Paused
+                } else {
+                    Phase::Deploying
+                },
+                has_standby: other == "standby",
+                ..ServiceStatus::default()
+            };
             let report = TaskReport {
                 state: TaskState::Running,
                 ..TaskReport::default()
@@ -143,27 +196,11 @@ mod tests {
                     json!({ "monitoring": { "self_registered": ["old"] } }),
                 ),
                 (keys::service("s"), json!(service)),
+                (keys::status("s"), json!(status)),
                 (keys::task("old"), json!(task("old", "1"))),
                 (keys::report("old"), json!(report)),
                 (keys::task("new"), json!(task("new", revision))),
             ] {
-                state.apply(&key, Some(&document.to_string()), state.index + 1);
-            }
-            let more = match other {
-                "standby" => vec![
-                    (keys::task(other), json!(task(other, "1"))),
-                    (keys::report(other), json!(report)),
-                ],
-                "paused" => vec![(
-                    keys::status("s"),
-                    json!(ServiceStatus {
-                        phase: Phase::Paused,
-                        ..ServiceStatus::default()
-                    }),
-                )],
-                _ => Vec::new(),
-            };
-            for (key, document) in more {
                 state.apply(&key, Some(&document.to_string()), state.index + 1);
             }
             let new = local.entry("new".to_owned()).or_default();
@@ -173,7 +210,9 @@ mod tests {
                 ..Observed::default()
             });
             let registered = BTreeSet::from([registered.to_owned()]);
-            AwaitedRegistrations([("new".to_owned(), None)].into()).hold_back(&state, &registered, &mut local);
+            let mut awaited = AwaitedRegistrations::default();
+            awaited.held.insert("new".to_owned(), None);
+            awaited.hold_back(&state, &registered, &Registrations::default(), &mut local);
             let problem = &local["new"].container.as_ref().unwrap().problem;
             assert_eq!(!problem.is_empty(), fails, "{revision} {is_optional} {other}");
         }

@@ -221,6 +221,9 @@ pub struct ServiceStatus {
     /// Whether this status comes from a backup, so that the runs that seem due may have happened.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_restored: bool,
+    /// Whether only some of the serving tasks had registered themselves when this generation began.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_standby: bool,
 }
 
 /// How far a deploy is.

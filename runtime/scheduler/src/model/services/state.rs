@@ -11,7 +11,7 @@ use super::index::ServiceIndex;
 use super::releases::{History, ReleasedService};
 use super::{ServiceError, error};
 use crate::model::volumes::local_volumes;
-use crate::model::{MoveOrder, State, Stored, insert_or_remove, parse_document};
+use crate::model::{MoveOrder, State, Stored, StoredStatus, insert_or_remove, parse_document};
 
 /// The documents under [`super::keys`].
 #[derive(Debug, Clone, Default)]
@@ -95,6 +95,15 @@ impl<'a> TaskRef<'a> {
     #[must_use]
     pub fn is_on_lost_host(self, state: &State) -> bool {
         !self.task.host.is_empty() && state.is_host_lost(&self.task.host)
+    }
+}
+
+impl Task {
+    /// Whether its host has reported that the container has registered a port itself.
+    #[must_use]
+    pub fn has_registered(&self, state: &State) -> bool {
+        let (status, id) = (state.status.get(&self.host), StoredStatus::short_id(&self.id));
+        status.is_some_and(|status| status.monitoring.self_registered.contains(id))
     }
 }
 

@@ -31,6 +31,13 @@ pub(super) struct Rollout<'a> {
     pub(super) wall_clock: i64,
 }
 
+/// An app may register only its leader. Once an update has replaced a task, that no longer shows.
+fn has_standby(state: &State, service: &Service) -> bool {
+    let tasks = state.services.tasks_of(&service.id);
+    let serving = tasks.filter(|task| task.is_serving() && !task.is_on_lost_host(state));
+    BTreeSet::from_iter(serving.map(|task| task.task.has_registered(state))).len() == 2
+}
+
 impl<'a> Rollout<'a> {
     pub(super) fn new(state: &'a State, service: &'a Stored<Service>, wall_clock: i64) -> Self {
         let stored = state.services.status(service);
@@ -40,6 +47,7 @@ impl<'a> Rollout<'a> {
             is_proven: service.change != Change::Update,
             cron_run: earlier.and_then(|earlier| earlier.cron_run),
             cron_cursor: earlier.and_then(|earlier| earlier.cron_cursor),
+            has_standby: has_standby(state, service),
             ..ServiceStatus::default()
         });
         let mut rollout = Self {
