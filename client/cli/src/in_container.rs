@@ -16,8 +16,12 @@ pub(crate) fn own_endpoint(command: &Command) -> Option<&'static str> {
         C::Backup(_) | C::Member(_) | C::User(_) | C::Role(_) | C::Auth(_) | C::ClusterHealth(_) | C::Export(_)
     );
     let uses_keys = matches!(command, C::Rm(_)) || Subject::of(command) == Subject::Store && !is_about_store;
-    let hosts = uses_keys.then(|| std::fs::read_to_string("/etc/hosts").ok())??;
-    (names_socket(&hosts) && TcpStream::connect((Ipv4Addr::LOCALHOST, KEYS_PORT)).is_err()).then_some(KEYS_URL)
+    (uses_keys && is_in_container() && TcpStream::connect((Ipv4Addr::LOCALHOST, KEYS_PORT)).is_err())
+        .then_some(KEYS_URL)
+}
+
+pub(crate) fn is_in_container() -> bool {
+    std::fs::read_to_string("/etc/hosts").is_ok_and(|hosts| names_socket(&hosts))
 }
 
 fn names_socket(hosts: &str) -> bool {

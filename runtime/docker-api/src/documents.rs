@@ -145,10 +145,14 @@ pub(crate) fn status_text(container: &Container, now: i64) -> String {
     match run.status {
         Status::Created => "Created".to_owned(),
         Status::Running if run.paused => format!("Up {} (Paused)", ago(run.started_at)),
-        Status::Running => match &run.health {
-            Some(health) => format!("Up {} ({})", ago(run.started_at), health.status.ps_label()),
-            None => format!("Up {}", ago(run.started_at)),
-        },
+        Status::Running => {
+            let maintenance = run.maintenance.as_ref().map_or("", |_| ", in maintenance");
+            let health = run
+                .health
+                .as_ref()
+                .map(|health| format!(" ({})", health.status.ps_label()));
+            format!("Up {}{maintenance}{}", ago(run.started_at), health.unwrap_or_default())
+        }
         Status::Restarting => format!("Restarting ({}) {} ago", run.exit_code, ago(run.finished_at)),
         Status::Exited => format!("Exited ({}) {} ago", run.exit_code, ago(run.finished_at)),
         Status::Removing => "Removal In Progress".to_owned(),

@@ -188,6 +188,8 @@ fn a_project_finds_its_own_service(hosts: &Hosts) {
         assert_eq!(app.get("services/db/80-tcp?quorum=true").unwrap(), own);
         app
     });
+    let path = hosts.run_berth(GATEWAY, &["why", "db", "--from", "shop"]);
+    assert!(path.ok().starts_with("shop reaches shop"), "{}", path.stdout);
     let service = "service create -d --name shop_cache --replicas 2 --stop-signal KILL -p mode=host,target=80 \
         --container-label com.docker.stack.namespace=shop app httpd -f";
     docker_ok(&cluster_docker_cli(hosts, 0), service);

@@ -10,6 +10,8 @@ use berth_wire::failure::chain;
 use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
 use nix::unistd::{Gid, Group};
 
+use crate::in_container::is_in_container;
+
 /// Error message suffixes that mean nothing is listening on an endpoint.
 const NOT_LISTENING_SUFFIXES: [&str; 2] = ["connection refused", "no such file or directory"];
 
@@ -72,11 +74,15 @@ fn connection_error_hint(error: &SdkError) -> Option<String> {
         return Some(format!("{} may use it", allowed_users(path)));
     }
     matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused).then(|| {
+        let is_store = matches!(endpoint, Endpoint::Tcp { port: 2379 | 4001, .. });
+        if is_in_container() && (is_store || matches!(endpoint, Endpoint::Unix(_))) {
+            return "this is a container: run the command on a host, or start its server here".to_owned();
+        }
         if matches!(endpoint, Endpoint::Unix(path) if path.ends_with("cluster.sock")) {
             return "is this host in a cluster, and is its daemon running? `berth cluster init` creates a cluster"
                 .to_owned();
         }
-        if matches!(endpoint, Endpoint::Tcp { port: 2379 | 4001, .. }) {
+        if is_store {
             return STORE_HINT.to_owned();
         }
         engine_hint(|name| std::env::var(name).is_ok_and(|value| !value.is_empty()))

@@ -16,6 +16,7 @@ use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::etcd::Node;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::network::Mode;
+use tokio::time::timeout;
 
 use crate::args::{GlobalFlags, WhyArgs};
 use crate::docker::containers::now_unix_nanos;
@@ -35,7 +36,10 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs `berth why`. Exits with 0 if anything is discoverable under the name, otherwise 1.
 pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyArgs) -> Outcome {
     if let Some(from) = &args.from {
-        return network::explain_path(global, &args.service, from).await;
+        // The engine alone can explain the path between containers.
+        let instances = timeout(QUORUM_TIMEOUT, list_instances(session.client(), &args)).await;
+        let instances = instances.ok().and_then(Result::ok).unwrap_or_default();
+        return network::explain_path(global, &args.service, from, &instances).await;
     }
     let (placed, catalog) = tokio::join!(
         placement::fetch_placement(global, &args.service),
@@ -112,7 +116,7 @@ async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {
     };
     // The read only tests for quorum, so the key need not exist.
     let key = format!("{prefix}/{CHANGE_LOG_SUBDIR}/-");
-    let read = tokio::time::timeout(QUORUM_TIMEOUT, store.get(&key, quorum)).await;
+    let read = timeout(QUORUM_TIMEOUT, store.get(&key, quorum)).await;
     matches!(read, Ok(Ok(_) | Err(SdkError::Store { status: ..500, .. })))
 }
 
@@ -132,8 +136,7 @@ async fn collect_evidence(
     // cluster API resolves, such as `NAME.HOST`.
     let is_found = |instance: &InstanceDocument| matches!(&container, engine::ContainerLookup::Found(found) if found.id == instance.id);
     let prefix = services_directory(&args.prefix);
-    let all = list_leaf_nodes(store, &format!("{prefix}/{INSTANCES_SUBDIR}")).await?;
-    let documents: Vec<InstanceDocument> = all.iter().filter_map(parse_json_value).collect();
+    let documents = list_instances(store, args).await?;
     let registered_names = documents.iter().map(|one| one.service.clone()).collect();
     let instances: Vec<InstanceDocument> = documents
         .into_iter()
@@ -200,6 +203,15 @@ fn check_instance_reachability(instances: &[InstanceDocument]) -> BTreeMap<(Stri
         endpoints.map(|((id, address, _), leads)| ((id.to_owned(), address.to_owned()), leads))
     });
     leads.collect_map()
+}
+
+async fn list_instances(store: &EtcdClient, args: &WhyArgs) -> Result<Vec<InstanceDocument>, Failure> {
+    let directory = format!("{}/{INSTANCES_SUBDIR}", services_directory(&args.prefix));
+    Ok(list_leaf_nodes(store, &directory)
+        .await?
+        .iter()
+        .filter_map(parse_json_value)
+        .collect())
 }
 
 /// Parses a node's value as JSON; `None` if it is invalid.

@@ -94,7 +94,7 @@ pub struct ContainerRun {
     pub(crate) state_since: i64,
     /// The reason, while the container is in maintenance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) maintenance: Option<String>,
+    pub maintenance: Option<String>,
     /// The container is draining connections before a stop. Not persisted across engine restarts.
     #[serde(skip)]
     pub(crate) draining: bool,

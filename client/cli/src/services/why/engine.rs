@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_sdk::{Endpoint, EngineClient};
 use berth_wire::causes;
 use berth_wire::docker::ContainerInspect;
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, STACK_LABEL};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -25,6 +26,9 @@ pub(super) struct ContainerDiagnosis {
     pub(super) reason: Option<String>,
     /// Why it does not work, if the engine knows of a failure.
     pub(super) failure: Option<String>,
+    /// Its stack or Compose project.
+    #[serde(skip)]
+    pub(super) project: Option<String>,
 }
 
 /// The result of looking up a container by name, on this host and across the cluster.
@@ -80,6 +84,9 @@ fn diagnose(container: &ContainerInspect) -> ContainerDiagnosis {
         id: container.id.chars().take(12).collect(),
         reason: undiscoverable_reason(container),
         failure: causes::describe(&container.state),
+        project: [STACK_LABEL, COMPOSE_PROJECT_LABEL]
+            .into_iter()
+            .find_map(|label| container.config.labels.get(label).cloned()),
     }
 }
 

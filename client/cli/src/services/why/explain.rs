@@ -101,9 +101,16 @@ pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
     instance.service == name
         || qualified_name(&instance.project, &instance.name, &instance.service) == name
         || instance.name == name
+        || short_name(&instance.name, &instance.id)
+            .rsplit_once('.')
+            .is_some_and(|(service, _)| service == name && is_task(instance))
         || by_id
         || !name.is_empty()
             && matches!(warning, Some(RegistrationWarning::InvalidName(quoted, _)) if quoted == format!("{name:?}"))
+}
+
+fn is_task(instance: &InstanceDocument) -> bool {
+    short_name(&instance.name, &instance.id) != instance.name
 }
 
 /// Builds the explanation from the collected evidence.
@@ -115,14 +122,14 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
         };
         one.state == STATE_IGNORED && evidence.instances.iter().any(replaces)
     };
-    let mut instances: Vec<InstanceDiagnosis> = evidence
-        .instances
-        .iter()
-        .filter(|instance| !is_taken_over(instance))
-        .map(|instance| diagnose_instance(evidence, instance))
-        .collect();
-    // A task has a document under each name of its service.
-    instances.dedup();
+    let mut instances: Vec<InstanceDiagnosis> = Vec::new();
+    for instance in evidence.instances.iter().filter(|instance| !is_taken_over(instance)) {
+        // A task has a document under each name of its service.
+        let diagnosis = diagnose_instance(evidence, instance);
+        if !instances.contains(&diagnosis) {
+            instances.push(diagnosis);
+        }
+    }
     instances.extend(diagnose_keys_without_metadata(evidence));
     instances.extend(diagnose_unregistered_container(evidence));
     instances.extend(diagnose_misnamed_keys(evidence));
@@ -227,6 +234,12 @@ fn diagnose_instance(evidence: &DiscoveryEvidence, instance: &InstanceDocument) 
     };
     if instance.state != STATE_HEALTHY {
         return verdict;
+    }
+    if !instance.details.service_id.is_empty()
+        && !evidence.name.ends_with(&instance.service)
+        && !instance.service.ends_with(&evidence.name)
+    {
+        verdict.reason = format!("as {}, {}", instance.service, verdict.reason);
     }
     let mut missing = None;
     for port in instance.ports.iter().filter(|port| !port.address.is_empty()) {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use berth_discovery::announce::{InstanceDocument, STATE_HEALTHY};
 use berth_wire::network::{HostReport, NetworkReport, PathReport};
 use tokio::time::timeout;
 
 use super::engine::{ContainerLookup, ENGINE_TIMEOUT, find_container};
-use super::explain::DiscoveryEvidence;
+use super::explain::{DiscoveryEvidence, matches_name, short_name};
 use super::services::Catalog;
 use crate::args::{GlobalFlags, Output};
 use crate::docker::cluster_network::local_note;
@@ -15,17 +16,48 @@ use crate::exit::{FAILED, Outcome};
 use crate::terminal::{escape_as_single_line, print, print_line};
 
 /// Runs `berth why TO --from FROM`. Exits with 1 if there is an obstacle.
-pub(super) async fn explain_path(global: &GlobalFlags, to: &str, from: &str) -> Outcome {
+pub(super) async fn explain_path(
+    global: &GlobalFlags,
+    to: &str,
+    from: &str,
+    instances: &[InstanceDocument],
+) -> Outcome {
     let client = engine_client(global)?;
     let catalog = Catalog::fetch(global).await;
-    let to = container_name(global, &catalog, to).await;
-    let path = match (to, container_name(global, &catalog, from).await) {
+    let from = container_name(global, &catalog, from).await;
+    let project = match find_container(global, from.as_deref().unwrap_or_default(), false).await {
+        ContainerLookup::Found(container) => container.project,
+        ContainerLookup::Missing | ContainerLookup::Incomplete => None,
+    };
+    let find = |test: &dyn Fn(&InstanceDocument) -> bool| {
+        let found = instances.iter().filter(|one| test(one));
+        found.min_by_key(|one| one.state != STATE_HEALTHY).map(|one| &*one.id)
+    };
+    // As in its lookups, the caller's project comes first.
+    let asked = to;
+    let to = match find(&|one| one.service == to && Some(&one.project) == project.as_ref()) {
+        Some(own) => Ok(own),
+        None if catalog.named(to).is_empty() && !is_container(global, to).await => {
+            Ok(find(&|one| matches_name(one, to)).unwrap_or(to))
+        }
+        None => container_name(global, &catalog, to).await,
+    };
+    let mut path = match (to, from) {
         (Ok(to), Ok(from)) => client.network_path(to, from).await?,
         (Err(message), _) | (_, Err(message)) => PathReport {
             reachable: false,
             message,
         },
     };
+    // Only an ID is unique among all hosts, but people know the name.
+    if let Some(one) = instances
+        .iter()
+        .find(|one| !one.id.is_empty() && one.id != asked && path.message.contains(&format!(" {}", one.id)))
+    {
+        path.message = path
+            .message
+            .replace(&format!(" {}", one.id), &format!(" {}", short_name(&one.name, &one.id)));
+    }
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&path)?)?,
         Output::Text => print(&escape_as_single_line(&path.message))?,
@@ -33,10 +65,13 @@ pub(super) async fn explain_path(global: &GlobalFlags, to: &str, from: &str) -> 
     Ok(if path.reachable { 0 } else { FAILED })
 }
 
+async fn is_container(global: &GlobalFlags, name: &str) -> bool {
+    matches!(find_container(global, name, false).await, ContainerLookup::Found(_))
+}
+
 /// The container that stands for `name`. A container of that name comes before a service.
 async fn container_name<'a>(global: &GlobalFlags, catalog: &'a Catalog, name: &'a str) -> Result<&'a str, String> {
-    if catalog.named(name).is_empty() || matches!(find_container(global, name, false).await, ContainerLookup::Found(_))
-    {
+    if catalog.named(name).is_empty() || is_container(global, name).await {
         return Ok(name);
     }
     catalog.replica(name)
