@@ -86,6 +86,8 @@ pub struct SelfRegistrations {
     pub directory: PathBuf,
     /// Whether a previous engine started the container, so that those files still apply.
     pub is_adopted: bool,
+    /// The container's first process.
+    pub pid: i64,
 }
 
 /// Serves the keys API to containers.

@@ -13,7 +13,6 @@ mod address;
 mod caller;
 mod names;
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
 pub use address::Address;
@@ -117,6 +116,19 @@ impl Services {
         entries
     }
 
+    /// Whether a name may have keys that the caller has seen until recently, and whose deletion is yet to come.
+    pub fn has_leftovers(&self, caller: &Caller<'_>, name: &str) -> bool {
+        let has_ended =
+            |one: &InstanceInfo| one.is_on_this_host && caller.local.is_some_and(|local| !local.runs(&one.id));
+        let is_leftover = |entry: &Entry<'_>| match entry.verdict {
+            Ok(_) => entry.pending.is_some(),
+            Err(Hidden::OutOfReach) => entry.pending.is_some() || entry.instance().is_some_and(has_ended),
+            Err(Hidden::HostDown | Hidden::Withdrawn) => true,
+            Err(Hidden::OtherProject) => false,
+        };
+        self.own_state.is_some() || self.catalog(caller, name, &|_| true).iter().any(is_leftover)
+    }
+
     /// What is registered under a stored name. While the store lacks changes of this host's containers, the engine's
     /// state replaces theirs.
     fn candidates(&self, caller: &Caller<'_>, name: &str, only: Option<&str>) -> Vec<Candidate<'_>> {
@@ -189,23 +201,15 @@ impl Services {
     }
 }
 
-/// Probes alone never take a port's last instance, since they may be all that fails.
+/// Probes alone never take the last instance, since they may be all that fails.
 fn avoid_doubtful_hosts(caller: &Caller<'_>, entries: &mut [Entry<'_>]) {
     let Some(network) = caller.network().filter(|network| network.has_doubts()) else {
         return;
     };
-    let serving = entries
-        .iter()
-        .filter(|entry| entry.key.is_some() && entry.verdict.is_ok());
-    let served: BTreeSet<(u16, &str)> = serving
-        .map(|entry| entry.endpoint)
-        .filter(|endpoint| !network.is_down(endpoint))
-        .map(|endpoint| (endpoint.port, &*endpoint.protocol))
-        .collect();
-    for entry in entries.iter_mut().filter(|entry| entry.verdict.is_ok()) {
-        let endpoint = entry.endpoint;
-        if network.is_down(endpoint) && served.contains(&(endpoint.port, &*endpoint.protocol)) {
-            entry.verdict = Err(Hidden::HostDown);
+    let serves = |entry: &Entry<'_>| entry.key.is_some() && entry.verdict.is_ok() && !network.is_down(entry.endpoint);
+    if entries.iter().any(serves) {
+        for entry in entries.iter_mut().filter(|entry| network.is_down(entry.endpoint)) {
+            entry.verdict = entry.verdict.clone().and(Err(Hidden::HostDown));
         }
     }
 }

@@ -101,7 +101,7 @@ impl<'a> Route<'a> {
     }
 }
 
-/// Why a request failed. As with Consul, the body is plain text.
+/// Why a request failed. As with Consul, the body is plain text. npm's client shows it only below 80 bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Refusal(StatusCode, String);
 
@@ -213,7 +213,7 @@ async fn serve(
     };
     // Clients would read 404 as a missing key.
     let route = route.ok_or_else(|| {
-        let text = "Berth serves only the discovery part of Consul's API: see the routes in docs/reference/consul.md";
+        let text = "Berth serves only discovery: see the routes in docs/reference/consul.md";
         Refusal(StatusCode::NOT_IMPLEMENTED, text.to_owned())
     })?;
     if head.method != route.method() {

@@ -3,6 +3,8 @@
 //! fsync, because no container survives a power failure.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -171,9 +173,21 @@ pub(crate) fn load<T: DeserializeOwned + Default>(file: &Path, is_adopted: bool)
 }
 
 pub(crate) fn save(file: &Path, records: &impl Serialize) -> io::Result<()> {
-    let temporary = file.with_extension("new");
-    fs::write(&temporary, serde_json::to_vec(records)?)?;
-    fs::rename(temporary, file)
+    let (temporary, bytes) = (file.with_extension("new"), serde_json::to_vec(records)?);
+    let replaced = fs::write(&temporary, &bytes).and_then(|()| fs::rename(&temporary, file));
+    replaced.or_else(|error| {
+        drop(fs::remove_file(&temporary));
+        overwrite(file, &bytes).ok_or(error)
+    })
+}
+
+/// A full disk still takes what fits into the blocks that a file has.
+fn overwrite(path: &Path, bytes: &[u8]) -> Option<()> {
+    let mut file = fs::File::options().write(true).open(path).ok()?;
+    let (size, room) = (u64::try_from(bytes.len()).ok()?, file.metadata().ok()?.blocks() * 512);
+    (size <= room)
+        .then(|| file.write_all(bytes).and_then(|()| file.set_len(size)))?
+        .ok()
 }
 
 #[cfg(test)]

@@ -176,15 +176,15 @@ fn state_if_automatic(caller: &Caller, port: ServicePort<'_>) -> Option<Instance
     engine_registers(&own, port.service, port.port, port.protocol).then_some(own.state)
 }
 
-pub(crate) fn denied_name(container: &CallingContainer, service: &str) -> String {
-    let advice = if container.service_names.is_empty() {
+/// What lets a container register under a name that it lacks.
+pub(crate) fn name_advice(container: &CallingContainer, service: &str) -> String {
+    if container.service_names.is_empty() {
         "an older version created it: recreate it".to_owned()
     } else if is_service_name(service) {
         format!("add the label berth.keys.register={service}")
     } else {
         NAME_RULE.to_owned()
-    };
-    format!("cannot register as {service:?}: {advice}")
+    }
 }
 
 fn check_name(container: &CallingContainer, port: ServicePort<'_>, is_automatic: bool) -> Result<(), String> {
@@ -195,7 +195,10 @@ fn check_name(container: &CallingContainer, port: ServicePort<'_>, is_automatic:
         id,
     } = port;
     if !is_automatic && !container.service_names.iter().any(|name| name == service) {
-        return Err(denied_name(container, service));
+        return Err(format!(
+            "cannot register as {service:?}: {}",
+            name_advice(container, service)
+        ));
     }
     if id.is_some_and(|id| id != short_id(container)) {
         return Err(format!("cannot change another instance's key: write {port}-{protocol}"));

@@ -274,6 +274,11 @@ impl View {
             return;
         }
         let mut service = ServiceView::new(self.report_index(source));
+        if source.services.has_leftovers(source.caller, &name) {
+            // Sets this state apart from one that the container got before a restart, at the same index of the store.
+            self.index += 1;
+            (service.since, service.had_leftovers) = (self.index, true);
+        }
         let (mut changes, deadline) = service.compare(&self.directory, &name, None, source);
         changes.sort_by_key(service::Change::store_index);
         for change in changes {
@@ -331,7 +336,12 @@ impl View {
     pub(crate) fn open(&mut self, watch: &mut Watch, source: &Source<'_>) -> Result<u64, KeysError> {
         let is_old = self.has_old_indexes && watch.since != u64::MAX && self.tracked_since(&watch.key).is_none();
         self.track(&watch.key, source);
-        if is_old {
+        let name = self.name_in(&watch.key);
+        let mut watched = self
+            .services
+            .iter()
+            .filter(|(other, _)| name.as_ref().is_none_or(|name| name == *other));
+        if is_old || watched.any(|(_, service)| service.had_leftovers && watch.since <= service.since) {
             return Err(KeysError::history_cleared(self.index + 1, watch.since, self.index));
         }
         // A higher index comes from another key or a refresh, and must not hide a change of reachability.

@@ -5,6 +5,8 @@ use std::net::{TcpStream, UdpSocket};
 
 use berth_harness::{DockerCli, Hosts, eventually};
 use berth_wire::access::KEYS_HOST;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::{App, SOCKET, docker_ok};
 use crate::{
@@ -134,5 +136,28 @@ fn lookups_wait_while_berth_restarts() {
             http.read_to_string(&mut response).unwrap();
             assert!(response.contains("/services/web/80-tcp"), "{response}");
         }
+    }
+}
+
+#[test]
+fn a_watch_learns_of_a_container_that_ended_during_a_restart() {
+    berth_harness::need_root();
+    let mut hosts = Hosts::start(&berth(), 1);
+    let docker = hosts.docker(0).remove(0);
+    let client = App::run(&docker, "client", "");
+    for name in ["one", "two", "three"] {
+        let app = App::run(&docker, name, "--expose 80");
+        client.expect_reachable(&format!("services/{name}/80-tcp"));
+        let listing = client.request("GET", &format!("services/{name}"), "");
+        let since = listing.header("x-etcd-index").unwrap().parse::<u64>().unwrap() + 1;
+        assert!(hosts.process(0).stop().success());
+        kill(Pid::from_raw(app.pid.parse().unwrap()), Signal::SIGKILL).unwrap();
+        let query = format!("services/{name}?wait=true&recursive=true&waitIndex={since}");
+        std::thread::scope(|scope| {
+            let watch = scope.spawn(|| client.request("GET", &query, "").json());
+            hosts.start_host(0, "host0");
+            let event = watch.join().unwrap();
+            assert!(event["errorCode"] == 401 || event["action"] == "delete", "{event}");
+        });
     }
 }

@@ -1,11 +1,14 @@
 //! Consul's API in containers: its reach, its checks, and how it lasts through faults.
 
-use std::net::SocketAddr;
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener};
 
 use berth_harness::{DockerCli, Etcd, Hosts, Response, Scratch, eventually, free_port, request};
 use serde_json::{Value, json};
 
+use super::registration::expect_reported_registrations;
 use super::{App, SOCKET, docker_ok};
+use crate::services::fixture::{Fixture, Task};
 use crate::{TIMEOUT, berth, berth_on_cluster_socket, expect_berth_why_contains, registered_addresses, start_cluster};
 
 const REFERENCE: &str = include_str!("../../../docs/reference/consul.md");
@@ -219,6 +222,7 @@ fn registrations_and_maintenance_outlast_a_restart_and_need_no_quorum() {
     far.expect_status("api", "critical");
     assert!(registered_addresses(&hosts, 1, "api").is_empty());
     expect_berth_why_contains(&hosts, 1, "api", "maintenance");
+    assert!(docker_ok(&docker, "ps").contains("in maintenance"));
     hosts.run_berth(0, &["maintenance", "api", "off"]).ok();
     far.expect_status("api", "passing");
     let on_host = |method, path: &str| hosts.lan.on_host(0, || request(port, method, path, &[], b"")).unwrap();
@@ -254,4 +258,84 @@ fn registrations_and_maintenance_outlast_a_restart_and_need_no_quorum() {
     docker_ok(&docker, "restart api");
     far.expect_reachable("services/api/80-tcp");
     assert!(far.listed("api?tag=alone").is_empty());
+}
+
+#[test]
+fn a_registration_follows_its_container_and_takes_only_its_port() {
+    let (_hosts, docker) = start_host();
+    let web = App::run(&docker, "web", "--expose 80 --expose 80/udp");
+    let (silent, service) = (
+        web.inside(|| TcpListener::bind("0.0.0.0:81")).unwrap(),
+        json!({"Name": "web", "Port": 80}),
+    );
+    let mut checked = service.clone();
+    checked["Check"] = json!({"HTTP": "http://localhost:81/", "Interval": "1s", "Timeout": "1h"});
+    web.tell("agent/service/register", &checked);
+    let (mut probe, _) = silent.accept().unwrap();
+    web.tell("agent/service/register", &service);
+    probe.set_read_timeout(Some(TIMEOUT)).unwrap();
+    probe
+        .read_to_end(&mut Vec::new())
+        .expect("the end of the replaced check's probe");
+    assert!(web.get("services/web/80-udp").is_some());
+
+    docker_ok(&docker, "network disconnect bridge web");
+    docker_ok(&docker, "network connect bridge web");
+    web.expect_reachable("services/web/80-tcp");
+    docker_ok(&docker, "rename web old");
+    web.expect_reachable("services/old/80-tcp");
+    assert_eq!(web.consul("GET", "agent/services", "").json()["web"]["Service"], "old");
+    assert_eq!(web.get("services/web/80-tcp"), None);
+    assert_eq!(
+        web.consul("PUT", "agent/service/register", &service.to_string()).status,
+        403
+    );
+}
+
+#[test]
+fn a_registration_outlasts_a_full_disk() {
+    berth_harness::need_root();
+    let mut hosts = Hosts::start_with_disks(&berth(), 1);
+    let api = App::run(&hosts.docker(0)[0], "api", "");
+    api.tell(
+        "agent/service/register",
+        &json!({"Name": "api", "Port": 80, "Check": {"TTL": "1h"}}),
+    );
+    hosts.set_free_space(0, 0);
+    std::fs::write(hosts.path(0, "data/filler"), vec![1; 4 << 20]).unwrap_err();
+    api.tell("agent/check/pass/service:api", &Value::Null);
+    hosts.set_free_space(0, 100);
+    hosts.process(0).kill();
+    hosts.start_host(0, "host0");
+    api.expect_reachable("services/api/80-tcp");
+}
+
+#[test]
+fn an_update_fails_if_a_new_task_fails_its_check_while_it_is_monitored() {
+    let cluster = Fixture::start_berth();
+    let register = |task: &Task| {
+        let app = App::find(&cluster.swarm.docker(task.host.unwrap()), &task.container);
+        let check = json!({"TTL": "1h", "Status": "passing"});
+        app.tell(
+            "agent/service/register",
+            &json!({"Name": "api", "Port": 80, "Check": check}),
+        );
+        app
+    };
+    let old = cluster.run_service("api", 2, "--replicas 2 --stop-signal KILL app httpd -f");
+    old.iter().for_each(|task| drop(register(task)));
+    expect_reported_registrations(&cluster, 2);
+    cluster.update("api", "-d --force --update-monitor 1h").ok();
+    let is_new = |task: &Task| task.state == "starting";
+    let new = cluster.expect_tasks("api", |tasks| tasks.iter().any(is_new));
+    let app = register(&new.into_iter().find(is_new).unwrap());
+    cluster.expect_running("api", 2);
+    app.tell("agent/check/fail/service:api?note=broken", &Value::Null);
+    cluster.expect_update_state("api", "paused");
+    assert!(
+        cluster
+            .docker("service ps --no-trunc api")
+            .ok()
+            .contains("does not pass: broken")
+    );
 }

@@ -199,7 +199,7 @@ pub(super) fn describe_instance(
             .chain(notes);
         reason = notes.collect::<Vec<_>>().join("; ");
     }
-    let is_offered = |one: &&&RegisteredPort| !ServiceSettings::new(container, one.port).is_ignored();
+    let is_offered = |one: &&&RegisteredPort| !ServiceSettings::new(container, one.port).is_ignored(&one.protocol);
     let ports = endpoints
         .iter()
         .filter(|one| state == STATE_IGNORED || is_offered(one))
@@ -282,7 +282,7 @@ fn state_and_reason(
     let settings = |endpoint: &&&RegisteredPort| ServiceSettings::new(container, endpoint.port);
     let mut offered = endpoints
         .iter()
-        .filter(|endpoint| !settings(endpoint).is_ignored())
+        .filter(|endpoint| !settings(endpoint).is_ignored(&endpoint.protocol))
         .peekable();
     if offered.peek().is_none() {
         let reason = if container.chooses_ports() {

@@ -80,7 +80,7 @@ pub(super) fn desired_instances(running: &[Registration], prefix: &str, advertis
         let base_name = task_service(container).unwrap_or(&container.name);
         for endpoint in &container.endpoints {
             let settings = ServiceSettings::new(container, endpoint.port);
-            if settings.is_ignored() {
+            if settings.is_ignored(&endpoint.protocol) {
                 continue;
             }
             let Ok(value) = address_to_register(endpoint, advertised) else {
@@ -110,7 +110,7 @@ pub(super) fn invalid_service_names(running: &[Registration]) -> BTreeSet<Invali
         endpoints.map(|endpoint| ServiceSettings::new(container, endpoint.port))
     });
     names
-        .filter(|settings| !settings.is_ignored())
+        .filter(|settings| !settings.has_ignore_setting())
         .filter_map(|settings| settings.name().err())
         .collect()
 }

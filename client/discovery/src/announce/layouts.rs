@@ -132,7 +132,7 @@ fn reachable_ports<'a>(
 impl<'a> ReachablePort<'a> {
     fn new(container: &'a Registration, endpoint: &'a RegisteredPort, advertised: Option<&str>) -> Option<Self> {
         let settings = ServiceSettings::new(container, endpoint.port);
-        if settings.is_ignored() {
+        if settings.is_ignored(&endpoint.protocol) {
             return None;
         }
         Some(Self {

@@ -70,6 +70,9 @@ fn as_exposed(container: &Registration, service: &str, ports: &[RegisteredPort])
         set(format!("SERVICE_{}_IGNORE", own.port), "");
         set(format!("SERVICE_{}_NAME", own.port), service);
     }
+    for own in ports {
+        exposed.set_taken_over(own.port, false);
+    }
     exposed.endpoints.extend_from_slice(ports);
     exposed
 }
@@ -178,9 +181,14 @@ pub fn self_document_key(key: &str) -> Option<String> {
 
 /// Whether the engine registers this port under this name whenever the container is healthy.
 pub fn engine_registers(container: &Registration, service: &str, port: u16, protocol: &str) -> bool {
+    is_exposed_as(container, service, port, protocol) && !container.is_taken_over(port, protocol)
+}
+
+/// The same, also if the container has taken the port over.
+pub fn is_exposed_as(container: &Registration, service: &str, port: u16, protocol: &str) -> bool {
     let settings = ServiceSettings::new(container, port);
     let is_match = |endpoint: &RegisteredPort| endpoint.port == port && endpoint.protocol == protocol;
     container.endpoints.iter().any(is_match)
-        && !settings.is_ignored()
+        && !settings.has_ignore_setting()
         && (task_service(container).unwrap_or(&container.name) == service || settings.name() == Ok(Some(service)))
 }

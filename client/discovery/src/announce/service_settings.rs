@@ -43,8 +43,12 @@ impl<'a> ServiceSettings<'a> {
         Self { container, port }
     }
 
-    /// Whether `SERVICE_IGNORE` excludes the port from discovery.
-    pub(super) fn is_ignored(&self) -> bool {
+    /// Whether the engine leaves the port alone, for `SERVICE_IGNORE` or because the container has taken it over.
+    pub(super) fn is_ignored(&self, protocol: &str) -> bool {
+        self.has_ignore_setting() || self.container.is_taken_over(self.port, protocol)
+    }
+
+    pub(super) fn has_ignore_setting(&self) -> bool {
         let [per_port, for_all_ports] = self.port_and_container_setting("IGNORE");
         [per_port, for_all_ports]
             .into_iter()
@@ -329,7 +333,7 @@ mod tests {
             for (variables, labels) in [(variables, &[][..]), (&[][..], variables)] {
                 let container = test_container(variables, labels);
                 assert_eq!(
-                    ServiceSettings::new(&container, 80).is_ignored(),
+                    ServiceSettings::new(&container, 80).is_ignored("tcp"),
                     expected,
                     "{variables:?}"
                 );

@@ -105,7 +105,7 @@ impl Services {
     }
 
     /// Whether an instance in any state has this project; an empty one is none.
-    fn has_project(&self, name: &str, project: &str) -> bool {
+    pub(crate) fn has_project(&self, name: &str, project: &str) -> bool {
         self.sources().any(|source| source.instances.has_project(name, project))
     }
 

@@ -115,12 +115,15 @@ fn select_instances<'a>(services: &'a Services, name: &str, label: &[u8], caller
     let matches = |text: &String| text.as_bytes().eq_ignore_ascii_case(label);
     let is_named: Test<'_> = &|instance| matches(&instance.container) || matches(&instance.id);
     let own = services.meaning(caller, name);
+    // Any container can take a project's name as a tag.
+    let project = String::from_utf8_lossy(label).to_ascii_lowercase();
+    let is_project = !project.is_empty() && services.has_project(name, &project);
     let choices: [(_, Test<'_>); 4] = [
         (own, is_named),
         (own.in_all_projects(), &|instance| {
             instance.project.as_ref().is_some_and(matches)
         }),
-        (own, &|instance| instance.tags.iter().any(matches)),
+        (own, &|instance| !is_project && instance.tags.iter().any(matches)),
         (own.in_all_projects(), is_named),
     ];
     for (meaning, test) in choices {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_discovery::announce::{
-    InstanceDocument, STATE_HEALTHY, STATE_IGNORED, engine_registers, hostname, own_documents,
+    InstanceDocument, STATE_HEALTHY, STATE_IGNORED, engine_registers, hostname, is_exposed_as, own_documents,
 };
 use berth_discovery::services::{InstanceInfo, Services, is_service_name};
 use berth_wire::registration::details::{CheckState, CheckStatus, Details, maintenance_reason};
-use berth_wire::registration::{Registration, SelfRegisteredPort};
+use berth_wire::registration::{RegisteredPort, Registration, SelfRegisteredPort};
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::json;
@@ -25,7 +25,7 @@ use super::registry::{Record, State};
 use super::{DATACENTER, Refusal, Write, to_json};
 use crate::caller::Caller;
 use crate::rate::REGISTRATION_COST;
-use crate::register::{MAX_REGISTRATIONS, NAME_RULE, denied_name, find_caller, short_id};
+use crate::register::{MAX_REGISTRATIONS, NAME_RULE, find_caller, name_advice, short_id};
 
 /// How long a write waits until the container's own lookups show it. It has succeeded anyway, also without quorum.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,9 +129,9 @@ pub(super) async fn write(caller: &Caller, write: Write<'_>, query: &Query, body
         caller.admit(REGISTRATION_COST).await?;
     }
     let is_changed = match write {
-        Write::Register => register(caller, body, &before)?,
-        Write::Deregister(id) => deregister(caller, id, &before)?,
-        Write::ServiceMaintenance(id) => maintain_service(caller, id, reason(query)?, &before)?,
+        Write::Register => register(caller, body)?,
+        Write::Deregister(id) => deregister(caller, id)?,
+        Write::ServiceMaintenance(id) => maintain_service(caller, id, reason(query)?)?,
         Write::NodeMaintenance => maintain_container(caller, reason(query)?).await?,
         Write::Check(id, Some(status)) => heartbeat(caller, id, status, &query.text).await?,
         Write::Check(id, None) => {
@@ -156,34 +156,29 @@ fn reason(query: &Query) -> Result<Option<String>, Refusal> {
         .map_err(Refusal::invalid)
 }
 
-/// From now on only the container registers this port, if the engine has so far.
-fn take_over(caller: &Caller, state: &mut State, port: u16, documents: &[InstanceDocument]) {
-    let own = registration(caller);
-    let is_exposed = |own: &Registration| {
-        own.endpoints
-            .iter()
-            .any(|one| one.port == port && one.protocol == "tcp")
-    };
-    if let Some(own) = own.filter(|own| is_exposed(own)) {
-        let names = documents.iter().map(|document| &document.service).chain([&own.name]);
-        let names = names.filter(|name| engine_registers(&own, name, port, "tcp"));
-        state.taken_over.entry(port).or_default().extend(names.cloned());
+/// From now on only the container registers this port, if it is exposed.
+fn take_over(caller: &Caller, state: &mut State, port: u16) {
+    let is_port = |one: &RegisteredPort| one.port == port && one.protocol == "tcp";
+    if registration(caller).is_some_and(|own| own.endpoints.iter().any(is_port)) {
+        state.taken_over.insert(port);
     }
 }
 
-fn register(caller: &Caller, body: &[u8], documents: &[InstanceDocument]) -> Result<bool, Refusal> {
+fn register(caller: &Caller, body: &[u8]) -> Result<bool, Refusal> {
     let container = caller.container();
     let record = definition::parse(&container, body)?;
     let (name, port) = (record.port.service.clone(), record.port.address.port());
     if !is_service_name(&name) {
         return Err(Refusal::invalid(NAME_RULE));
     }
+    // The same rule as for the keys API.
+    let is_exposed = registration(caller).is_some_and(|own| is_exposed_as(&own, &name, port, "tcp"));
+    if !is_exposed && !container.service_names.contains(&name) {
+        return Err(Refusal::denied(name_advice(&container, &name)));
+    }
     let plain = caller.ledger.count();
     caller.registry.write(|state| {
-        take_over(caller, state, port, documents);
-        if !state.may_register(&container, &name, port) {
-            return Err(Refusal::denied(caller.named(&denied_name(&container, &name))));
-        }
+        take_over(caller, state, port);
         state.insert(record)?;
         if state.records.len() + plain > MAX_REGISTRATIONS {
             let text = caller.named(&format!("more than {MAX_REGISTRATIONS} registrations"));
@@ -207,23 +202,18 @@ fn exposed_port(caller: &Caller, id: &str) -> Option<SelfRegisteredPort> {
 }
 
 /// An unknown ID is no error, since an app that stops asks for what is already true.
-fn deregister(caller: &Caller, id: &str, documents: &[InstanceDocument]) -> Result<bool, Refusal> {
+fn deregister(caller: &Caller, id: &str) -> Result<bool, Refusal> {
     caller.registry.write(|state| {
         if let Some(port) = state.port_of(id) {
             state.records.remove(&port);
         } else if let Some(exposed) = exposed_port(caller, id) {
-            take_over(caller, state, exposed.address.port(), documents);
+            take_over(caller, state, exposed.address.port());
         }
         Ok(())
     })
 }
 
-fn maintain_service(
-    caller: &Caller,
-    id: &str,
-    reason: Option<String>,
-    documents: &[InstanceDocument],
-) -> Result<bool, Refusal> {
+fn maintain_service(caller: &Caller, id: &str, reason: Option<String>) -> Result<bool, Refusal> {
     caller.registry.write(|state| {
         let unknown = || {
             Refusal(
@@ -233,7 +223,7 @@ fn maintain_service(
         };
         if state.port_of(id).is_none() {
             let exposed = exposed_port(caller, id).ok_or_else(unknown)?;
-            take_over(caller, state, exposed.address.port(), documents);
+            take_over(caller, state, exposed.address.port());
             let details = Details {
                 service_id: id.to_owned(),
                 ..Details::default()

@@ -5,6 +5,7 @@
 //! restart every query returns at once, and nothing is stored.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -42,7 +43,9 @@ pub(crate) struct Answers(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    answers: HashMap<Key, Kept>,
+    /// By the hash of their [`Key`], which can be large. A client that found a collision would confuse only itself.
+    answers: HashMap<u64, Kept>,
+    hasher: RandomState,
     bytes: usize,
     last_stamp: u64,
     /// Whom they are for.
@@ -72,7 +75,7 @@ impl Known {
 
     /// The kept answer, unless the cache has changed a key that may concern it.
     fn reuse(&mut self, services: &Services, directory: &str, key: &Key) -> Option<(u64, Bytes)> {
-        let kept = self.answers.get_mut(key)?;
+        let kept = self.answers.get_mut(&self.hasher.hash_one(key))?;
         let ((body, position), journal) = (kept.body.as_mut()?, services.journal());
         if *position != journal.position() {
             let name = key.0.service()?.to_ascii_lowercase();
@@ -90,7 +93,8 @@ impl Known {
     /// Returns the stamp.
     fn keep(&mut self, key: &Key, fingerprint: u64, body: Option<(Bytes, u64)>) -> u64 {
         let size = |body: &Option<(Bytes, u64)>| body.as_ref().map_or(0, |(body, _)| body.len());
-        let old = self.answers.remove(key);
+        let key = self.hasher.hash_one(key);
+        let old = self.answers.remove(&key);
         self.bytes -= old.as_ref().map_or(0, |old| size(&old.body));
         if self.answers.len() >= MAX_ANSWERS {
             (self.answers, self.bytes) = Default::default();
@@ -107,7 +111,7 @@ impl Known {
         });
         self.bytes += size(&body);
         self.answers.insert(
-            key.clone(),
+            key,
             Kept {
                 stamp,
                 fingerprint,

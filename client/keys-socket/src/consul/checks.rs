@@ -8,6 +8,7 @@ use berth_wire::registration::details::{CheckState, CheckStatus};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::caller::Caller;
@@ -16,6 +17,8 @@ use crate::caller::Caller;
 const MAX_OUTPUT_BYTES: usize = 1024;
 /// A TTL or interval counts as at most this, which a timer can hold.
 const MAX_DELAY: Duration = Duration::from_secs(365 * 86_400);
+/// A container's further probes wait, within their timeout.
+const MAX_OPEN_PROBES: usize = 32;
 /// With this status, an app asks for fewer requests.
 const TOO_MANY_REQUESTS: u16 = 429;
 
@@ -63,21 +66,23 @@ pub(super) struct Run {
     streak: u32,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 enum Step {
     #[default]
     New,
     Due(Instant),
-    /// A probe that has begun at this time is under way.
-    Probing(Instant),
+    /// A probe is under way, and ends when this is dropped.
+    Probing(watch::Sender<()>),
     /// The TTL has ended.
     Expired,
 }
 
-/// A probe to run for the check with this ID.
+/// Ties a probe to the check that awaits it.
+pub(super) type Ticket = watch::Receiver<()>;
+
+/// A probe to run.
 pub(super) struct Due {
-    pub(super) id: String,
-    pub(super) began: Instant,
+    ticket: Ticket,
     probe: Probe,
     address: IpAddr,
 }
@@ -120,8 +125,8 @@ impl Check {
 
     /// Ends a TTL or begins a probe if it is time, and otherwise says when that is.
     pub(super) fn advance(&mut self, address: IpAddr, now: Instant, due: &mut Vec<Due>) -> Option<Instant> {
-        match (&self.kind, self.run.step) {
-            (_, Step::Due(time)) if now < time => return Some(time),
+        match (&self.kind, &self.run.step) {
+            (_, Step::Due(time)) if now < *time => return Some(*time),
             (_, Step::Probing(_) | Step::Expired) => {}
             (Kind::Ttl(ttl), Step::New) => {
                 self.run.step = after(*ttl);
@@ -132,25 +137,22 @@ impl Check {
                 self.run.step = Step::Expired;
             }
             (Kind::Probe(probe), Step::New | Step::Due(_)) => {
-                due.push(Due {
-                    id: self.state.id.clone(),
-                    began: now,
-                    probe: probe.clone(),
-                    address,
-                });
-                self.run.step = Step::Probing(now);
+                let ((awaiting, ticket), probe) = (watch::channel(()), probe.clone());
+                due.push(Due { ticket, probe, address });
+                self.run.step = Step::Probing(awaiting);
             }
         }
         None
     }
 
     /// Whether the result of this probe still counts.
-    pub(super) fn awaits(&self, due: &Due) -> bool {
-        self.state.id == due.id && self.run.step == Step::Probing(due.began)
+    pub(super) fn awaits(&self, ticket: &Ticket) -> bool {
+        matches!(&self.run.step, Step::Probing(awaiting) if awaiting.subscribe().same_channel(ticket))
     }
 }
 
-async fn run_probe(due: Due) -> (Due, CheckStatus, String) {
+/// `None` if the check is gone.
+async fn run_probe(mut due: Due, sockets: &Semaphore) -> Option<(Ticket, CheckStatus, String)> {
     let request = match due.probe.protocol {
         Protocol::Tcp => Request::Tcp,
         Protocol::Http { ref path, is_secure } => Request::Http { path, is_secure },
@@ -160,7 +162,15 @@ async fn run_probe(due: Due) -> (Due, CheckStatus, String) {
         SocketAddr::new(due.address, due.probe.port),
         due.probe.timeout.min(MAX_DELAY),
     );
-    let (status, output) = match timeout(limit, berth_probe::probe(address, request)).await {
+    let probe = async {
+        let _socket = sockets.acquire().await;
+        berth_probe::probe(address, request).await
+    };
+    let result = tokio::select! {
+        result = timeout(limit, probe) => result,
+        _ = due.ticket.changed() => return None,
+    };
+    let (status, output) = match result {
         Ok(outcome) if outcome.is_healthy => (CheckStatus::Passing, outcome.output),
         Ok(outcome) if outcome.status == Some(TOO_MANY_REQUESTS) => (CheckStatus::Warning, outcome.output),
         Ok(outcome) => (CheckStatus::Critical, outcome.output),
@@ -169,20 +179,25 @@ async fn run_probe(due: Due) -> (Due, CheckStatus, String) {
             format!("{address}: no response within {limit:?}"),
         ),
     };
-    (due, status, output)
+    Some((due.ticket, status, output))
 }
 
 /// Runs until the container's socket is closed.
 pub(crate) async fn run_checks(caller: &Caller) {
     let (registry, mut container) = (&caller.registry, caller.container.clone());
+    let sockets = Semaphore::new(MAX_OPEN_PROBES);
     let mut probes = FuturesUnordered::new();
     loop {
         let (due, next) = registry.advance();
-        probes.extend(due.into_iter().map(|due| Box::pin(run_probe(due))));
+        probes.extend(due.into_iter().map(|due| Box::pin(run_probe(due, &sockets))));
         tokio::select! {
             () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
             () = registry.written.notified() => {}
-            Some((due, status, output)) = probes.next() => registry.record_probe(&due, status, &output),
+            Some(result) = probes.next() => {
+                if let Some((ticket, status, output)) = result {
+                    registry.record_probe(&ticket, status, &output);
+                }
+            }
             Ok(()) = container.changed() => registry.revalidate(&caller.container()),
         }
     }

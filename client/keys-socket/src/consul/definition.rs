@@ -18,6 +18,8 @@ use super::checks::{Check, Kind, Probe, Protocol};
 use super::registry::Record;
 
 const MAX_CHECKS: usize = 8;
+/// Each check repeats it.
+const MAX_ID_BYTES: usize = 512;
 /// Consul's limits for `Meta`.
 const MAX_META_PAIRS: usize = 64;
 const MAX_META_KEY_BYTES: usize = 128;
@@ -161,7 +163,7 @@ pub(super) fn own_address(container: &CallingContainer, host: &str) -> Result<Ip
     };
     if !is_own {
         return Err(Refusal::denied(format!(
-            "{host:?} is not this container's address or host name: it can register and check only itself"
+            "{host:?} is not this container: use localhost and its own port"
         )));
     }
     let mut addresses = given
@@ -274,7 +276,7 @@ impl ServiceDefinition {
         for (number, fields) in (1..).zip(definitions) {
             if let Some(name) = UNSUPPORTED_IN_CHECK.iter().find(|name| fields.contains_key(**name)) {
                 return Err(Refusal::invalid(format!(
-                    "a check with {name:?} is not supported: use HTTP, TCP, GRPC or TTL, or the container's health check"
+                    "remove {name:?} from the check, or use the container's health check"
                 )));
             }
             let definition: CheckDefinition = serde_json::from_value(fields.into()).map_err(decoding_failed)?;
@@ -330,6 +332,8 @@ impl ServiceDefinition {
             .find(|name| self.others.contains_key(*name));
         let text = if self.name.is_empty() {
             "Missing service name".to_owned()
+        } else if self.id.len() > MAX_ID_BYTES {
+            format!("an ID has at most {MAX_ID_BYTES} bytes")
         } else if self.port == 0 {
             "a service needs a Port from 1 to 65535".to_owned()
         } else if let Some(name) = unsupported.or(["namespace", "partition"].into_iter().find(|name| !is_default(name)))

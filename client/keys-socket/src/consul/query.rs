@@ -9,6 +9,7 @@ use super::{DATACENTER, Refusal};
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 /// A longer wait is cut to this, as by Consul.
 const MAX_WAIT: Duration = Duration::from_secs(600);
+const MAX_TAGS: usize = 64;
 
 /// The parameters that change a list's body.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -73,6 +74,9 @@ impl Query {
                 }
                 _ => {}
             }
+        }
+        if query.selection.tags.len() > MAX_TAGS {
+            return Err(Refusal::invalid(format!("a query has at most {MAX_TAGS} tags")));
         }
         if query.is_consistent && may_be_old {
             return Err(Refusal::invalid("?consistent excludes ?stale and ?cached"));

@@ -2,6 +2,7 @@
 //! of the keys API, so an older version, which runs no checks, forgets these registrations.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Refusal;
-use super::checks::{Check, Due};
+use super::checks::{Check, Due, Ticket};
 use super::definition::own_address;
 use crate::ledger::{load, save};
 use crate::lock;
@@ -51,6 +52,11 @@ impl Record {
         &self.description.details.service_id
     }
 
+    /// While the container is in no network, the record is neither listed nor checked.
+    fn has_address(&self) -> bool {
+        !self.port.address.ip().is_unspecified()
+    }
+
     /// The check that stands for its maintenance.
     pub(super) fn maintenance_check(&self) -> Option<CheckState> {
         self.maintenance.as_ref().map(|reason| CheckState {
@@ -74,8 +80,15 @@ impl Record {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) records: BTreeMap<u16, Record>,
-    /// The exposed ports that the container has taken over, each with the names that the engine had given it.
-    pub(super) taken_over: BTreeMap<u16, BTreeSet<String>>,
+    /// The exposed ports that the container has taken over.
+    pub(super) taken_over: BTreeSet<u16>,
+    /// The container's first process, since an older version does not remove the file when it starts another.
+    pid: i64,
+    /// The container's name.
+    name: String,
+    /// Whether the file is missing, so that each later update tries again.
+    #[serde(skip)]
+    is_unsaved: bool,
 }
 
 impl State {
@@ -87,12 +100,6 @@ impl State {
     pub(super) fn check_mut(&mut self, is_wanted: impl Fn(&Check) -> bool) -> Option<&mut Check> {
         let mut checks = self.records.values_mut().flat_map(|record| &mut record.checks);
         checks.find(|check| is_wanted(check))
-    }
-
-    /// The same rule as for the keys API, where the engine's names for a port count too.
-    pub(super) fn may_register(&self, container: &CallingContainer, name: &str, port: u16) -> bool {
-        container.service_names.iter().any(|own| own == name)
-            || self.taken_over.get(&port).is_some_and(|names| names.contains(name))
     }
 
     /// Replaces the registrations with the same ID or port. Their maintenance stays, and so does the status of a check
@@ -134,8 +141,12 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn open(engine: &SelfRegistrations, container: &CallingContainer) -> Self {
         let file = engine.directory.join(FILE);
+        let stored = Some(load::<State>(&file, engine.is_adopted)).filter(|state| state.pid == engine.pid);
         let registry = Self {
-            state: Mutex::new(load(&file, engine.is_adopted)),
+            state: Mutex::new(State {
+                pid: engine.pid,
+                ..stored.unwrap_or_default()
+            }),
             file,
             ports: engine.ports.clone(),
             written: Notify::new(),
@@ -198,7 +209,7 @@ impl Registry {
     fn publish(&self, state: &mut State) -> bool {
         let is_changed = self.ports.send_if_modified(|ports| {
             let mut described = BTreeMap::new();
-            for (port, record) in &mut state.records {
+            for (port, record) in state.records.iter_mut().filter(|(_, record)| record.has_address()) {
                 let mut description = record.describe();
                 let old = ports
                     .described
@@ -212,15 +223,19 @@ impl Registry {
                 }
                 described.insert(*port, (record.port.clone(), description));
             }
-            let taken_over = state.taken_over.keys().copied().collect();
+            let taken_over = state.taken_over.clone();
             let is_changed = (&described, &taken_over) != (&ports.described, &ports.taken_over);
             (ports.described, ports.taken_over) = (described, taken_over);
             is_changed
         });
-        if is_changed && let Err(error) = save(&self.file, state) {
-            tracing::warn!(file = %self.file.display(), %error, "cannot record self-registrations");
-            // The next engine process must not bring back what has failed or was dropped.
-            drop(std::fs::remove_file(&self.file));
+        if is_changed || state.is_unsaved {
+            let error = save(&self.file, state).err();
+            let was_unsaved = std::mem::replace(&mut state.is_unsaved, error.is_some());
+            if let Some(error) = error.filter(|_| !was_unsaved) {
+                tracing::warn!(file = %self.file.display(), %error, "cannot record self-registrations");
+                // The next engine process must not bring back what has failed or was dropped.
+                drop(std::fs::remove_file(&self.file));
+            }
         }
         is_changed
     }
@@ -228,14 +243,14 @@ impl Registry {
     /// Follows a rename, and a change of the container's networks.
     pub(super) fn revalidate(&self, container: &CallingContainer) {
         self.update(|state| {
-            for (port, mut record) in std::mem::take(&mut state.records) {
-                let address = own_address(container, &record.port.address.ip().to_string());
-                if let Ok(address) = address.or_else(|_| own_address(container, ""))
-                    && state.may_register(container, &record.port.service, port)
-                {
-                    record.port.address.set_ip(address.into());
-                    state.records.insert(port, record);
+            let former = std::mem::replace(&mut state.name, container.scope.name.clone());
+            for SelfRegisteredPort { service, address, .. } in state.records.values_mut().map(|record| &mut record.port)
+            {
+                if *service == former && !container.service_names.contains(service) {
+                    service.clone_from(&state.name);
                 }
+                let own = own_address(container, &address.ip().to_string()).or_else(|_| own_address(container, ""));
+                address.set_ip(own.unwrap_or(Ipv4Addr::UNSPECIFIED).into());
             }
         });
     }
@@ -244,7 +259,7 @@ impl Registry {
     pub(super) fn advance(&self) -> (Vec<Due>, Option<Instant>) {
         let (mut due, mut times, now) = (Vec::new(), Vec::new(), Instant::now());
         self.update(|state| {
-            for Record { port, checks, .. } in state.records.values_mut() {
+            for Record { port, checks, .. } in state.records.values_mut().filter(|record| record.has_address()) {
                 let next = checks
                     .iter_mut()
                     .filter_map(|check| check.advance(port.address.ip(), now, &mut due));
@@ -254,9 +269,9 @@ impl Registry {
         (due, times.into_iter().min())
     }
 
-    pub(super) fn record_probe(&self, due: &Due, status: CheckStatus, output: &str) {
+    pub(super) fn record_probe(&self, ticket: &Ticket, status: CheckStatus, output: &str) {
         self.update(|state| {
-            let check = state.check_mut(|check| check.awaits(due));
+            let check = state.check_mut(|check| check.awaits(ticket));
             check.map(|check| check.record(status, output))
         });
     }

@@ -81,6 +81,8 @@ impl Change {
 pub(super) struct ServiceView {
     /// The index at which it entered the view.
     pub(super) since: u64,
+    /// Whether it then had keys that an earlier view may have shown, and whose removal is therefore no event here.
+    pub(super) had_leftovers: bool,
     keys: BTreeMap<String, Change>,
     /// The last event of each `PORT-PROTOCOL` key, and whether that instance is of the container's project.
     choices: BTreeMap<String, (Event, bool)>,
@@ -94,6 +96,7 @@ impl ServiceView {
     pub(super) fn new(since: u64) -> Self {
         Self {
             since,
+            had_leftovers: false,
             keys: BTreeMap::new(),
             choices: BTreeMap::new(),
             meaning: Meaning::default(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{InstanceState, Registration};
 
 const DETAILS_PREFIX: &str = "details/";
-const TAKEN_OVER: &str = "taken-over";
+const TAKEN_OVER_PREFIX: &str = "taken-over/";
 const MAINTENANCE: &str = "maintenance";
 const PROXY_ADDRESS: &str = "proxy-address";
 
@@ -169,19 +169,33 @@ impl Registration {
         crate::json::from_str(text.filter(|_| protocol == "tcp")?).ok()
     }
 
-    /// Leaves an exposed port to the container's own registrations.
+    /// Leaves an exposed TCP port to the container's own registrations, or gives it back to the engine.
     #[doc(hidden)]
-    pub fn take_over(&mut self, port: u16) {
-        let variables = [format!("SERVICE_{port}_IGNORE"), TAKEN_OVER.to_owned()];
-        self.service_variables
-            .extend(variables.map(|name| (name, "1".to_owned())));
+    pub fn set_taken_over(&mut self, port: u16, is_taken: bool) {
+        let name = format!("{TAKEN_OVER_PREFIX}{port}");
+        if is_taken {
+            self.service_variables.insert(name, String::new());
+        } else {
+            self.service_variables.remove(&name);
+        }
+    }
+
+    /// See [`Self::set_taken_over`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_taken_over(&self, port: u16, protocol: &str) -> bool {
+        protocol == "tcp"
+            && self
+                .service_variables
+                .contains_key(&format!("{TAKEN_OVER_PREFIX}{port}"))
     }
 
     /// Whether the container decides itself which ports it offers.
     #[doc(hidden)]
     #[must_use]
     pub fn chooses_ports(&self) -> bool {
-        self.service_variables.contains_key(TAKEN_OVER) || self.self_registered().next().is_some()
+        let mut names = self.service_variables.keys();
+        names.any(|name| name.starts_with(TAKEN_OVER_PREFIX)) || self.self_registered().next().is_some()
     }
 
     /// Whether the container has registered a port itself, and no check holds that back.

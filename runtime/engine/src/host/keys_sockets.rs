@@ -72,8 +72,8 @@ impl KeysSockets {
         }
     }
 
-    /// Serves a container's socket until [`Self::stop`].
-    pub(crate) fn serve(&self, container: &Container, directory: &Path, listener: TcpListener, is_adopted: bool) {
+    /// Serves a container's socket until [`Self::stop`]. `started` is its new process; `None` if it is adopted.
+    pub(crate) fn serve(&self, container: &Container, directory: &Path, listener: TcpListener, started: Option<i64>) {
         let Some(server) = &self.server else {
             return;
         };
@@ -84,7 +84,8 @@ impl KeysSockets {
             ports: watch::Sender::default(),
             maintenance,
             directory: directory.to_owned(),
-            is_adopted,
+            is_adopted: started.is_none(),
+            pid: started.unwrap_or(container.run.pid),
         };
         let ports = registrations.ports.subscribe();
         let serving = server.serve(receiver, listener, registrations);

@@ -95,7 +95,7 @@ impl Scene {
             let state = if *state == "warning" { "healthy" } else { state };
             // Each claims to be of `shop` by a tag.
             let document = json!({"service": "db", "name": format!("c{port}"), "id": id, "project": project, "state": state,
-                "tags": Vec::from_iter(self.has_serving("shop").then_some("shop")), "checks": checks,
+                "tags": Vec::from_iter(self.has("shop").then_some("shop")), "checks": checks,
                 "attributes": {"secret": port.to_string()}, "ports": [{"port": 80, "protocol": "tcp", "address": address}]});
             documents.push(node(format!("/services/_instances/db/{id}"), document.to_string()));
             keys.extend((state == "healthy").then(|| node(format!("/services/db/80-tcp.{id}"), address)));
@@ -109,12 +109,6 @@ impl Scene {
             hosts: (1..=3).map(|host| (host, host_address(host).into())).collect(),
             ..Reach::outside("10.56.0.0/13".parse().unwrap())
         })));
-    }
-
-    fn has_serving(&self, project: &str) -> bool {
-        self.instances
-            .iter()
-            .any(|one| one.project == project && STATES[..2].contains(&one.state))
     }
 
     fn has(&self, project: &str) -> bool {

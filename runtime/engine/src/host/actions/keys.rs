@@ -30,7 +30,7 @@ impl Actions {
         }
         let reopen = |pid| shared.launcher.reopen_keys_socket(id, pid, || self.check_running(id));
         match running_pid(container).and_then(reopen) {
-            Ok(listener) => shared.keys.serve(container, &self.container_dir(id), listener, true),
+            Ok(listener) => shared.keys.serve(container, &self.container_dir(id), listener, None),
             Err(error) => tracing::error!(container = id, error = chain(&error), "cannot reopen the keys socket"),
         }
     }

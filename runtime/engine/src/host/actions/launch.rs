@@ -102,9 +102,12 @@ impl Actions {
             self.serve_dns(&container.id);
         }
         if let Some(listener) = shared.launcher.take_keys_socket(&container.id) {
-            shared
-                .keys
-                .serve(container, &self.container_dir(&container.id), listener, false);
+            shared.keys.serve(
+                container,
+                &self.container_dir(&container.id),
+                listener,
+                Some(started.pid.into()),
+            );
         }
         let services = shared.launcher.take_service_sockets(&container.id);
         shared

@@ -133,7 +133,7 @@ impl Container {
             registration.describe(*port, description);
         }
         for port in &ports.taken_over {
-            registration.take_over(*port);
+            registration.set_taken_over(*port, true);
         }
         if let Some(port) = ports.all().next().map(|own| own.address.port())
             && registration.is_found()
