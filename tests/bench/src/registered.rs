@@ -54,7 +54,8 @@ pub(crate) fn register_service_names(member: SocketAddr, names: &[(String, Ipv4A
 
 /// Registers instances of services with their documents, as the engines of other hosts would.
 pub(crate) fn register_instances(member: SocketAddr, instances: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
-    for (host, instances) in instances.chunks(CONTAINERS_PER_HOST).enumerate() {
+    // A transaction has at most 100 writes.
+    for (host, instances) in instances.chunks(50).enumerate() {
         let writes = instances.iter().flat_map(|(service, ip)| {
             let (id, address) = (format!("{:012x}", ip.to_bits()), format!("{ip}:80"));
             let document = json!({

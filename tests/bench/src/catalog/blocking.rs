@@ -17,6 +17,7 @@ const QUERIES_PER_CONTAINER: usize = 100;
 const CHANGES_PER_ROUND: usize = 7;
 /// Lets the server take all queries, and the rate limit for registrations recover.
 const PAUSE: Duration = Duration::from_millis(500);
+const HEAD_BYTES: usize = 400;
 
 /// Each instance watches its service. The connections last, as those of real clients do.
 pub(super) fn compare(host: &Host, servers: [SocketAddr; 2]) -> anyhow::Result<()> {
@@ -73,15 +74,18 @@ fn measure(host: &Host, server: SocketAddr, connections: &[Vec<TcpStream>], tag:
 
 /// Reads a response up to the end of its JSON list, or of its last chunk.
 fn read_list(mut connection: &TcpStream) -> anyhow::Result<String> {
-    let (mut response, mut length) = (vec![0; 64 << 10], 0);
+    let (mut response, mut length) = (vec![0; 32 << 10], 0);
     loop {
         let count = connection.read(&mut response[length..])?;
         ensure!(count > 0, "the connection was closed");
         length += count;
-        if [&b"}]}]"[..], b"\r\n0\r\n\r\n"]
-            .iter()
-            .any(|end| response[..length].ends_with(end))
-        {
+        let head = String::from_utf8_lossy(&response[..length.min(HEAD_BYTES)]);
+        let end: &[u8] = if head.contains("chunked") {
+            b"\r\n0\r\n\r\n"
+        } else {
+            b"}]}]"
+        };
+        if response[..length].ends_with(end) {
             response.truncate(length);
             return Ok(String::from_utf8(response)?);
         }
