@@ -105,14 +105,8 @@ fn the_socket_is_in_every_network_and_returns_with_the_engine() {
 
         let taken = inner.real_port();
         hosts.process(index).kill();
-        // The next engine must choose another port.
-        let namespace = std::fs::File::open(format!("/proc/{}/ns/net", inner.pid)).unwrap();
-        let occupy = std::thread::spawn(move || {
-            nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-            std::net::TcpListener::bind(("0.0.0.0", taken)).unwrap()
-        });
-        let _occupied = occupy.join().unwrap();
         hosts.start_host_with(index, &format!("host{index}"), flags);
+        assert_eq!(inner.real_port(), taken, "the keeper has held the socket");
         plain.expect("/containers/plain/a plain", "/containers/inner/a");
         inner.expect("/containers/inner/a", "plain");
         assert_eq!(
