@@ -334,14 +334,17 @@ impl View {
 
     /// Prepares a watch, and returns the current index.
     pub(crate) fn open(&mut self, watch: &mut Watch, source: &Source<'_>) -> Result<u64, KeysError> {
-        let is_old = self.has_old_indexes && watch.since != u64::MAX && self.tracked_since(&watch.key).is_none();
+        let is_resumed = watch.since != u64::MAX && self.tracked_since(&watch.key).is_none();
         self.track(&watch.key, source);
         let name = self.name_in(&watch.key);
         let mut watched = self
             .services
             .iter()
             .filter(|(other, _)| name.as_ref().is_none_or(|name| name == *other));
-        if is_old || watched.any(|(_, service)| service.had_leftovers && watch.since <= service.since) {
+        // Without a majority, the previous process may have given out the same index.
+        let has_missed =
+            watched.any(|(_, service)| service.had_leftovers && (is_resumed || watch.since <= service.since));
+        if is_resumed && self.has_old_indexes || has_missed {
             return Err(KeysError::history_cleared(self.index + 1, watch.since, self.index));
         }
         // A higher index comes from another key or a refresh, and must not hide a change of reachability.
