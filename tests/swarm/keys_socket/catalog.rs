@@ -8,7 +8,7 @@ use berth_wire::access::KEYS_HOST;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{App, SOCKET, docker_ok};
+use super::{App, SOCKET, docker_ok, next_event};
 use crate::{
     TIMEOUT, berth, cluster_docker_cli, expect_berth_why_contains, registered_addresses, run_shell_on_host,
     start_cluster,
@@ -104,7 +104,9 @@ fn lookups_wait_while_berth_restarts() {
             .to_owned();
         (client, server)
     });
+    let mut watch = web.watch("services/web", "recursive=true&stream=true");
     web.put("services/web/8080-tcp", "ttl=600");
+    assert_eq!(next_event(&mut watch)["node"]["key"], "/services/web/8080-tcp");
     for is_killed in [false, true] {
         if is_killed {
             hosts.process(0).kill();

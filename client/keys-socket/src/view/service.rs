@@ -39,6 +39,20 @@ fn event(key: String, value: Option<String>, written: &LastWrite) -> Event {
     }
 }
 
+/// What v2 shows of an instance. A change of anything else is no event.
+fn shown(instance: Option<&InstanceInfo>) -> impl PartialEq {
+    instance.map(|one| {
+        (
+            &one.id,
+            &one.container,
+            &one.host,
+            &one.project,
+            &one.tags,
+            &one.details.meta,
+        )
+    })
+}
+
 /// The last change of a key in the view. Without a value, the key is gone.
 #[derive(Debug)]
 pub(super) struct Change {
@@ -151,8 +165,11 @@ impl ServiceView {
             };
             let (value, instance) = (Some(address.to_string()), &entry.endpoint.instance);
             let is_known = |known: &Change| {
-                (&known.event.node.value, known.store_index, &known.instance)
-                    == (&value, entry.written.modified, instance)
+                (
+                    &known.event.node.value,
+                    known.store_index,
+                    shown(known.instance.as_deref()),
+                ) == (&value, entry.written.modified, shown(instance.as_deref()))
             };
             if !self.keys.get(key).is_some_and(is_known) {
                 changes.push(Change {
