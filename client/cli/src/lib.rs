@@ -4,6 +4,7 @@
 //! exit codes.
 #![forbid(unsafe_code)]
 
+mod advice;
 pub mod args;
 mod boot_time;
 mod cert;
@@ -15,6 +16,7 @@ pub mod config_yaml;
 mod discover;
 mod dispatch;
 mod docker;
+mod documents;
 pub mod exit;
 mod format;
 mod help;

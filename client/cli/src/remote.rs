@@ -7,7 +7,6 @@ pub(crate) mod ssh;
 
 use std::io;
 use std::net::UdpSocket;
-use std::sync::OnceLock;
 
 use berth_sdk::{ClientTls, Endpoint, EngineClient, EtcdClient};
 use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
@@ -27,14 +26,6 @@ const CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
 
 const NO_STORE: &str = "this context leads only to the Docker API. For the store, add --endpoints, or use a context \
                         with ssh:// or with the port and files of berth access grant";
-
-static CLUSTER_COMMAND: OnceLock<String> = OnceLock::new();
-
-/// The start of a printed command that reaches the same cluster as this one. It names the host even if a variable did,
-/// since that may have been set for one command only.
-pub(crate) fn cluster_command() -> &'static str {
-    CLUSTER_COMMAND.get().map_or("berth -H cluster", String::as_str)
-}
 
 /// The engine that the flags and variables name.
 enum Target {
@@ -251,7 +242,9 @@ fn prepare(global: &GlobalFlags, subject: Subject) -> Result<Option<SshUrl>, Fai
     let (flag, value) = context_name(global).map_or(("-H", global.host.as_str()), |name| ("--context", name));
     let named = shell_line(&[flag, value]);
     if !["unix:///run/docker.sock", "unix:///var/run/docker.sock", LOCAL_SOCKET].contains(&value) {
-        CLUSTER_COMMAND.get_or_init(|| shell_line(&[vec!["berth", flag, value], tls_arguments(global)].concat()));
+        crate::advice::remember_engine(shell_line(
+            &[vec!["berth", flag, value], tls_arguments(global)].concat(),
+        ));
     }
     if subject == Subject::Store && !store_follows_engine(global) {
         if global.host_typed && global.endpoints_default && engine_client(global).is_ok_and(|client| is_remote(&client))

@@ -4,6 +4,8 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write};
 
 use berth_wire::docker::{Frame, Stream};
 use berth_wire::failure::explained;
+pub use berth_wire::message::{is_plain_word, shell_line};
+use berth_wire::message::{lay_out, printable};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Maximum bytes read at a confirmation prompt. Longer input counts as no.
@@ -21,8 +23,18 @@ pub fn print_line(text: &str) -> io::Result<()> {
 
 /// Prints a message to stderr with the `berth:` prefix. Write errors are ignored.
 pub fn print_diagnostic(text: &str) {
-    let text = explained(text.to_owned());
-    drop(writeln!(io::stderr().lock(), "berth: {text}"));
+    eprint_message(&format!("berth: {}", explained(text.to_owned())));
+}
+
+/// Prints a message to stderr without a prefix. Write errors are ignored.
+pub fn eprint_message(text: &str) {
+    eprint_line(&laid_out(text));
+}
+
+/// A message as [`berth_wire::message`] shows it, with commands that reach what this one has reached.
+#[must_use]
+pub fn laid_out(text: &str) -> String {
+    lay_out(text, &crate::advice::complete)
 }
 
 /// Prints a line to stderr without a prefix. Write errors are ignored.
@@ -147,47 +159,5 @@ impl StopSignals {
 
 /// Escapes control characters, so that user-supplied names and reasons cannot inject newlines or terminal escapes.
 pub(crate) fn escape_as_single_line(text: &str) -> String {
-    let shown = text.chars().flat_map(|letter| {
-        let escaped = letter.is_control().then(|| letter.escape_default());
-        let plain = escaped.is_none().then_some(letter);
-        escaped.into_iter().flatten().chain(plain)
-    });
-    shown.chain(['\n']).collect()
-}
-
-/// Joins arguments into a shell-quoted command line.
-pub fn shell_line(args: &[&str]) -> String {
-    let quoted: Vec<String> = args.iter().map(|arg| quote(arg)).collect();
-    quoted.join(" ")
-}
-
-/// Whether a shell takes this text as one literal word, both with and without quotes.
-pub(crate) fn is_plain_word(text: &str) -> bool {
-    let is_plain = |character: char| character.is_alphanumeric() || "-_./:=,@%+".contains(character);
-    !text.is_empty() && text.chars().all(is_plain)
-}
-
-fn quote(arg: &str) -> String {
-    if is_plain_word(arg) {
-        arg.to_owned()
-    } else {
-        format!("'{}'", arg.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn command_lines_are_shell_quoted() {
-        assert_eq!(
-            shell_line(&["curl", "-s", "http://h:1/k?a=b&c=d", "-d", "it's", ""]),
-            r"curl -s 'http://h:1/k?a=b&c=d' -d 'it'\''s' ''"
-        );
-        assert_eq!(
-            shell_line(&["curl", "http://127.0.0.1:1/v2/keys/x"]),
-            "curl http://127.0.0.1:1/v2/keys/x"
-        );
-    }
+    printable(text) + "\n"
 }

@@ -37,6 +37,8 @@ pub mod labels;
 pub mod leftovers;
 #[doc(hidden)]
 pub mod maps;
+#[doc(hidden)]
+pub mod message;
 pub mod network;
 pub mod oci;
 pub mod ports;
@@ -55,6 +57,8 @@ pub mod request_lines;
 pub mod restores;
 pub mod signal;
 pub mod size;
+#[doc(hidden)]
+pub mod stacks;
 #[doc(hidden)]
 pub mod task_commands;
 pub mod transaction;

@@ -306,7 +306,7 @@ async fn report_remaining_containers(drain: &Drain<'_>) -> Outcome {
     eprint_line(&format!(
         "{name} is drained, with {running} running that cannot move or belong to its own socket, unless \
          {name} has failed since its last report: {} ps --filter node={name}",
-        crate::remote::cluster_command()
+        "berth -H cluster"
     ));
     Ok(FAILED)
 }

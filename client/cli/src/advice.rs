@@ -1,0 +1,93 @@
+//! Completes an advised command with the flags that have selected this command's cluster and project.
+
+use std::sync::OnceLock;
+
+/// The commands that act on the machine where they run, or that advice means for a particular one.
+const LOCAL_COMMANDS: [&str; 11] = [
+    "-H",
+    "cluster init",
+    "cluster restore-quorum",
+    "join",
+    "leave",
+    "recover",
+    "restore",
+    "serve",
+    "store",
+    "volume create",
+    "volume promote",
+];
+
+/// `berth` with the flags that name the engine, unless that is this host's own.
+static ENGINE: OnceLock<String> = OnceLock::new();
+
+/// `compose` with the flags that name the project.
+static PROJECT: OnceLock<String> = OnceLock::new();
+
+/// Keeps the start of the command line. It names the host even if a variable did, since that may have been set for
+/// one command only.
+pub(crate) fn remember_engine(command: String) {
+    ENGINE.get_or_init(|| command);
+}
+
+/// Keeps the part of the command line from `compose` up to its subcommand.
+pub(crate) fn remember_project(command: String) {
+    PROJECT.get_or_init(|| command);
+}
+
+pub(crate) fn complete(command: &str) -> String {
+    complete_with(
+        command,
+        ENGINE.get().map(String::as_str),
+        PROJECT.get().map(String::as_str),
+    )
+}
+
+fn complete_with(command: &str, engine: Option<&str>, project: Option<&str>) -> String {
+    let with_project = |rest: &str| match rest.strip_prefix("compose ") {
+        Some(arguments) if !arguments.starts_with("-p ") => format!("{} {arguments}", project.unwrap_or("compose")),
+        Some(_) | None => rest.to_owned(),
+    };
+    let is_local = |rest: &str| {
+        let mut further = LOCAL_COMMANDS.iter().filter_map(|local| rest.strip_prefix(local));
+        further.any(|further| further.is_empty() || further.starts_with(' '))
+    };
+    if let Some(rest) = command.strip_prefix("berth -H cluster ") {
+        format!("{} {}", engine.unwrap_or("berth -H cluster"), with_project(rest))
+    } else if command.starts_with("compose ") {
+        // Only a command on a project knows that it is not in the cluster.
+        let unnamed = if project.is_some() { "berth" } else { "berth -H cluster" };
+        format!("{} {}", engine.unwrap_or(unnamed), with_project(command))
+    } else if let Some((engine, rest)) = engine.zip(command.strip_prefix("berth ").filter(|rest| !is_local(rest))) {
+        format!("{engine} {rest}")
+    } else {
+        command.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_reaches_the_same_cluster_and_project() {
+        let (ssh, shop) = (Some("berth -H ssh://a"), Some("compose -f x.yml"));
+        for (command, engine, project, wanted) in [
+            ("compose up -d", ssh, shop, "berth -H ssh://a compose -f x.yml up -d"),
+            ("compose up -d", None, shop, "berth compose -f x.yml up -d"),
+            ("compose -p b down", ssh, shop, "berth -H ssh://a compose -p b down"),
+            ("compose -p b start", None, None, "berth -H cluster compose -p b start"),
+            (
+                "berth -H cluster compose ps",
+                None,
+                shop,
+                "berth -H cluster compose -f x.yml ps",
+            ),
+            ("berth hosts", ssh, None, "berth -H ssh://a hosts"),
+            ("berth hosts", None, None, "berth hosts"),
+            ("berth leave --force", ssh, None, "berth leave --force"),
+            ("docker service ps web", ssh, shop, "docker service ps web"),
+        ] {
+            assert_eq!(complete_with(command, engine, project), wanted);
+        }
+    }
+}
