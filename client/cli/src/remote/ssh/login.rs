@@ -11,11 +11,13 @@ use super::url::SshUrl;
 use crate::exit::COMMAND_NOT_FOUND;
 use crate::remote::multiplex::{ACCEPTANCE, OFFER};
 
-/// Settings for interactive logins that would break the stream or occupy ports. scp overrides them too.
-const OVERRIDES: [&str; 6] = [
+/// Settings for interactive logins that would break the stream, occupy ports, or make the user's later sessions end
+/// with this one. scp overrides them too. An earlier option wins, such as those of a [`ControlDirectory`].
+const OVERRIDES: [&str; 7] = [
     "-T",
     "-x",
     "-a",
+    "-oControlMaster=no",
     "-oRemoteCommand=none",
     "-oPermitLocalCommand=no",
     "-oClearAllForwardings=yes",
@@ -40,7 +42,7 @@ pub(super) const SSH_ERROR: i32 = 255;
 pub(super) struct Settings {
     pub(super) url: SshUrl,
     options: Vec<String>,
-    /// Whether the user's configuration shares connections.
+    /// Whether the user already has a shared connection to the host, which then carries the sessions.
     pub(super) has_own_master: bool,
 }
 
@@ -67,10 +69,11 @@ impl Settings {
         let defaults = DEFAULTS
             .into_iter()
             .filter_map(|(unset, option)| has(unset).then_some(option));
+        let shares_connections = text.lines().any(|line| line.starts_with("controlpath "));
         Ok(Self {
+            has_own_master: shares_connections && is_master_running(&url),
             url,
             options: OVERRIDES.into_iter().chain(defaults).map(str::to_owned).collect(),
-            has_own_master: text.lines().any(|line| line.starts_with("controlpath ")),
         })
     }
 
@@ -115,6 +118,13 @@ impl Settings {
             ),
         }
     }
+}
+
+/// Asks only the control socket, not the host.
+fn is_master_running(url: &SshUrl) -> bool {
+    let mut check = Command::new("ssh");
+    check.args(["-O", "check"]).args(&url.destination).stdin(Stdio::null());
+    check.output().is_ok_and(|output| output.status.success())
 }
 
 fn first_line(output: &[u8]) -> String {
