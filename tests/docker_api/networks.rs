@@ -141,6 +141,44 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
     });
 }
 
+#[test]
+fn the_highest_gateway_priority_has_the_default_route_and_the_ports() {
+    if crate::skip_on_reference("GwPriority needs Docker 28") {
+        return;
+    }
+    let bench = TestBench::new();
+    let docker = &bench.docker;
+    let subnets =
+        [("one", 1), ("two", 2), ("three", 3)].map(|(name, number)| create_network(&bench, name, number, &[]));
+    let address = format!("127.0.0.1:{}", berth_harness::free_port());
+    run_web_server(docker, "web", &["--network", "one", "-p", &format!("{address}:80")]);
+    let connect = |network: &str, priority: i64| {
+        let body = serde_json::json!({ "Container": "web", "EndpointConfig": { "GwPriority": priority } }).to_string();
+        let (target, json) = (
+            format!("/networks/{network}/connect"),
+            [("Content-Type", "application/json")],
+        );
+        let response = berth_harness::request_unix(&bench.engine.socket(), "POST", &target, &json, body.as_bytes());
+        assert_eq!(response.unwrap().status, 200);
+    };
+    let assert_gateway = |index: usize| {
+        let routes = docker.ok(&["exec", "web", "ip", "route"]);
+        let expected = format!("default via {} ", subnet_address(&subnets[index], 1));
+        assert!(routes.contains(&expected), "{routes}");
+        crate::ports::wait_for_http(&address);
+    };
+    connect("two", 10);
+    assert_gateway(1);
+    connect("three", 5);
+    assert_gateway(1);
+    docker.ok(&["restart", "-t", "0", "web"]);
+    assert_gateway(1);
+    docker.ok(&["network", "disconnect", "two", "web"]);
+    assert_gateway(2);
+    bench.remove_all_containers();
+    bench.finish();
+}
+
 fn wait_for_network_events(docker: &DockerCli) {
     let expected = ["create one", "connect two", "disconnect one", "destroy one"];
     until("the network events", TIMEOUT, || {

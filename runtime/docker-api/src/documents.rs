@@ -224,6 +224,7 @@ fn endpoints_by_network(container: &Container) -> BTreeMap<String, EndpointSetti
     let to_entry = |attachment: &Attachment| {
         let mut settings = EndpointSettings {
             network_id: attachment.network.clone(),
+            gw_priority: attachment.gw_priority,
             ..EndpointSettings::default()
         };
         if !attachment.is_default_bridge() {

@@ -178,7 +178,10 @@ fn requested_endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> 
         }
         (
             name.clone(),
-            pick_fields(&json!(endpoint), &["IPAMConfig", "Links", "Aliases", "DriverOpts"]),
+            pick_fields(
+                &json!(endpoint),
+                &["IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority"],
+            ),
         )
     });
     networks.collect_map()

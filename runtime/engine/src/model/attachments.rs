@@ -36,6 +36,9 @@ pub struct Attachment {
     /// Driver options; stored but ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
+    /// Of the networks that are not internal, the one with the highest has the default route and the published ports.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub gw_priority: i64,
     /// The address that the cluster has assigned in an overlay, kept until the container leaves it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) claimed: Option<Ipv4Addr>,
@@ -53,6 +56,10 @@ pub struct ContainerLink {
     /// Set if the link points to a remote service instead of a container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<LinkedService>,
+}
+
+fn is_zero(number: &i64) -> bool {
+    *number == 0
 }
 
 /// The default attachment: the default bridge network.
@@ -73,6 +80,7 @@ impl Attachment {
             links: Vec::new(),
             link_local: Vec::new(),
             options: BTreeMap::new(),
+            gw_priority: 0,
             claimed: None,
         }
     }

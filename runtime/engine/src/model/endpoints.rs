@@ -1,5 +1,7 @@
 //! A container's network endpoints: allocated at start, added and removed while it runs.
 
+use std::cmp::Reverse;
+
 use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_publishing_steps};
 use berth_wire::network::owner::{NameOwner, project_of};
 
@@ -10,8 +12,8 @@ use crate::model::network_failure::NetworkFailure;
 use crate::model::networks::{Network, Networks};
 
 impl Networks {
-    /// Allocates the endpoints for a start in interface order, non-internal networks first. Rolls back on
-    /// failure. `new_id` generates the endpoint IDs.
+    /// Allocates the endpoints for a start in interface order, non-internal networks first, and then by gateway
+    /// priority. Rolls back on failure. `new_id` generates the endpoint IDs.
     pub(crate) fn allocate_endpoints(
         &mut self,
         container: &Container,
@@ -27,7 +29,7 @@ impl Networks {
             let network = self.get(&attachment.network);
             network.is_some_and(|network| !network.internal)
         };
-        attachments.sort_by_key(|attachment| !is_routable(attachment));
+        attachments.sort_by_key(|attachment| (!is_routable(attachment), Reverse(attachment.gw_priority)));
         let routed = attachments.first().is_some_and(is_routable);
         let mut addresses: Vec<Address> = Vec::new();
         for (number, attachment) in attachments.iter().enumerate() {
@@ -126,8 +128,29 @@ impl Container {
         }
     }
 
-    /// Removes a network endpoint from a running container. If it was the primary endpoint, the first
-    /// remaining routable one becomes primary and the ports must be published again.
+    /// Makes the endpoint in a routable network the primary one if its gateway priority is higher, and returns the
+    /// former one. The default route must then be moved, and the ports published again.
+    pub(crate) fn prefer_gateway(&mut self, network: &str) -> Option<Address> {
+        let (plan, state) = (self.run.plan.as_mut()?, self.run.place.as_mut()?);
+        let new = state.more.iter_mut().find(|address| address.network == network)?;
+        let primary = state.endpoint.as_mut()?;
+        if gw_priority(&self.attachments, new) <= gw_priority(&self.attachments, primary) {
+            return None;
+        }
+        new.endpoint.as_mut()?.routed = true;
+        if let Some(endpoint) = &mut primary.endpoint {
+            endpoint.routed = false;
+        }
+        let former = primary.clone();
+        std::mem::swap(primary, new);
+        state.ports.clear();
+        plan.host
+            .retain(|step| !matches!(step, HostStep::Publish { .. } | HostStep::ReservePort { .. }));
+        Some(former)
+    }
+
+    /// Removes a network endpoint from a running container. If it was the primary endpoint, the remaining routable
+    /// one with the highest gateway priority becomes primary and the ports must be published again.
     pub(crate) fn remove_endpoint(&mut self, removed: &Address, is_routable: impl Fn(&str) -> bool) {
         let pair = removed.endpoint.as_ref().map(|endpoint| &endpoint.host_interface);
         let same = |endpoint: &Endpoint| pair == Some(&endpoint.host_interface);
@@ -158,7 +181,8 @@ impl Container {
         }
         state.endpoint = None;
         state.ports.clear();
-        let next = state.more.iter().position(|address| is_routable(&address.network));
+        let routable = (0..state.more.len()).filter(|at| is_routable(&state.more[*at].network));
+        let next = routable.min_by_key(|at| Reverse(gw_priority(&self.attachments, &state.more[*at])));
         if !state.more.is_empty() {
             let mut first = state.more.remove(next.unwrap_or(0));
             if let Some(endpoint) = &mut first.endpoint {
@@ -186,6 +210,11 @@ impl Container {
         state.ports = ports.to_vec();
         true
     }
+}
+
+fn gw_priority(attachments: &[Attachment], address: &Address) -> i64 {
+    let own = attachments.iter().find(|one| one.network == address.network);
+    own.map_or(0, |attachment| attachment.gw_priority)
 }
 
 /// Converts port mappings to the `PublishedPort` values used in a container's launch plan.

@@ -181,6 +181,17 @@ impl Launcher {
         self.published.is_in_published_range(protocol, address, port)
     }
 
+    /// Unpublishes and releases a running container's ports, while their endpoint stays.
+    ///
+    /// # Errors
+    /// When a netlink request fails.
+    pub fn unpublish(&self, id: &str, endpoint: &Endpoint) -> Result<(), ExecError> {
+        let addresses: Vec<_> = endpoint.addresses().collect();
+        self.published.unpublish_addresses(&addresses)?;
+        self.release_ports(id);
+        Ok(())
+    }
+
     /// Releases a container's port reservations after its ports were unpublished.
     pub fn release_ports(&self, id: &str) {
         lock(&self.ports).remove(id);

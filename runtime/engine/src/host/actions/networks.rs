@@ -124,6 +124,29 @@ impl Actions {
         Ok(self.write_hosts_blocking(container)?)
     }
 
+    /// Moves a running container's default route and ports from `former` to its primary endpoint, then notifies the
+    /// event loop (`Rerouted`). The container's record is already updated.
+    pub(crate) fn move_gateway(&self, container: &Arc<Container>, former: Address, reply: Reply<()>) {
+        let container = Arc::clone(container);
+        self.spawn(move |actions| {
+            let result = actions.move_gateway_blocking(&container, &former);
+            Input::Network(NetworkInput::Rerouted { result, reply })
+        });
+    }
+
+    fn move_gateway_blocking(&self, container: &Container, former: &Address) -> Result<(), Failure> {
+        let launcher = &self.shared.launcher;
+        if let Some(former) = &former.endpoint {
+            self.shared.relays.stop_if_forwarding_to(&container.id, former.address);
+            launcher.unpublish(&container.id, former)?;
+        }
+        if let Some(primary) = container.run.place.iter().flat_map(NetworkState::endpoints).next() {
+            let still_runs = || self.check_running(&container.id);
+            launcher.set_default_route(running_pid(container)?, primary, still_runs)?;
+        }
+        self.publish_ports(container)
+    }
+
     /// Disconnects a running container from a network, then notifies the event loop (`Left`). The container's
     /// record is already updated.
     pub(crate) fn leave_network(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {

@@ -104,6 +104,11 @@ pub(crate) enum NetworkInput {
         ports: Vec<PortMapping>,
         recorded: SyncSender<Result<(), Failure>>,
     },
+    /// The result of moving a running container's default route and ports to another endpoint.
+    Rerouted {
+        result: Result<(), Failure>,
+        reply: Reply<()>,
+    },
     /// The result of connecting a running container.
     Joined {
         id: String,

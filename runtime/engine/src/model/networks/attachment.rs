@@ -59,7 +59,10 @@ pub(crate) fn requested_attachments(
     }
     let parsed = all.into_iter().map(|(name, settings)| match networks.find(name) {
         Ok(network) => Attachment::from_settings(network, &settings, id_of),
-        Err(_) => Ok(Attachment::without_options(name, name)),
+        Err(_) => Ok(Attachment {
+            gw_priority: settings.gw_priority,
+            ..Attachment::without_options(name, name)
+        }),
     });
     parsed.collect()
 }
@@ -79,6 +82,7 @@ impl Attachment {
         id_of: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, NetworkFailure> {
         let mut attachment = Self::without_options(&network.id, &network.name);
+        attachment.gw_priority = settings.gw_priority;
         attachment.aliases = validate_aliases(settings.aliases.as_deref().unwrap_or_default())?;
         if network.is_default_bridge() && !attachment.aliases.is_empty() {
             return Err(NetworkFailure::Refused(

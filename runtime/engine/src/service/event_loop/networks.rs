@@ -102,11 +102,13 @@ impl EventLoop {
             } => {
                 if result.is_ok() {
                     self.emit_endpoint_event_by_id(&id, &address, "connect");
+                    self.choose_gateway(&id, &address, reply);
                 } else {
                     self.roll_back_endpoint(&id, &address);
+                    self.reply_when_durable(reply, result);
                 }
-                self.reply_when_durable(reply, result);
             }
+            NetworkInput::Rerouted { result, reply } => self.reply_when_durable(reply, result),
             NetworkInput::Left {
                 id,
                 address,
@@ -384,6 +386,27 @@ impl EventLoop {
         saved?;
         self.publish_registrations();
         Ok(Attempt::Done(address.map(|address| (id, address))))
+    }
+
+    /// Ends a connect. The new endpoint takes over only now that it works, so that a failure leaves the ports alone.
+    fn choose_gateway(&mut self, id: &str, joined: &Address, reply: Reply<()>) {
+        let is_routable = self.networks.get(&joined.network).is_some_and(|one| !one.internal);
+        let running = self
+            .containers
+            .get(id)
+            .filter(|entry| matches!(entry.lifecycle.phase(), Phase::Running));
+        let changed = running.filter(|_| is_routable).and_then(|entry| {
+            let mut changed = Container::clone(&entry.container);
+            changed.prefer_gateway(&joined.network).map(|former| (changed, former))
+        });
+        let Some((changed, former)) = changed else {
+            return self.reply_when_durable(reply, Ok(()));
+        };
+        if let Err(error) = self.save_then_update(id, |container| *container = changed) {
+            return drop(reply.send(Err(error.into())));
+        }
+        self.publish_registrations();
+        self.actions.move_gateway(&self.containers[id].container, former, reply);
     }
 
     fn disconnect(&mut self, reference: &str, container_ref: &str, force: bool, reply: Reply<()>) {
