@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::Context as _;
 use berth_archive::digest::{Writer as DigestWriter, sha256 as digest_of};
@@ -15,11 +16,16 @@ use super::contexts::NamedBuildContexts;
 use super::{ContextSource, is_remote, local_build_context};
 use crate::args::BuildArgs;
 
+/// Where a repository has its tags.
+const TAGS: &str = "refs/tags";
+
 /// How a digest treats what differs between checkouts of the same files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DigestForm {
-    /// Ignores group write bits and a directory's inherited setgid, and takes only the commit from `.git`.
+    /// Ignores group write bits and a directory's inherited setgid, and takes only the commit and its tags from `.git`.
     Portable,
+    /// The same without the tags. Older versions label their images with it.
+    WithoutTags,
     /// Takes all files and modes as they are. Older versions label their images with it.
     Exact,
     /// What `Exact` would give in a checkout with umask 002.
@@ -28,15 +34,15 @@ pub(crate) enum DigestForm {
 
 impl DigestForm {
     /// The other forms in which an image's label may describe the same files.
-    pub(crate) const OLDER: [Self; 2] = [Self::Exact, Self::GroupWritable];
+    pub(crate) const OLDER: [Self; 3] = [Self::WithoutTags, Self::Exact, Self::GroupWritable];
 
     fn mode(self, metadata: &fs::Metadata) -> u32 {
         let mode = metadata.mode();
         match self {
             Self::Exact => mode,
             Self::GroupWritable => mode | ((mode & 0o200) >> 3),
-            Self::Portable if metadata.is_dir() => without_group_write(mode) & !0o2000,
-            Self::Portable => without_group_write(mode),
+            Self::Portable | Self::WithoutTags if metadata.is_dir() => without_group_write(mode) & !0o2000,
+            Self::Portable | Self::WithoutTags => without_group_write(mode),
         }
     }
 }
@@ -96,11 +102,15 @@ fn directory_digest(
         if excluded.contains(&relative) {
             continue;
         }
-        if form == DigestForm::Portable && entry.file_name() == ".git" {
+        if matches!(form, DigestForm::Portable | DigestForm::WithoutTags) && entry.file_name() == ".git" {
             // With a negated pattern, an ignored directory is excluded file by file.
             relative.extend(b"/HEAD");
             if let Some(commit) = checked_out_commit(&path).filter(|_| !excluded.contains(&relative)) {
                 listing.extend(format!(".git\0{commit}\n").into_bytes());
+                // An empty list counts too, or the image would pass for an older one once the commit has a tag.
+                if form == DigestForm::Portable {
+                    listing.extend(format!(".git\0tags {}\n", tags_of(&path, &commit).join(" ")).into_bytes());
+                }
             }
             continue;
         }
@@ -136,6 +146,58 @@ fn checked_out_commit(repository: &Path) -> Option<String> {
             .find_map(|line| line.strip_suffix(branch)?.strip_suffix(' '));
         commit.map(str::to_owned)
     })
+}
+
+/// The sorted references that tag a commit, by which `git describe` names it.
+fn tags_of(repository: &Path, commit: &str) -> Vec<String> {
+    let mut git = Command::new("git");
+    git.arg("--git-dir").arg(repository);
+    git.args([
+        "for-each-ref",
+        "--format=%(refname)",
+        &format!("--points-at={commit}"),
+        TAGS,
+    ]);
+    let tags = match git.output().ok().filter(|output| output.status.success()) {
+        Some(output) => String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .map(str::to_owned)
+            .collect(),
+        None => tags_without_git(repository, commit),
+    };
+    Vec::from_iter(tags)
+}
+
+/// Misses an annotated tag whose reference is not packed, since only its object names the commit.
+fn tags_without_git(repository: &Path, commit: &str) -> BTreeSet<String> {
+    let (mut tags, mut name) = (BTreeSet::new(), "");
+    let packed = fs::read_to_string(repository.join("packed-refs")).unwrap_or_default();
+    for line in packed.lines() {
+        // The commit of an annotated tag follows on a line of its own.
+        let (id, reference) = line.split_once(' ').unwrap_or((line.trim_start_matches('^'), name));
+        name = reference;
+        if id == commit && Path::new(name).starts_with(TAGS) {
+            tags.insert(name.to_owned());
+        }
+    }
+    let mut pending = vec![TAGS.to_owned()];
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(repository.join(&directory))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let name = format!("{directory}/{}", entry.file_name().to_string_lossy());
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                pending.push(name);
+            } else if fs::read_to_string(entry.path()).is_ok_and(|id| id.trim_end() == commit) {
+                tags.insert(name);
+            } else {
+                tags.remove(&name);
+            }
+        }
+    }
+    tags
 }
 
 fn file_digest(path: &Path) -> io::Result<String> {
@@ -194,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_commit_of_a_repository_counts() {
+    fn only_the_commit_of_a_repository_and_its_tags_count() {
         let digest = |script: &str| {
             let init = "mkdir -p .git/refs; cd .git; pwd > index; echo ref: refs/main > HEAD";
             digest_of_checkout(&format!("{init}; {script}"), DigestForm::Portable)
@@ -203,6 +265,26 @@ mod tests {
         assert_eq!(digest("echo abc refs/main > packed-refs"), original);
         assert_eq!(digest("echo abc > HEAD"), original);
         assert_ne!(digest("echo def > refs/main"), original);
+        let tag = |script: &str| digest(&format!("echo abc > HEAD; mkdir -p refs/tags/v; {script}"));
+        let tagged = tag("echo abc > refs/tags/v/1");
+        assert_ne!(tagged, original);
+        assert_eq!(tag("echo abc refs/tags/v/1 > packed-refs"), tagged);
+        assert_eq!(tag(r"printf '123 refs/tags/v/1\n^abc\n' > packed-refs"), tagged);
+        assert_eq!(
+            tag("echo def > refs/tags/v/1; echo abc refs/tags/v/1 > packed-refs"),
+            original
+        );
+    }
+
+    #[test]
+    fn only_an_older_image_outlasts_a_new_tag() {
+        let digest = |script: &str, form| {
+            let init = "mkdir -p .git/refs/tags; cd .git; echo abc > HEAD";
+            digest_of_checkout(&format!("{init}; {script}"), form)
+        };
+        let older = digest("echo abc > refs/tags/v1", DigestForm::WithoutTags);
+        assert_eq!(digest("true", DigestForm::WithoutTags), older);
+        assert_ne!(digest("true", DigestForm::Portable), older);
     }
 
     #[test]
