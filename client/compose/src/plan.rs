@@ -11,7 +11,8 @@ mod up;
 
 use std::fmt;
 
-use berth_wire::docker::{CreateRequest, NetworkCreate, VolumeCreate};
+use berth_wire::docker::{ContainerSummary, CreateRequest, NetworkCreate, VolumeCreate};
+use berth_wire::hooks::{Hook, Stage};
 
 pub use engine_state::{ExistingResources, has_unknown_state, replica_number, service_name_of};
 pub(crate) use engine_state::{is_one_off, is_running};
@@ -20,6 +21,7 @@ pub use one_off::OneOffOptions;
 pub use up::{RecreatePolicy, UpOptions};
 
 use crate::mounts::FileUpload;
+use crate::service::Service;
 
 /// The steps to execute, topologically sorted so that they can also run sequentially.
 #[derive(Debug, Clone, Default)]
@@ -70,6 +72,15 @@ pub enum EngineCall {
     Stop(String),
     /// Restarts a container.
     Restart(String),
+    /// Runs hooks in a container one after another, and fails with the first that does.
+    RunHooks {
+        /// The container's name or ID.
+        container: String,
+        /// Which of its service's hooks they are.
+        stage: Stage,
+        /// The hooks.
+        hooks: Vec<Hook>,
+    },
     /// Kills a container.
     Kill(String),
     /// Renames a container.
@@ -110,6 +121,10 @@ impl EngineCall {
             Self::Start(_) => ("Starting", "Started"),
             Self::Stop(_) => ("Stopping", "Stopped"),
             Self::Restart(_) => ("Restarting", "Restarted"),
+            Self::RunHooks { stage, .. } => match stage {
+                Stage::PostStart => ("Running post_start", "Ran post_start"),
+                Stage::PreStop => ("Running pre_stop", "Ran pre_stop"),
+            },
             Self::Kill(_) => ("Killing", "Killed"),
             Self::Rename { .. } => ("Recreating", "Recreated"),
             Self::Remove { .. } | Self::RemoveNetwork(_) | Self::RemoveVolume(_) | Self::RemoveImage(_) => {
@@ -131,6 +146,51 @@ impl Plan {
             optional: false,
         });
         self.steps.len() - 1
+    }
+
+    /// Adds a step that runs a service's hooks, if it has any at this stage.
+    fn add_hooks(
+        &mut self,
+        subject: &str,
+        container: &str,
+        service: Option<&Service>,
+        stage: Stage,
+        after: &[usize],
+    ) -> Option<usize> {
+        let hooks = Some(service?.hooks.at(stage)).filter(|hooks| !hooks.is_empty())?;
+        let call = EngineCall::RunHooks {
+            container: container.to_owned(),
+            stage,
+            hooks: hooks.to_vec(),
+        };
+        Some(self.add(subject, call, after.to_vec()))
+    }
+
+    /// Adds a start or restart with its `post_start`, and returns the index of the last step.
+    fn add_start(
+        &mut self,
+        subject: &str,
+        container: &str,
+        service: Option<&Service>,
+        call: fn(String) -> EngineCall,
+        after: Vec<usize>,
+    ) -> usize {
+        let started = self.add(subject, call(container.to_owned()), after);
+        let hooks = self.add_hooks(subject, container, service, Stage::PostStart, &[started]);
+        hooks.unwrap_or(started)
+    }
+
+    /// Adds a container's `pre_stop` if it can run that, and returns the steps that its stop must follow.
+    fn add_pre_stop(
+        &mut self,
+        subject: &str,
+        container: &ContainerSummary,
+        service: Option<&Service>,
+        after: Vec<usize>,
+    ) -> Vec<usize> {
+        let service = service.filter(|_| container.state == "running" && !is_one_off(container));
+        let hooks = self.add_hooks(subject, &container.id, service, Stage::PreStop, &after);
+        hooks.map_or(after, |step| vec![step])
     }
 }
 

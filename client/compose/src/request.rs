@@ -151,7 +151,7 @@ impl Project {
         let first = |name: &str| self.planned_container_names(name).into_iter().take(1).collect();
         let request = self.base_request(service, &first);
         let document = serde_json::json!([request, service.uploads, service.platform]);
-        let digest = Sha256::digest(document.to_string());
+        let digest = Sha256::digest(format!("{document}{}", service.hooks.label().unwrap_or_default()));
         digest.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 

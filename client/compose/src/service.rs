@@ -2,6 +2,7 @@
 
 mod build;
 mod dependencies;
+mod hooks;
 mod host;
 mod process;
 mod resources;
@@ -9,6 +10,7 @@ mod resources;
 use std::collections::BTreeMap;
 
 use berth_wire::docker::{ContainerConfig, EndpointIpam, EndpointSettings, HostConfig, PortMap};
+use berth_wire::hooks::Hooks;
 
 pub use build::{BuildConfig, BuildSecret, BuildSecretSource, SERVICE_CONTEXT_PREFIX};
 pub(crate) use dependencies::ContainerRef;
@@ -48,6 +50,8 @@ pub struct Service {
     pub depends_on: BTreeMap<String, Dependency>,
     /// Config and secret files to copy into the service's containers.
     pub uploads: Vec<FileUpload>,
+    /// Its `post_start` and `pre_stop`.
+    pub hooks: Hooks,
     /// The project volumes that the service uses.
     pub(crate) volumes: Vec<String>,
     /// The project networks that the service joins. The first is used as its network mode.
@@ -81,7 +85,7 @@ pub enum PullPolicy {
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 
 /// Valid Compose service keys that Berth does not support, with descriptions.
-const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
+const UNSUPPORTED_KEYS: [(&str, &str); 11] = [
     ("gpus", "GPUs (gpus)"),
     ("credential_spec", "Windows service accounts (credential_spec)"),
     ("provider", "provider services (provider)"),
@@ -90,8 +94,6 @@ const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
         "use_api_socket",
         "the engine's socket in a container (use_api_socket); volumes can mount it",
     ),
-    ("post_start", "post-start hooks (post_start)"),
-    ("pre_stop", "pre-stop hooks (pre_stop)"),
     ("cpu_count", "a Windows-only limit (cpu_count)"),
     ("cpu_percent", "a Windows-only limit (cpu_percent)"),
     ("cpu_rt_period", "real-time scheduling (cpu_rt_period)"),
@@ -149,6 +151,7 @@ impl Service {
             attach: fields.take_bool("attach")?.unwrap_or(true),
             depends_on,
             uploads: mounts.uploads,
+            hooks: hooks::parse_hooks(&mut fields, context)?,
             volumes: mounts.volumes.into_iter().collect(),
             networks,
             shares,
@@ -167,7 +170,8 @@ impl Service {
     /// Rejects what only a stack can run.
     pub(crate) fn check_plain(&self) -> Result<()> {
         if self.deploy.mode.is_some_and(|mode| mode.is_job) {
-            let reason = "a job needs a stack, which berth -H cluster compose up makes while the cluster network is on";
+            let reason =
+                "a job needs a stack. Deploy it to a cluster whose network is on: `berth -H cluster compose up -d`";
             return Err(self
                 .location
                 .error(format!("services.{}.deploy.mode: {reason}", self.name)));

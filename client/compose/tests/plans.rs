@@ -128,6 +128,7 @@ impl FakeEngine {
                 EngineCall::RemoveNetwork(id) => self.resources.networks.retain(|row| row.id != *id),
                 EngineCall::RemoveVolume(name) => self.resources.volumes.retain(|row| row.name != *name),
                 EngineCall::Upload { container, .. }
+                | EngineCall::RunHooks { container, .. }
                 | EngineCall::AwaitHealthy(container)
                 | EngineCall::AwaitRunning(container)
                 | EngineCall::AwaitCompleted(container) => drop(self.container(container)),
@@ -428,7 +429,7 @@ fn up_messages(text: String, existing: &ExistingResources) -> Result<String, Str
 }
 
 #[test]
-fn changed_network_fails_for_isolation_or_addresses_and_warns_otherwise() {
+fn changed_network_fails_for_isolation_or_static_addresses_and_warns_otherwise() {
     let (ipv6, icc) = (
         "enable_ipv6: true",
         "driver_opts: {com.docker.network.bridge.enable_icc: 0}",
@@ -444,9 +445,9 @@ fn changed_network_fails_for_isolation_or_addresses_and_warns_otherwise() {
         ("shop", true, "", "fails"),
         ("shop", false, "internal: true", "fails"),
         ("blog", false, "internal: true", "fails"),
-        ("shop", false, "ipam: {config: [{subnet: 10.1.0.0/25}]}", "fails"),
-        ("shop", false, gateway, "fails"),
-        ("shop", false, ipv6, "fails"),
+        ("shop", false, "ipam: {config: [{subnet: 10.1.0.0/25}]}", "warns"),
+        ("shop", false, gateway, "warns"),
+        ("shop", false, ipv6, "warns"),
         ("shop", false, icc, "fails"),
         ("shop", false, "driver: overlay", "warns"),
         ("shop", false, "labels: [a=b]", "warns"),
@@ -471,6 +472,26 @@ fn changed_network_fails_for_isolation_or_addresses_and_warns_otherwise() {
             Err(_) => "fails",
         };
         assert_eq!(outcome, expected, "{owner} {is_internal} {keys}");
+    }
+}
+
+#[test]
+fn changed_subnet_fails_only_for_a_static_address_that_the_network_lacks() {
+    let subnet = serde_json::json!({ "Subnet": "10.1.0.0/24", "Gateway": "10.1.0.1" });
+    let network = serde_json::json!({ "Name": "net", "Driver": "bridge", "IPAM": { "Config": [subnet] } });
+    let mut existing = ExistingResources::default();
+    existing.networks.push(serde_json::from_value(network).unwrap());
+    for (address, fails) in [
+        ("ipv4_address: 10.1.0.5", false),
+        ("ipv4_address: 10.1.0.1", true),
+        ("ipv4_address: 10.1.1.5", true),
+        ("ipv6_address: 'fd00::5'", true),
+    ] {
+        let text = format!(
+            "services: {{db: {{image: db, networks: {{default: {{{address}}}}}}}}}\n\
+             networks: {{default: {{name: net, ipam: {{config: [{{subnet: 10.1.0.0/16}}]}}}}}}"
+        );
+        assert_eq!(up_messages(text, &existing).is_err(), fails, "{address}");
     }
 }
 
@@ -610,5 +631,66 @@ fn a_sibling_named_as_a_container_is_created_first() {
     assert!(
         plan.steps[first("shop-app-1")].after.contains(&first("tunnel")),
         "{plan}"
+    );
+}
+
+#[test]
+fn hooks_surround_each_start_and_stop() {
+    let text = "services: {db: {image: db, post_start: [{command: warm}], pre_stop: [{command: drain}]}, \
+                web: {image: web, depends_on: [db]}}";
+    let (project, mut engine) = (load_project(text), engine_after_up(text));
+    let names = ["db".to_owned()];
+    let plan = |engine: &FakeEngine, names: &[String], action| {
+        Plan::for_existing_containers(&engine.resources, Some(&project), names, action)
+    };
+    assert_eq!(
+        format_steps(&plan(&engine, &names, ContainerAction::Kill)),
+        "Killing db-1"
+    );
+    assert_eq!(
+        format_steps(&plan(&engine, &names, ContainerAction::Restart)),
+        "Running pre_stop db-1, Restarting db-1, Running post_start db-1"
+    );
+    let down = Plan::for_compose_down(&engine.resources, "shop", Some(&project), &DownOptions::default());
+    assert!(
+        format_steps(&down).contains("Running pre_stop db-1, Stopping db-1"),
+        "{down}"
+    );
+
+    let changed = load_project(text.replace("drain", "flush").leak());
+    let up = changed.plan_up(&engine.resources, &UpOptions::default()).unwrap();
+    assert_eq!(
+        format_steps(&up),
+        "Creating db-1, Running pre_stop db-1, Stopping db-1, Removing db-1, Recreating db-1, Starting db-1, \
+         Running post_start db-1"
+    );
+    assert!(up.steps[1].optional && !up.steps[6].optional);
+
+    let stop = plan(&engine, &[], ContainerAction::Stop);
+    assert_eq!(
+        format_steps(&stop),
+        "Stopping web-1, Running pre_stop db-1, Stopping db-1"
+    );
+    engine.execute(&stop);
+    let start = plan(&engine, &[], ContainerAction::Start);
+    assert_eq!(
+        format_steps(&start),
+        "Starting db-1, Running post_start db-1, Starting web-1"
+    );
+    assert_eq!(start.steps[2].after, [1]);
+}
+
+#[test]
+fn hooks_have_the_settings_of_an_exec() {
+    let project = load_project(
+        "services: {web: {image: web, post_start: [{command: 'echo \"a b\"'}, \
+         {command: [warm], user: root, privileged: true, working_dir: /app, environment: [A=b, UNSET]}]}}",
+    );
+    assert_eq!(
+        serde_json::json!(project.services["web"].hooks),
+        serde_json::json!({ "post_start": [
+            { "command": ["echo", "a b"] },
+            { "command": ["warm"], "user": "root", "privileged": true, "working_dir": "/app", "environment": ["A=b"] },
+        ] })
     );
 }

@@ -26,6 +26,8 @@ pub mod forecast;
 #[doc(hidden)]
 pub mod grants;
 #[doc(hidden)]
+pub mod hooks;
+#[doc(hidden)]
 pub mod host_paths;
 #[doc(hidden)]
 pub mod json;

@@ -268,6 +268,8 @@ impl Cluster {
         self.stop_agents().await;
         if !keeps_containers {
             joined.agent.record_shutdown().await;
+            // Only now, so that a task which its hook ends is not reported as finished.
+            agent::tasks::hooks::pre_stop_all(&joined.agent).await;
             if let Err(error) = crate::secrets::detach_task_files(&self.settings.run_dir) {
                 tracing::warn!(%error, "cannot unmount the secrets of tasks");
             }
@@ -333,6 +335,13 @@ impl Cluster {
     pub fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), ClusterError> {
         self.joined()
             .map_or(Ok(()), |joined| joined.agent.admit_command(id, command, is_running))
+    }
+
+    /// Called when an admitted restart has succeeded or failed.
+    pub fn finish_restart(&self, id: &str) {
+        if let Some(joined) = self.joined() {
+            joined.agent.finish_restart(id);
+        }
     }
 
     /// Notifies this host's cluster agent that a container's settings or state changed.

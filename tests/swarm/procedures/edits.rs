@@ -127,7 +127,7 @@ fn give_new_options_a_new_name(site: &mut Site) {
     assert!(disk.join("postmaster.pid").exists());
     site.edit(&[]);
     site.rows = rows_before;
-    assert_mentions(&site.fails(0, UP), "up --forget-bind ./disk");
+    assert_mentions(&site.fails(0, UP), "up -d --forget-bind ./disk");
     site.replace_task(&format!("{UP} --forget-bind ./disk"));
 }
 
@@ -141,7 +141,10 @@ fn copy_an_anonymous_volume_into_a_named_one(site: &mut Site) {
     site.edit(&[("data: {}", "data: {name: shop_named}")]);
     let message = site.ok(0, UP);
     assert_mentions(&message, "copy what you need");
-    let name = message.split([' ', ',']).find(|token| token.len() == 64).unwrap();
+    let name = message
+        .split([' ', ',', '.', '\n'])
+        .find(|token| token.len() == 64)
+        .unwrap();
     site.ok(0, "berth -H cluster compose stop");
     site.shell(
         0,
@@ -158,7 +161,7 @@ fn copy_an_anonymous_volume_into_a_named_one(site: &mut Site) {
 fn recreate_a_changed_network(site: &mut Site) {
     let internal = ("services:", "networks: {default: {internal: true}}\nservices:");
     site.edit(&[internal]);
-    assert_mentions(&site.fails(0, UP), "run compose down");
+    assert_mentions(&site.fails(0, UP), "remove the project first");
     for changes in [&[internal][..], &[]] {
         site.down();
         site.edit(changes);

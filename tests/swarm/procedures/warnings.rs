@@ -51,7 +51,7 @@ fn share_or_rename_the_volume_of_another_project(site: &mut Site) {
     };
     site.down();
     let message = other(site, "data: {name: shop_data}", "up -d --dry-run");
-    assert_mentions(&message, "rename it, or declare it external");
+    assert_mentions(&message, "Rename it, or declare it external");
     let rows = std::mem::take(&mut site.rows);
     for (volume, rows) in [("data: {}", 0), ("data: {name: shop_data, external: true}", rows)] {
         assert!(!other(site, volume, "up -d").contains("has the data of project"));

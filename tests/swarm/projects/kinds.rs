@@ -64,7 +64,7 @@ fn check_stack_on_an_external_network(cluster: &Fixture) {
                 services: {web: {image: app, command: sleep 600, stop_signal: SIGKILL, deploy: \
                 {update_config: {monitor: 500ms}, placement: {max_replicas_per_node: 1}}}}";
     let project = Project::new(cluster.hosts(), "edge", file);
-    assert_up(&project, 1, &["berth -H cluster network create -d overlay proxy"]);
+    assert_up(&project, 1, &[" network create -d overlay proxy"]);
     let arguments = ["network", "create", "-d", "overlay", "proxy"];
     run(&mut cluster.hosts().command(0, "cluster.sock", &arguments), TIMEOUT).ok();
     assert_up(&project, 0, &["Service edge_web Running 1/1"]);

@@ -1,16 +1,19 @@
 //! Executes Compose plans, running independent steps concurrently.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use berth_archive::{end_archive, pack_text_with_owner};
-use berth_compose::{EngineCall, FileUpload, Plan, Step};
+use berth_compose::{EngineCall, FileUpload, Plan, Service, Step};
 use berth_sdk::{EngineClient, SdkError, WaitCondition};
 use berth_wire::causes;
+use berth_wire::docker::ExecStart;
+use berth_wire::hooks::{EXIT_DELAY, Hook, HookOutput, Stage};
 use tokio::task::JoinSet;
 
 use crate::docker::proxies;
-use crate::exit::{FAILED, Failure};
+use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::Progress;
 use crate::terminal::print_diagnostic;
 
@@ -18,7 +21,7 @@ use crate::terminal::print_diagnostic;
 /// the very steps that the container needs.
 const MAX_CONCURRENT_CALLS: usize = 16;
 
-/// Poll interval while waiting for a container to become healthy.
+/// Poll interval while waiting for a container to start or to become healthy.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Executes the planned Engine API calls of a Compose operation.
@@ -176,6 +179,17 @@ impl PlanExecutor {
             EngineCall::Start(container) => client.start(&container).await?,
             EngineCall::Stop(container) => ignore_not_found(client.stop(&container, self.grace).await)?,
             EngineCall::Restart(container) => client.restart(&container, self.grace).await?,
+            EngineCall::RunHooks {
+                container,
+                stage,
+                hooks,
+            } => {
+                let result = self.run_hooks(&container, stage, &hooks).await;
+                // A container that has exited meanwhile needs no stop.
+                if result.is_err() && (stage == Stage::PostStart || self.may_run(&container).await) {
+                    return result;
+                }
+            }
             EngineCall::Kill(container) => client.kill(&container, self.signal.as_deref()).await?,
             EngineCall::Rename { from, to } => client.rename(&from, &to).await?,
             EngineCall::Remove { container, volumes } => {
@@ -194,6 +208,86 @@ impl PlanExecutor {
             EngineCall::RemoveNetwork(network) => ignore_not_found(client.remove_network(&network).await)?,
             EngineCall::RemoveVolume(volume) => ignore_not_found(client.remove_volume(&volume, false).await)?,
             EngineCall::RemoveImage(image) => ignore_not_found(client.remove_image(&image, false).await.map(drop))?,
+        }
+        Ok(())
+    }
+
+    /// Drives `session`, which starts a one-off container, and runs the service's `post_start` in that meanwhile. As in
+    /// Docker Compose, a failed hook fails the command once the session has ended.
+    pub(super) async fn with_post_start(
+        &self,
+        container: &str,
+        service: &Service,
+        session: impl Future<Output = Outcome>,
+    ) -> Outcome {
+        let mut session = pin!(session);
+        if service.hooks.post_start.is_empty() {
+            return session.await;
+        }
+        let ended = tokio::select! {
+            outcome = &mut session => Some(outcome),
+            () = self.await_start(container) => None,
+        };
+        let hooks = async {
+            let result = self
+                .run_hooks(container, Stage::PostStart, &service.hooks.post_start)
+                .await;
+            // A short command ends before its hooks, and takes them with it.
+            if result.is_err() && self.may_run(container).await {
+                result
+            } else {
+                Ok(())
+            }
+        };
+        let (outcome, result) = match ended {
+            Some(outcome) => (Ok(outcome?), hooks.await),
+            None => tokio::join!(session, hooks),
+        };
+        let code = outcome?;
+        result.map(|()| code)
+    }
+
+    async fn await_start(&self, container: &str) {
+        while self
+            .client
+            .inspect(container)
+            .await
+            .is_ok_and(|one| one.state.status == "created")
+        {
+            tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether a container whose hook has just failed is not known to have ended.
+    async fn may_run(&self, container: &str) -> bool {
+        tokio::time::sleep(EXIT_DELAY).await;
+        match self.client.inspect(container).await {
+            Ok(inspected) => inspected.state.running,
+            Err(error) => error.engine_status() != Some(404),
+        }
+    }
+
+    async fn run_hooks(&self, container: &str, stage: Stage, hooks: &[Hook]) -> Result<(), Failure> {
+        for hook in hooks {
+            let failed = |error: SdkError| Failure::new(FAILED, anyhow::Error::new(error).context(hook.name(stage)));
+            let id = self
+                .client
+                .create_exec(container, &hook.exec_config())
+                .await
+                .map_err(failed)?;
+            let mut attached = self
+                .client
+                .start_exec(&id, &ExecStart::default())
+                .await
+                .map_err(failed)?;
+            let mut output = HookOutput::default();
+            while let Some(frame) = attached.next().await? {
+                output.push(&frame.payload);
+            }
+            let exit_code = self.client.inspect_exec(&id).await.map_err(failed)?.exit_code;
+            if let Some(text) = hook.failure(stage, exit_code, &output) {
+                return Err(failure_from_message(text));
+            }
         }
         Ok(())
     }

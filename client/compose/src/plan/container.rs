@@ -154,16 +154,18 @@ impl UpPlanner<'_> {
         let restarts = |(name, dependency): (&String, &crate::service::Dependency)| {
             dependency.restart && self.recreated.contains(name)
         };
-        let call = if self.options.no_start {
+        let step = if self.options.no_start {
             return;
         } else if !is_running(container) {
-            EngineCall::Start(name)
+            self.plan
+                .add_start(&subject, &name, Some(service), EngineCall::Start, after)
         } else if service.depends_on.iter().any(restarts) {
-            EngineCall::Restart(name)
+            let after = self.plan.add_pre_stop(&subject, container, Some(service), after);
+            self.plan
+                .add_start(&subject, &name, Some(service), EngineCall::Restart, after)
         } else {
             return;
         };
-        let step = self.plan.add(subject, call, after);
         self.started.entry(service.name.clone()).or_default().push(step);
     }
 
@@ -286,9 +288,13 @@ impl UpPlanner<'_> {
             return;
         }
         let after = std::iter::once(created).chain(dependencies.iter().copied()).collect();
-        let step = self
-            .plan
-            .add(format!("Container {name}"), EngineCall::Start(name.to_owned()), after);
+        let step = self.plan.add_start(
+            &format!("Container {name}"),
+            name,
+            Some(service),
+            EngineCall::Start,
+            after,
+        );
         self.started.entry(service.name.clone()).or_default().push(step);
     }
 }

@@ -10,6 +10,7 @@ use super::leftovers::anonymous_volume_warnings;
 use super::{EngineCall, ExistingResources, Plan};
 use crate::names;
 use crate::project::Project;
+use crate::service::Service;
 
 /// An action on existing containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,7 +116,7 @@ impl Plan {
         };
         let containers: Vec<&ContainerSummary> = state.containers.iter().filter(is_selected).collect();
         let mut plan = Self::default();
-        plan.add_ordered_steps(&containers, &dependencies, action);
+        plan.add_ordered_steps(&containers, project, &dependencies, action);
         plan
     }
 
@@ -124,6 +125,7 @@ impl Plan {
     pub(super) fn add_ordered_steps(
         &mut self,
         containers: &[&ContainerSummary],
+        project: Option<&Project>,
         dependencies: &BTreeMap<String, BTreeSet<String>>,
         action: ContainerAction,
     ) -> Vec<usize> {
@@ -151,12 +153,12 @@ impl Plan {
             };
             let before = done.iter().filter(|(other, _)| is_before(other));
             let before: Vec<usize> = before.flat_map(|(_, steps)| steps.iter().copied()).collect();
-            let mut steps = Vec::new();
+            let (definition, mut steps) = (project.and_then(|project| project.services.get(service)), Vec::new());
             for container in containers
                 .iter()
                 .filter(|container| service_name_of(container) == service)
             {
-                let (first, end) = self.add_container_steps(container, before.clone(), action);
+                let (first, end) = self.add_container_steps(container, definition, before.clone(), action);
                 steps.extend(first);
                 last.extend(end);
             }
@@ -170,6 +172,7 @@ impl Plan {
     fn add_container_steps(
         &mut self,
         container: &ContainerSummary,
+        service: Option<&Service>,
         before: Vec<usize>,
         action: ContainerAction,
     ) -> (Option<usize>, Option<usize>) {
@@ -179,15 +182,24 @@ impl Plan {
         let may_run = running || has_unknown_state(container);
         let id = container.id.clone();
         let step = match action {
-            ContainerAction::Start if !running => self.add(subject, EngineCall::Start(id), before),
-            ContainerAction::Stop if may_run => self.add(subject, EngineCall::Stop(id), before),
+            ContainerAction::Start if !running => self.add_start(&subject, &id, service, EngineCall::Start, before),
+            ContainerAction::Stop if may_run => {
+                let after = self.add_pre_stop(&subject, container, service, before);
+                self.add(subject, EngineCall::Stop(id), after)
+            }
             ContainerAction::Kill if may_run => self.add(subject, EngineCall::Kill(id), Vec::new()),
-            ContainerAction::Restart => self.add(subject, EngineCall::Restart(id), before),
+            ContainerAction::Restart => {
+                let after = self.add_pre_stop(&subject, container, service, before);
+                self.add_start(&subject, &id, service, EngineCall::Restart, after)
+            }
             ContainerAction::Remove { volumes, stop } if stop || !may_run => {
                 if !volumes {
                     self.warnings.extend(anonymous_volume_warnings(container));
                 }
-                let stopped = running.then(|| self.add(subject.as_str(), EngineCall::Stop(id.clone()), before.clone()));
+                let stopped = running.then(|| {
+                    let after = self.add_pre_stop(&subject, container, service, before.clone());
+                    self.add(subject.as_str(), EngineCall::Stop(id.clone()), after)
+                });
                 let after = stopped.map_or(before, |step| vec![step]);
                 let call = EngineCall::Remove { container: id, volumes };
                 let removed = self.add(subject, call, after);
@@ -228,7 +240,7 @@ impl Plan {
             volumes: options.volumes,
             stop: true,
         };
-        let removed = plan.add_ordered_steps(&selected, &dependencies, action);
+        let removed = plan.add_ordered_steps(&selected, project, &dependencies, action);
         if let Some(project) = project.filter(|_| named.is_empty()) {
             plan.keep_volumes_of_inactive_services(project, &selected);
         }
@@ -239,7 +251,8 @@ impl Plan {
         if !left.is_empty() {
             let names: Vec<&str> = left.into_iter().map(container_name_of).collect();
             plan.warnings.push(format!(
-                "these containers belong to services that no file defines: {}; --remove-orphans removes them",
+                "these containers belong to services that no file defines: {}. To remove them: \
+                 `compose down --remove-orphans`",
                 names.join(", ")
             ));
         }
@@ -296,7 +309,7 @@ impl Plan {
             None => return,
             Some(ImageRemoval::All) => used.chain(services().map(|service| service.image.clone())).collect(),
             Some(ImageRemoval::Local) => {
-                let local = |service: &&crate::service::Service| {
+                let local = |service: &&Service| {
                     let default_name = project.map(|project| project.default_image_name(service));
                     service.build.is_some() && default_name.as_ref() == Some(&service.image)
                 };

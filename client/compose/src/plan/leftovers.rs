@@ -24,7 +24,7 @@ pub(super) fn anonymous_volume_warnings(container: &ContainerSummary) -> Vec<Str
         .filter(|mount| is_anonymous_volume(&mount.name) && !is_one_off(container));
     let warnings = anonymous.map(|mount| {
         let (path, volume) = (&mount.destination, &mount.name);
-        format!("{name}: the data at {path} stays in the anonymous volume {volume}, which the next up does not use")
+        format!("{name}: the data at {path} stays in the anonymous volume {volume}. The next up does not use it")
     });
     warnings.collect()
 }
@@ -46,8 +46,8 @@ pub(super) fn replaced_volume_warnings(
     let warnings = left.map(|mount| {
         let (path, volume) = (&mount.destination, &mount.name);
         format!(
-            "{name}: the data at {path} stays in the anonymous volume {volume}, which another mount replaces: copy \
-             what you need before a prune removes it"
+            "{name}: the data at {path} stays in the anonymous volume {volume}. Another mount replaces it, so \
+             copy what you need before a prune removes it"
         )
     });
     warnings.collect()
@@ -60,7 +60,7 @@ pub(crate) fn existing_volume_warning(volume: &Volume, existing: &[VolumeResourc
     let own = volume.create.labels.get(names::PROJECT_LABEL).map(String::as_str);
     if let Some(owner) = label(known, names::PROJECT_LABEL).filter(|owner| !volume.external && Some(*owner) != own) {
         return Some(format!(
-            "the volume {name} has the data of project {owner}: rename it, or declare it external to share it"
+            "the volume {name} has the data of project {owner}. Rename it, or declare it external to share it"
         ));
     }
     (!volume.external && !wanted.is_empty() && known.options.as_ref() != Some(wanted))
@@ -82,7 +82,7 @@ pub(crate) fn slot_volume_warnings(
         is_unused(service, label(volume, names::VOLUME_LABEL)?).then(|| {
             format!(
                 "the volume {name} has the data of an anonymous volume of service {service}, which these files do \
-                 not use: to keep using it, mount it as an external volume"
+                 not use. To keep using it, mount it as an external volume"
             )
         })
     });
@@ -104,10 +104,10 @@ pub fn host_path_warnings(removed: &[&ContainerSummary], record: Option<&BindRec
         warnings.extend(written.map(|mount| {
             let advice = match record.map(|record| record.find(service, &mount.destination)) {
                 Some(Some(known)) if known.source == mount.source && known.hosts.values().any(|name| name == host) => {
-                    ", where the next up uses them again"
+                    ". The next up uses them again"
                 }
                 Some(_) => "",
-                None => ": run the next up there to use them again, or constrain the service to that host",
+                None => ". Run the next up there to use them again, or constrain the service to that host",
             };
             format!(
                 "service {service}: the files that it last used in {} stay on {host}{advice}",

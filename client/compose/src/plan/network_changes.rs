@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkResource};
+use berth_wire::message::shell_word;
 
 use crate::error::{ComposeError, Result};
 use crate::names;
@@ -22,19 +23,33 @@ struct Comparison<'a> {
     is_own: bool,
 }
 
-/// Fails if the two differ in isolation or addresses, and returns a warning if they differ otherwise.
-pub(super) fn check(wanted: &NetworkCreate, known: &NetworkResource) -> Result<Option<String>> {
+/// Fails if the two differ in isolation, or in addresses that one of the `static_addresses` needs. Returns a warning if
+/// they differ otherwise.
+pub(super) fn check(
+    wanted: &NetworkCreate,
+    known: &NetworkResource,
+    static_addresses: &[&String],
+) -> Result<Option<String>> {
     let is_own = known.labels.get(names::PROJECT_LABEL) == wanted.labels.get(names::PROJECT_LABEL);
     let comparison = Comparison { wanted, known, is_own };
     let describe = |keys: &[&str]| {
         let (name, keys) = (&wanted.name, keys.join(", "));
-        let removal = if is_own { "run compose down" } else { "remove it" };
+        let removal = if is_own {
+            "remove the project first: `compose down`".to_owned()
+        } else {
+            format!("remove it first: `berth network rm {}`", shell_word(name))
+        };
         format!(
-            "the network {name} differs from the files in {keys}, and cannot change: {removal} first, give the new \
-             network another name, or declare it external to use it as is"
+            "the network {name} differs from the files in {keys}, and cannot change. Give the new network another \
+             name, declare it external to use it as is, or {removal}"
         )
     };
-    let (essential, other) = (comparison.essential_keys(), comparison.other_keys());
+    let (mut essential, mut other) = (comparison.isolating_keys(), comparison.other_keys());
+    if static_addresses.iter().all(|address| can_assign(known, address)) {
+        other.extend(comparison.address_keys());
+    } else {
+        essential.extend(comparison.address_keys());
+    }
     if !essential.is_empty() {
         return Err(ComposeError::Usage(describe(&essential)));
     }
@@ -42,12 +57,24 @@ pub(super) fn check(wanted: &NetworkCreate, known: &NetworkResource) -> Result<O
 }
 
 impl Comparison<'_> {
-    fn essential_keys(&self) -> Vec<&'static str> {
+    fn isolating_keys(&self) -> Vec<&'static str> {
         let Self { wanted, known, is_own } = *self;
         let mut keys = Vec::new();
         if wanted.internal != known.internal && (is_own || wanted.internal) {
             keys.push("internal");
         }
+        for (key, default) in ISOLATING_OPTIONS {
+            let value = option(&wanted.options, key).or(is_own.then_some(default));
+            if value.is_some_and(|value| value != option(&known.options, key).unwrap_or(default)) {
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    fn address_keys(&self) -> Vec<&'static str> {
+        let Self { wanted, known, is_own } = *self;
+        let mut keys = Vec::new();
         let ipv6 = wanted.enable_ipv6.or(is_own.then_some(false));
         if ipv6.is_some_and(|ipv6| ipv6 != known.enable_ipv6) {
             keys.push("enable_ipv6");
@@ -55,12 +82,6 @@ impl Comparison<'_> {
         let mut subnets = wanted.ipam.iter().flat_map(|ipam| &ipam.config);
         if !subnets.all(|one| known.ipam.config.iter().any(|other| has_addresses(other, one))) {
             keys.push("ipam");
-        }
-        for (key, default) in ISOLATING_OPTIONS {
-            let value = option(&wanted.options, key).or(is_own.then_some(default));
-            if value.is_some_and(|value| value != option(&known.options, key).unwrap_or(default)) {
-                keys.push(key);
-            }
         }
         keys
     }
@@ -103,6 +124,15 @@ fn has_addresses(known: &IpamConfig, wanted: &IpamConfig) -> bool {
             .auxiliary_addresses
             .values()
             .all(|one| known.auxiliary_addresses.values().any(|other| fits(other, one)))
+}
+
+/// Whether a container of the network can have this address.
+fn can_assign(known: &NetworkResource, address: &str) -> bool {
+    known.ipam.config.iter().any(|IpamConfig { subnet, gateway, .. }| {
+        let length = subnet.split_once('/').map_or("", |(_, length)| length);
+        let is_inside = prefix(&format!("{address}/{length}")).is_some_and(|bits| Some(bits) == prefix(subnet));
+        is_inside && prefix(address) != prefix(gateway)
+    })
 }
 
 /// The significant bits of an address or subnet and their number, which are the same for all its spellings.

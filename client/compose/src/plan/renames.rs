@@ -35,9 +35,9 @@ impl Project {
                 && let Some(source) = common_source(service, container)
             {
                 return Err(ComposeError::Usage(format!(
-                    "service {old}, which no file defines, still writes {source}, and two databases would corrupt \
-                     it: if {new} is its new name, use up --remove-orphans; otherwise give {new} another volume, or \
-                     the label {OVERLAP_LABEL}=true (in a stack, under deploy)"
+                    "service {old} still writes {source}, and no file defines it. Two databases would corrupt the \
+                     data. Give {new} another volume, or the label {OVERLAP_LABEL}=true (in a stack, under deploy). \
+                     If {new} is its new name: `compose up -d --remove-orphans`"
                 )));
             }
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 use berth_wire::labels::NEIGHBOURS_LABEL;
+use berth_wire::message::shell_word;
 
 use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::existing::service_dependency_graph;
@@ -98,7 +99,8 @@ impl Project {
     pub fn plan_up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
         if let Some([one, other]) = existing.hosts_with_duplicate_replica() {
             return Err(ComposeError::Usage(format!(
-                "{one} and {other} each have a project {}: use the socket of the host that you mean, or remove the surplus containers",
+                "{one} and {other} each have a project {}. Use the socket of the host that you mean, or remove the \
+                 surplus containers",
                 self.name
             )));
         }
@@ -124,8 +126,9 @@ impl Project {
         }
         if let Some(name) = &planner.on_unresponsive_host {
             return Err(ComposeError::Usage(format!(
-                "{name} is on a host that does not respond, and may have anonymous volumes there: wait for that host, or \
-                 remove the container with rm -f to continue without them"
+                "{name} is on a host that does not respond, and may have anonymous volumes there. Wait for that \
+                 host, or continue without them: `berth -H cluster rm -f {}`",
+                shell_word(name)
             )));
         }
         if options.wait {
@@ -202,10 +205,17 @@ impl<'a> UpPlanner<'a> {
 impl UpPlanner<'_> {
     fn plan_networks(&mut self, selected: &BTreeSet<String>, create_command: &str) -> Result<()> {
         let services = selected.iter().filter_map(|name| self.project.services.get(name));
-        let used: BTreeSet<&String> = services
-            .flat_map(|service| service.networks.iter().map(|(key, _)| key))
-            .collect();
-        for key in used {
+        let mut used: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+        for (key, settings) in services.flat_map(|service| &service.networks) {
+            let addresses = settings
+                .ipam_config
+                .iter()
+                .flat_map(|ipam| [&ipam.ipv4_address, &ipam.ipv6_address]);
+            used.entry(key)
+                .or_default()
+                .extend(addresses.filter(|address| !address.is_empty()));
+        }
+        for (key, static_addresses) in used {
             let Some(network) = self.project.networks.get(key) else {
                 continue;
             };
@@ -215,13 +225,14 @@ impl UpPlanner<'_> {
                 if !network.external {
                     self.plan
                         .warnings
-                        .extend(network_changes::check(&network.create, known)?);
+                        .extend(network_changes::check(&network.create, known, &static_addresses)?);
                 }
                 continue;
             }
             if network.external {
                 return Err(ComposeError::Usage(format!(
-                    "the network {name:?} is external and does not exist: create it with {create_command} {name}"
+                    "the network {name:?} is external and does not exist. Create it: `{create_command} {}`",
+                    shell_word(name)
                 )));
             }
             let call = EngineCall::CreateNetwork(Box::new(network.create.clone()));
@@ -247,7 +258,8 @@ impl UpPlanner<'_> {
             }
             if volume.external {
                 return Err(ComposeError::Usage(format!(
-                    "the volume {name:?} is external and does not exist: create it with berth volume create {name}"
+                    "the volume {name:?} is external and does not exist. Create it: `berth volume create {}`",
+                    shell_word(name)
                 )));
             }
             let call = EngineCall::CreateVolume(Box::new(volume.create.clone()));
@@ -269,11 +281,12 @@ impl UpPlanner<'_> {
                 stop: true,
             };
             let dependencies = service_dependency_graph(self.existing, None);
-            self.orphan_steps = self.plan.add_ordered_steps(&orphans, &dependencies, action);
+            self.orphan_steps = self.plan.add_ordered_steps(&orphans, None, &dependencies, action);
         } else if !orphans.is_empty() {
             let names: Vec<&str> = orphans.into_iter().map(container_name_of).collect();
             self.plan.warnings.push(format!(
-                "these containers belong to services that no file defines: {}; --remove-orphans removes them",
+                "these containers belong to services that no file defines: {}. To remove them: \
+                 `compose up -d --remove-orphans`",
                 names.join(", ")
             ));
         }
@@ -284,6 +297,15 @@ impl UpPlanner<'_> {
         let subject = format!("Container {}", container_name_of(container));
         let mut after = after;
         if is_running(container) {
+            let (service, first) = (
+                self.project.services.get(service_name_of(container)),
+                self.plan.steps.len(),
+            );
+            after = self.plan.add_pre_stop(&subject, container, service, after);
+            // The hooks are those of the new files, and must not keep an old container that lacks their programs.
+            for step in &mut self.plan.steps[first..] {
+                step.optional = true;
+            }
             after = vec![
                 self.plan
                     .add(subject.as_str(), EngineCall::Stop(container.id.clone()), after),
@@ -360,7 +382,7 @@ impl UpPlanner<'_> {
         if !gone.is_empty() {
             let (container, service) = (container_name_of(container), &service.name);
             self.plan.warnings.push(format!(
-                "{container} finds {gone} in no other project until up --force-recreate {service}"
+                "{container} finds {gone} in no other project. Recreate it: `compose up -d --force-recreate {service}`"
             ));
         }
     }

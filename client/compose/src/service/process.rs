@@ -48,7 +48,7 @@ pub fn shell_split(text: &str) -> Option<Vec<String>> {
 }
 
 /// Parses a command given as a list of arguments, or as a string to split like a shell.
-fn parse_command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
+pub(super) fn parse_command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     let Some(node) = fields.take(key) else {
         return Ok(None);
     };

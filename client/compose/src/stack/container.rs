@@ -3,6 +3,7 @@
 
 use berth_wire::docker::service::{ConfigReference, ContainerSpec, FileTarget, SecretReference, TaskTemplate};
 use berth_wire::docker::{CreateRequest, HostConfig, ImageConfig};
+use berth_wire::hooks::HOOKS_LABEL;
 use berth_wire::labels::OPTIONS_LABEL;
 use serde_json::{Map, Value, json};
 
@@ -54,6 +55,9 @@ pub(super) fn task_template(
         let label = Value::Object(options).to_string();
         container.labels.insert(OPTIONS_LABEL.to_owned(), label);
     }
+    container
+        .labels
+        .extend(service.hooks.label().map(|label| (HOOKS_LABEL.to_owned(), label)));
     Ok(template)
 }
 

@@ -180,6 +180,7 @@ fn format_calls(plan: &Plan) -> Vec<String> {
             EngineCall::AwaitHealthy(_) | EngineCall::AwaitCompleted(_) => continue,
             EngineCall::Stop(_)
             | EngineCall::Restart(_)
+            | EngineCall::RunHooks { .. }
             | EngineCall::Kill(_)
             | EngineCall::Rename { .. }
             | EngineCall::Remove { .. }

@@ -4,11 +4,13 @@
 mod commands;
 pub(crate) mod drain;
 pub(crate) mod endpoints;
+pub(crate) mod hooks;
 mod lag;
 mod observer;
 mod offline;
 mod records;
 mod registration;
+mod slow_start;
 mod steps;
 mod unreported;
 
@@ -44,6 +46,7 @@ pub(crate) struct Tasks {
     records: TaskRecords,
     services: ServiceRecords,
     pub(crate) endpoints: endpoints::EndpointRecords,
+    hooks: hooks::HookRecords,
     files: TaskFiles,
     /// [`View::reloads`] of the last pass, if that found nothing to write back or report; otherwise 0.
     written_back_at: AtomicU64,
@@ -55,6 +58,7 @@ impl Tasks {
             records: TaskRecords::open(dir)?,
             services: ServiceRecords::open(dir)?,
             endpoints: endpoints::EndpointRecords::open(dir),
+            hooks: hooks::HookRecords::open(dir)?,
             files,
             written_back_at: AtomicU64::default(),
         })
@@ -96,12 +100,14 @@ impl Tasks {
 
 /// Publishes the condition under which each task may be registered.
 pub(super) fn publish_fences(agent: &AgentState) {
+    let saved = agent.tasks.services.snapshot();
     // Hold the lock throughout, so that a concurrent call cannot publish an older state afterwards.
     let local = agent.tasks.records.lock();
     let view = agent.store.snapshot();
-    let fences = local
-        .iter()
-        .map(|(id, task)| (id.clone(), registration_fence(&view, &task.record)));
+    let fences = local.iter().map(|(id, task)| {
+        let is_held = agent.tasks.hooks.awaits_post_start(&saved, &view, &task.record);
+        (id.clone(), registration_fence(&view, &task.record).filter(|_| !is_held))
+    });
     agent.records.publish_task_fences(fences.collect_map());
 }
 
@@ -124,6 +130,7 @@ pub(crate) async fn run(agent: Arc<AgentState>, network: Arc<NetworkAgent>) {
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             () = agent.events.wait_for_task_change() => {}
+            Some(()) = observer.next_change() => {}
             Some(()) = awaited.next_check() => last = None,
             Some(id) = offline.next_due() => {
                 endpoints::hold_served_address(&agent, &id, &running.network.inherited_mesh());

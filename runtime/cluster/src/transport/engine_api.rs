@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_wire::docker::{
-    ContainerInspect, ContainerSummary, CreateResponse, ImageInspect, ImageSummary, NetworkResource, VolumeList,
-    VolumeResource,
+    ContainerInspect, ContainerSummary, CreateResponse, ExecConfig, ExecInspect, FrameDecoder, IdResponse,
+    ImageInspect, ImageSummary, NetworkResource, VolumeList, VolumeResource,
 };
+use berth_wire::hooks::HookOutput;
 use berth_wire::task_commands::AGENT_PARAMETER;
 use berth_wire::verbatim::Verbatim;
 use bytes::Bytes;
@@ -156,6 +157,20 @@ impl Engine<'_> {
         self.post(&format!("/containers/{id}/stop"), &Value::Null)
             .await
             .map(drop)
+    }
+
+    /// Runs a command in a container, and returns its exit code with the end of its output.
+    pub(crate) async fn exec(self, id: &str, config: &ExecConfig) -> Result<(Option<i64>, HookOutput), ClusterError> {
+        let created = self.post(&format!("/containers/{id}/exec"), &json!(config)).await?;
+        let exec = created.json::<IdResponse>().unwrap_or_default().id;
+        let response = self.post(&format!("/exec/{exec}/start"), &json!({})).await?;
+        let (mut frames, mut output) = (FrameDecoder::new(), HookOutput::default());
+        frames.push(&response.body);
+        while let Ok(Some(frame)) = frames.next_frame() {
+            output.push(&frame.payload);
+        }
+        let inspected: Option<ExecInspect> = self.get(&format!("/exec/{exec}/json")).await?;
+        Ok((inspected.and_then(|inspected| inspected.exit_code), output))
     }
 
     pub(crate) async fn pause(self, id: &str) -> Result<(), ClusterError> {

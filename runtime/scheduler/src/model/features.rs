@@ -36,6 +36,8 @@ pub enum Feature {
     Backups,
     /// The data map records placed containers and promotions, and hosts check binds against their records.
     DataMap,
+    /// Hosts run the `post_start` and `pre_stop` of tasks.
+    Hooks,
 }
 
 /// What keeps older versions out once a feature has been used.
@@ -50,7 +52,7 @@ struct Guard {
 
 impl Feature {
     /// Every feature. This version has them all.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Handover,
         Self::Secrets,
         Self::Network,
@@ -62,6 +64,7 @@ impl Feature {
         Self::Projects,
         Self::Backups,
         Self::DataMap,
+        Self::Hooks,
     ];
 
     /// The host attribute and the guard. Other versions read these names and numbers.
@@ -85,6 +88,10 @@ impl Feature {
             Self::Projects => ("projects", guard("projects-guard", 6, "run the cluster's projects")),
             Self::Backups => ("backups", guard("backups-guard", 7, "back up the cluster's volumes")),
             Self::DataMap => ("data-map", None),
+            Self::Hooks => (
+                "hooks",
+                guard("hooks-guard", 8, "run the hooks of the cluster's services"),
+            ),
         }
     }
 
@@ -230,6 +237,7 @@ mod tests {
             ("projects", Some(("/_berth/cluster/projects-guard", 6))),
             ("backups", Some(("/_berth/cluster/backups-guard", 7))),
             ("data-map", None),
+            ("hooks", Some(("/_berth/cluster/hooks-guard", 8))),
         ];
         let new = HostDocument {
             name: "a".to_owned(),

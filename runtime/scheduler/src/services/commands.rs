@@ -16,6 +16,7 @@ pub use self::revisions::{image_sources, images_of};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
 use super::names::alias_pattern;
 use super::parse::{ParsedSpec, mode_name, read};
+use super::secrets::may_return_to_removed;
 use super::writers::check_writers;
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
@@ -187,6 +188,7 @@ pub fn roll_back_service(
         .files
         .iter()
         .find(|file| !state.services.secrets.contains_key(&file.secret))
+        && !may_return_to_removed(state, old)
     {
         return Err(error(
             409,
@@ -628,6 +630,7 @@ pub(crate) mod tests {
             ["Labels", { "berth.volumes": "data" }, "berth.volumes"],
             ["TaskTemplate.ContainerSpec.Labels", { "berth.options": "{}" }, "berth.options"],
             ["TaskTemplate.ContainerSpec.Labels", { "berth.alias": "db" }, "a Compose stack"],
+            ["TaskTemplate.ContainerSpec.Labels", { "berth.compose.hooks": "{}" }, "post_start or pre_stop"],
             ["TaskTemplate.ContainerSpec.Env", [r#"A={{"{{"}}"#], "an escape in a template"],
             ["TaskTemplate.Placement.Preferences", [{ "Spread": { "SpreadDescriptor": "node.labels.a" } }],
                 "a placement preference"],

@@ -2,6 +2,7 @@
 //! ports and limits atomic. Once it exists, hosts that do not support services can neither join nor start.
 
 use berth_wire::docker::Mount;
+use berth_wire::hooks::HOOKS_LABEL;
 use berth_wire::labels::{ALIAS_LABEL, OPTIONS_LABEL, VOLUMES_LABEL};
 use berth_wire::transaction::Transaction;
 
@@ -43,7 +44,9 @@ fn projects_feature(_settings: &Settings, revision: &Revision) -> Option<&'stati
 pub(super) fn used_features(settings: &Settings, revision: &Revision) -> Vec<(Feature, &'static str)> {
     let v2 = v2_feature(settings, revision).map(|name| (Feature::ServicesV2, name));
     let projects = projects_feature(settings, revision).map(|name| (Feature::Projects, name));
-    v2.into_iter().chain(projects).collect()
+    let has_hooks = revision.spec.template.container_spec.labels.contains_key(HOOKS_LABEL);
+    let hooks = has_hooks.then_some((Feature::Hooks, "post_start or pre_stop"));
+    v2.into_iter().chain(projects).chain(hooks).collect()
 }
 
 /// Ends a transaction by comparing and rewriting the guard. The first one also fails if a host has joined.

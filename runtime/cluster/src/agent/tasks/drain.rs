@@ -1,6 +1,7 @@
 //! Drains a retired task: it keeps serving until no client is sent to it any more, and its connections have closed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// traefik's Docker and Consul providers apply at most one change in 2 s, and send requests until then.
 const TRAEFIK_DRAIN: Duration = Duration::from_secs(3);
 
+/// The length of an address in `/proc/net/tcp`.
+const IPV4_DIGITS: usize = 8;
 /// The number of LISTEN in `/proc/net/tcp`.
 const LISTEN_STATE: &str = "0A";
 /// The states in which a response may be unsent: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
@@ -135,22 +138,37 @@ fn leads_to(entry: &BalancerTask, host: &str, report: &TaskReport) -> bool {
 }
 
 /// The TCP socket tables of a process's network namespace. One is missing without IPv6, and both after an exit.
-async fn read_sockets(pid: i64) -> String {
+pub(super) async fn read_sockets(pid: i64) -> String {
     let read = move |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
     let tables = berth_tasks::spawn_blocking(move || read("tcp") + &read("tcp6"));
     tables.await.unwrap_or_default()
 }
 
+/// The local address, port and state of each socket in the tables, all in hexadecimal.
+fn sockets(tables: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+    tables.lines().filter_map(|line| {
+        let mut columns = line.split_whitespace();
+        let (address, port) = columns.nth(1)?.rsplit_once(':')?;
+        Some((address, port, columns.nth(1)?))
+    })
+}
+
+/// Whether the container's own processes listen. The engine's sockets in it have further loopback addresses.
+pub(super) fn has_listener(tables: &str) -> bool {
+    sockets(tables).any(|(address, _, state)| {
+        let bits = u32::from_str_radix(address, 16)
+            .ok()
+            .filter(|_| address.len() == IPV4_DIGITS);
+        let ipv4 = bits.map(|bits| Ipv4Addr::from(bits.to_ne_bytes()));
+        state == LISTEN_STATE && ipv4.is_none_or(|ipv4| !ipv4.is_loopback() || ipv4 == Ipv4Addr::LOCALHOST)
+    })
+}
+
 /// Whether the socket tables have an open connection on a listening port. In an overlay, a task need not declare
 /// its ports.
 fn has_clients(tables: &str) -> bool {
-    let sockets = tables.lines().filter_map(|line| {
-        let mut columns = line.split_whitespace();
-        let (_, port) = columns.nth(1)?.rsplit_once(':')?;
-        Some((port, columns.nth(1)?))
-    });
     let (mut listening, mut open) = (BTreeSet::new(), BTreeSet::new());
-    for (port, state) in sockets {
+    for (_, port, state) in sockets(tables) {
         if state == LISTEN_STATE {
             listening.insert(port);
         } else if OPEN_STATES.contains(&state) {
@@ -162,8 +180,6 @@ fn has_clients(tables: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
 
     #[test]
@@ -192,6 +208,24 @@ mod tests {
             ("1: 0200000A:0050", false),
         ] {
             assert_eq!(has_clients(&format!("{listener}{socket}")), expected, "{socket}");
+        }
+    }
+
+    #[test]
+    fn only_the_container_itself_counts_as_listening() {
+        let ipv4 = |octets| format!("{:08X}", u32::from_ne_bytes(octets));
+        for (address, state, expected) in [
+            (ipv4([0, 0, 0, 0]), "0A", true),
+            (ipv4([127, 0, 0, 1]), "0A", true),
+            ("0".repeat(32), "0A", true),
+            (ipv4([127, 0, 0, 11]), "0A", false),
+            (ipv4([10, 0, 0, 2]), "01", false),
+        ] {
+            assert_eq!(
+                has_listener(&format!("0: {address}:0050 0:0 {state}")),
+                expected,
+                "{address}"
+            );
         }
     }
 

@@ -1,6 +1,7 @@
 //! Inspects the containers of this host's tasks when they change.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use berth_scheduler::services::agent::{LocalTasks, Observed};
 use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
@@ -8,6 +9,8 @@ use berth_scheduler::{Health, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::network::{Cidr, parse_port_key};
 
+use super::hooks::PostStarts;
+use super::slow_start::SlowStarts;
 use super::{publish_fences, steps};
 use crate::agent::AgentState;
 use crate::agent::documents::fixed_host_ports;
@@ -26,11 +29,24 @@ pub(super) struct TaskObserver {
     absent: BTreeSet<String>,
     /// [`View::reloads`] at the last search for orphans.
     searched_at: u64,
+    post_starts: PostStarts,
+    slow_starts: SlowStarts,
 }
 
 impl TaskObserver {
     pub(super) fn mark_changed(&mut self, id: String) {
         self.changed.insert(id);
+    }
+
+    /// Waits for a change that the engine does not report; `None` if there can be none. Cancel safe.
+    pub(super) async fn next_change(&mut self) -> Option<()> {
+        let ids = tokio::select! {
+            Some(id) = self.post_starts.next_ended() => vec![id],
+            Some(ids) = self.slow_starts.next_poll() => ids,
+            else => return None,
+        };
+        self.changed.extend(ids);
+        Some(())
     }
 
     /// Takes the engine's pending changes, and returns whether any task must be inspected.
@@ -47,7 +63,7 @@ impl TaskObserver {
     }
 
     /// Inspects the changed tasks, and returns all. After an error, the next call continues with the same task.
-    pub(super) async fn observe(&mut self, agent: &AgentState, state: &View) -> Result<LocalTasks, ClusterError> {
+    pub(super) async fn observe(&mut self, agent: &Arc<AgentState>, state: &View) -> Result<LocalTasks, ClusterError> {
         self.recover_records(agent, state).await?;
         if self.searched_at != state.reloads
             && !state.services.all.is_empty()
@@ -57,7 +73,10 @@ impl TaskObserver {
             self.searched_at = state.reloads;
         }
         while let Some(id) = self.changed.first() {
-            let container = agent.engines.local().container(id).await?.as_ref().map(summarize);
+            let inspected = agent.engines.local().container(id).await?;
+            self.post_starts.note(agent, id, inspected.as_ref());
+            self.slow_starts.note(id, inspected.as_ref()).await;
+            let container = inspected.as_ref().map(summarize);
             agent
                 .tasks
                 .records
@@ -65,6 +84,8 @@ impl TaskObserver {
             self.changed.pop_first();
         }
         let mut all = agent.tasks.records.lock().clone();
+        self.slow_starts.spare(state, &mut all);
+        self.post_starts.hold_back(agent, state, &mut all).await;
         for local in all.values_mut() {
             if let Some(container) = &mut local.container
                 && let Some(revision) = state.services.revision(&local.record.revision)

@@ -18,7 +18,7 @@ const TASKS_DIR: &str = "tasks";
 const SERVICES_DIR: &str = "services";
 
 /// Reads each `ID.json` of a directory. A damaged file is skipped, since the store has its content too.
-fn read_documents<T: DeserializeOwned>(dir: &ClusterDir) -> Result<BTreeMap<String, T>, ClusterError> {
+pub(super) fn read_documents<T: DeserializeOwned>(dir: &ClusterDir) -> Result<BTreeMap<String, T>, ClusterError> {
     let read = |name: &String| {
         let id = name.strip_suffix(".json")?;
         let document = dir

@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::drain::drain;
+use super::hooks::pre_stop;
 use super::lag::{despite_lag, fails_task};
 use super::publish_fences;
 use crate::agent::documents::user_defined_networks;
@@ -181,6 +182,7 @@ async fn stop(agent: &AgentState, id: &str, drains: bool) -> Result<(), ClusterE
     if drains {
         drain(agent, id).await;
     }
+    pre_stop(agent, id).await;
     ignore_not_found(agent.engines.local().stop(id).await)
 }
 
@@ -204,10 +206,12 @@ async fn release(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
 /// Removes a task's container with its anonymous volumes, its files, and last its record.
 pub(super) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
+    pre_stop(agent, id).await;
     // Ignore a failed stop: removing the container kills it anyway.
     drop(engine.stop(id).await);
     engine.remove_container(id, true).await?;
     agent.tasks.files.remove(id).await;
+    agent.tasks.hooks.remove(id).await;
     agent.tasks.records.remove(id).await;
     Ok(())
 }

@@ -54,7 +54,8 @@ impl Service {
     }
 
     /// The project for which `berth compose` has deployed it.
-    pub(crate) fn compose_project(&self) -> Option<&str> {
+    #[must_use]
+    pub fn compose_project(&self) -> Option<&str> {
         let labels = &self.current.spec.labels;
         let project = self
             .name

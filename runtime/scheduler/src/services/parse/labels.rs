@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_plan::validate_volume_name;
+use berth_wire::hooks::{HOOKS_LABEL, Hooks};
 use berth_wire::keys_labels::is_keys_label;
 use berth_wire::labels::{ALIAS_LABEL, CRON_LABEL, OPTIONS_LABEL, VOLUMES_LABEL};
 
@@ -39,6 +40,7 @@ pub(super) fn check_labels(service: &Labels, container: &Labels) -> Result<(), S
     if let Some(name) = switch.or(find(container, [CRON_LABEL, VOLUMES_LABEL])) {
         return Err(invalid(name, "it must be a service label (--label, or deploy.labels)"));
     }
+    Hooks::from_labels(container).map_err(|reason| invalid(HOOKS_LABEL, &reason))?;
     if let Some(alias) = container.get(ALIAS_LABEL)
         && (alias.is_empty() || !is_alphanumeric_or(alias, "_.-#"))
     {
