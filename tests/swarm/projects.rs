@@ -6,9 +6,11 @@ mod checkouts;
 mod commands;
 mod forecast;
 mod kinds;
+mod promises;
 mod releases;
 mod shop;
 mod sockets;
+mod starts;
 mod stopping;
 pub(crate) mod upgrade;
 

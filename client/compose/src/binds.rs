@@ -32,6 +32,7 @@ use crate::stack::{HostRequirements, StackStatus};
 use declared::{Bind, Origin};
 use facts::Facts;
 use hosts::Placement;
+use messages::quoted;
 use trees::Release;
 use verdict::Verdict;
 
@@ -45,6 +46,8 @@ pub trait Checkout {
     /// The digest that a host reports for the same content; empty if there is none.
     fn digest(&self, path: &str) -> String;
 
+    /// The root of the repository that has a directory.
+    fn repository(&self, directory: &Path) -> Option<PathBuf>;
     /// The names of the files in a tree. Of a large one, those nearest to its root are enough.
     fn file_names(&self, root: &Path) -> Vec<String>;
 
@@ -61,7 +64,7 @@ pub trait Checkout {
 /// A bind to copy.
 #[derive(Debug, Clone)]
 pub struct CopyRequest {
-    /// The directory that no link may leave.
+    /// The directory that no link may leave, except for the rest of its repository.
     pub root: PathBuf,
     /// The file or directory.
     pub source: PathBuf,
@@ -109,7 +112,7 @@ pub struct BindPlan {
     pub project: Project,
     /// The record to store before any service changes, if it differs.
     pub record: Option<BindRecord>,
-    /// Where a service gets something else than the files suggest.
+    /// Where a service gets something else than the files suggest, unless the last deploy has said so.
     pub warnings: Vec<String>,
     /// Whether a bind without written files keeps the path of another checkout.
     pub reads_other_checkout: bool,
@@ -242,8 +245,9 @@ impl<'a> BindPlanner<'a> {
         let (mut warnings, mut errors) = (Vec::new(), Vec::new());
         let selected = decided.iter().filter(|one| self.selected.contains(one.service));
         for (bind, verdict) in selected.flat_map(|one| &one.verdicts) {
-            let describe = |text: &String| format!("service {}: {}: {text}", bind.service, bind.shown());
-            warnings.extend(verdict.warnings.iter().map(describe));
+            let describe = |text: &String| format!("service {}: {}: {text}", bind.service, quoted(bind.shown()));
+            let new = verdict.notes.iter().filter(|note| !self.has_said(bind, note));
+            warnings.extend(verdict.warnings.iter().chain(new.map(|note| &note.text)).map(describe));
             errors.extend(verdict.error.iter().map(describe));
         }
         let messages = if decider.is_local { &mut warnings } else { &mut errors };

@@ -67,6 +67,9 @@ pub struct PathState {
     /// The mount point under which the host has noted it, if nothing is mounted there now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unmounted: Option<String>,
+    /// The UID, GID and mode of an empty directory on a host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub permissions: Option<(u32, u32, u32)>,
     /// The host's clock before it read the path, in Unix nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<i64>,
@@ -198,6 +201,9 @@ pub struct RecordedBind {
     /// When it last moved from or to each host, if that was between copies with equal names and sizes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub copied_at: HostTimes,
+    /// Hashes of the lasting warnings of its last deploy, which the next one does not repeat.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub warned: BTreeSet<String>,
 }
 
 /// By a host's ID, a time on its own clock in Unix nanoseconds.
@@ -244,6 +250,7 @@ impl BindRecord {
             if seen.hosts.is_empty() {
                 seen.hosts.clone_from(&known.hosts);
             }
+            seen.warned.clone_from(&known.warned);
             seen.name.clone_from(&known.name);
             seen.directory.clone_from(&known.directory);
             (seen.since, seen.copied_at) = (known.since.clone(), known.copied_at.clone());

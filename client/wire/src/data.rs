@@ -9,6 +9,15 @@ mod sets;
 pub use notes::{Note, Notes};
 pub use sets::connected_sets;
 
+/// The request of `/berth/abandonments`.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Abandonment {
+    /// A volume's name or a host path.
+    pub name: String,
+    /// The name or ID of a host; empty for the one that is asked.
+    pub host: Option<String>,
+}
+
 /// Whether a host still speaks for its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Standing {

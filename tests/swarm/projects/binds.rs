@@ -32,7 +32,7 @@ services:
 ";
 
 /// Runs Compose at a socket of the second host, with the project at a path where the hosts see none of its files.
-fn from_laptop(cluster: &Fixture, project: &Project, socket: &str, line: &str) -> CommandOutput {
+pub(super) fn from_laptop(cluster: &Fixture, project: &Project, socket: &str, line: &str) -> CommandOutput {
     let hosts = cluster.hosts();
     let script = r#"mkdir -p "$0-laptop"; mount --bind "$0" "$0-laptop"; cd "$0-laptop"; exec "$@""#;
     let mut command = Command::new("unshare");
@@ -71,8 +71,10 @@ fn files_are_copied_and_data_stays() {
     first.write("site/page", "one");
     second.write("site/page", "one");
     second.write("data/rows", "of a local run");
+    second.write("data/import.php", "source code");
     laptop("up -d").assert_fails("it is a writable directory");
     assert_nothing_is_deployed(&cluster);
+    std::fs::remove_file(second.path("data/import.php")).unwrap();
 
     assert_up(&first, 0, &[]);
     let (web, db) = (
@@ -81,11 +83,7 @@ fn files_are_copied_and_data_stays() {
     );
     assert!(web.iter().all(|task| task.host == Some(0)), "{web:?}");
     std::fs::write(db[0].path("/data/rows"), "orders").unwrap();
-    let kept = [
-        "first/data on host0, but ",
-        "second/data has files too",
-        "first/site on host0, which has the same content",
-    ];
+    let kept = ["first/data", "has files too", "first/site", "has the same content"];
     assert_up(&second, 0, &kept);
     assert_eq!(cluster.expect_running("shop_web", 3), web);
     // Any change makes the read-only bind follow the checkout, and the same change from the first brings it back.
@@ -96,7 +94,7 @@ fn files_are_copied_and_data_stays() {
     let web = cluster.expect_replaced("shop_web", &web);
 
     second.write("site/page", "two");
-    laptop("up -d").assert_fails("to deploy them, pass --copy-binds");
+    laptop("up -d").assert_fails("up -d --copy-binds");
     laptop("up -d --copy-binds").ok();
     let web = cluster.expect_replaced("shop_web", &web);
     assert!(web.iter().all(|task| task.read("/site/page") == "two"));
@@ -108,7 +106,7 @@ fn files_are_copied_and_data_stays() {
     assert_eq!(laptop("run --rm -T tool cat /run/secrets/key").ok(), "open sesame");
     expect_no_copy_of(&cluster, "open sesame");
 
-    assert_prints(&first.compose("down"), 0, &["where the next up uses them again"]);
+    assert_prints(&first.compose("down"), 0, &["The next up uses them again"]);
     laptop("up -d db").ok();
     let db = cluster.expect_running("shop_db", 1);
     assert_eq!((db[0].host, db[0].read("/data/rows").as_str()), (Some(0), "orders"));
@@ -122,6 +120,27 @@ fn files_are_copied_and_data_stays() {
     check_plain_project_on_one_engine(&cluster);
 }
 
+#[test]
+fn a_file_elsewhere_in_the_repository_is_copied() {
+    let cluster = Fixture::start_berth();
+    let repository = Project::new(cluster.hosts(), "repository", "");
+    repository.write("deploy/compose.yaml", &STACK.replace("./site:", "../conf:"));
+    repository.write("conf/page", "mine");
+    let up = || {
+        from_laptop(
+            &cluster,
+            &repository,
+            "cluster.sock",
+            "-f deploy/compose.yaml up -d web",
+        )
+    };
+    up().assert_fails("outside the project");
+    repository.write(".git/HEAD", "");
+    up().ok();
+    let web = cluster.expect_running("shop_web", 3);
+    assert!(web.iter().all(|task| task.read("/site/page") == "mine"));
+}
+
 fn check_plain_project_on_one_engine(cluster: &Fixture) {
     // The engine gets the image from the cluster.
     cluster_docker_cli(cluster.hosts(), 0).ok(&["create", "-e", "constraint:node==host1", "app", "true"]);
@@ -132,13 +151,11 @@ fn check_plain_project_on_one_engine(cluster: &Fixture) {
     compose(&first, "up -d").ok();
     compose(&first, "exec -T app busybox cp /run/secrets/key /data/note").ok();
     second.write("key", "two");
-    for before in ["ps", "ps", "down"] {
+    for (before, is_new) in [("ps", true), ("ps", false), ("down", true)] {
         compose(&second, before).ok();
-        assert_prints(
-            &compose(&second, "up -d"),
-            0,
-            &["notes1-laptop/data on the host, where its data is"],
-        );
+        let output = compose(&second, "up -d");
+        output.ok();
+        assert_eq!(output.stderr.contains("notes1-laptop/data"), is_new, "{output:?}");
         assert_eq!(
             compose(&second, "exec -T app cat /data/note /run/secrets/key").ok(),
             "onetwo"

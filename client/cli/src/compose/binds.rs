@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use berth_archive::{path_digest, path_state};
 use berth_compose::{
@@ -12,13 +12,15 @@ use berth_compose::{
 };
 use berth_sdk::{Endpoint, EngineClient, ListOptions, SdkError};
 use berth_wire::binds::{BindRecord, BindUse, PathState, SurveyRequest, SurveyedHost};
+use berth_wire::data::Abandonment;
 use berth_wire::docker::{ContainerSummary, Mount};
 use berth_wire::maps::CollectMap as _;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::pack::{self, CopySource, MountPoint, PackedCopy};
 use super::state::{ProjectState, lacks_route, percent_encode, stack_status};
 use crate::args::ContainerCreationArgs;
+use crate::documents;
 use crate::exit::Failure;
 use crate::terminal::print_diagnostic;
 
@@ -33,7 +35,7 @@ pub(super) struct Binds {
     record: Option<BindRecord>,
     is_cluster: bool,
     /// The forgotten paths for whose disks a host may wait.
-    abandoned: Vec<Value>,
+    abandoned: Vec<Abandonment>,
     warnings: Vec<String>,
     /// Those that the hosts may lack.
     copies: Vec<PackedCopy>,
@@ -67,6 +69,10 @@ impl Checkout for LocalCheckout {
             .entry(path.to_owned())
             .or_insert_with(|| path_digest(Path::new(path)))
             .clone()
+    }
+
+    fn repository(&self, directory: &Path) -> Option<PathBuf> {
+        pack::repository_of(directory)
     }
 
     fn file_names(&self, root: &Path) -> Vec<String> {
@@ -264,7 +270,7 @@ async fn resolve(
     if is_blind && !is_local {
         let paths = Vec::from_iter(survey.paths.into_keys()).join(", ");
         plan.warnings.push(format!(
-            "without a newer berth on the host, nothing is copied, and these paths may be empty: {paths}"
+            "nothing is copied without a newer berth on the host. These paths may be empty: {paths}"
         ));
     }
     let copies = checkout.copies.into_inner().into_values();
@@ -307,7 +313,7 @@ async fn add_trees(client: &EngineClient, state: &ProjectState, survey: &SurveyR
 }
 
 /// The orders that end the wait for the disks of these paths. Other hosts may have other projects' data at such a path.
-fn abandonments(paths: BTreeSet<&String>, hosts: &[SurveyedHost], state: &ProjectState) -> Vec<Value> {
+fn abandonments(paths: BTreeSet<&String>, hosts: &[SurveyedHost], state: &ProjectState) -> Vec<Abandonment> {
     let mut orders = Vec::new();
     for path in paths {
         let recorded = state.stack.bind_record().into_iter().flat_map(|record| &record.binds);
@@ -318,7 +324,10 @@ fn abandonments(paths: BTreeSet<&String>, hosts: &[SurveyedHost], state: &Projec
         for host in hosts.iter().filter(|host| own.is_empty() || own.contains(&host.id)) {
             if host.paths.get(path).is_none_or(|state| state.unmounted.is_some()) {
                 let id = if state.stack.is_cluster_socket { &host.id } else { "" };
-                orders.push(json!({ "name": path, "host": id }));
+                orders.push(Abandonment {
+                    name: path.clone(),
+                    host: Some(id.to_owned()),
+                });
             }
         }
     }
@@ -326,9 +335,9 @@ fn abandonments(paths: BTreeSet<&String>, hosts: &[SurveyedHost], state: &Projec
 }
 
 /// If that fails, a waiting container names the command itself.
-async fn abandon(client: &EngineClient, orders: &[Value]) {
+async fn abandon(client: &EngineClient, orders: &[Abandonment]) {
     for order in orders {
-        drop(client.post_value("/berth/abandonments", order).await);
+        drop(documents::post::<serde::de::IgnoredAny>(client, "/berth/abandonments", order).await);
     }
 }
 
@@ -341,9 +350,7 @@ async fn ask_hosts(
         return Ok(Vec::new());
     }
     if state.stack.bind_record().is_some() {
-        return Ok(serde_json::from_value(
-            client.post_value("/berth/surveys", &json!(survey)).await?,
-        )?);
+        return documents::post(client, "/berth/surveys", survey).await;
     }
     let mut host = SurveyedHost {
         name: "the host".to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(super) use berth_archive::{COPY_SUBPATH as SUBPATH, CopyError, MountPoint};
@@ -19,7 +19,7 @@ use crate::progress::Progress;
 /// What a copy depends on, besides the files.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CopySource {
-    /// No link is followed out of it.
+    /// No link is followed out of it, or out of its repository if it has one.
     pub(super) project_dir: PathBuf,
     /// The bind's absolute source.
     pub(super) path: PathBuf,
@@ -43,24 +43,27 @@ pub(super) struct PackedCopy {
     image: Arc<CopyImage>,
 }
 
+/// The root of the Git checkout that has this directory. One of a whole home or system is no project's.
+pub(super) fn repository_of(directory: &Path) -> Option<PathBuf> {
+    let root = directory.ancestors().find(|parent| parent.join(".git").exists())?;
+    let is_home = std::env::var_os("HOME").is_some_and(|home| Path::new(&home).starts_with(root));
+    (!is_home && root.parent().is_some()).then(|| root.to_owned())
+}
+
 /// Reads the files, without any request.
 pub(super) fn pack(source: &CopySource) -> Result<PackedCopy, CopyError> {
     let owner = source.user.as_deref().and_then(numeric_owner);
-    let mut image = CopyImage::read(
-        &source.project_dir,
-        &source.path,
-        &source.mount_points,
-        owner.unwrap_or_default(),
-    )?;
+    let read = |root: &Path| CopyImage::read(root, &source.path, &source.mount_points, owner.unwrap_or_default());
+    let mut image = match (read(&source.project_dir), repository_of(&source.project_dir)) {
+        (Err(CopyError::OutsideProject(_)), Some(repository)) => read(&repository)?,
+        (image, _) => image?,
+    };
     if source.is_single_use {
         image = image.salted(std::fs::read_to_string("/proc/sys/kernel/random/uuid")?)?;
     }
     // The image's user would not settle it: many start as root and then change to another.
     let private = describe(image.private()).filter(|_| owner.is_none()).map(|entries| {
-        format!(
-            "in the copy, only root may read or run {entries}: for another user, set `user` to its number, or run \
-             chmod o+rX"
-        )
+        format!("only root may read or run {entries} in the copy. Set `user` to a number, or let everybody read them")
     });
     let omitted =
         describe(image.omitted()).map(|entries| format!("sockets, FIFOs and devices are not copied: {entries}"));

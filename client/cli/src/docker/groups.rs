@@ -113,7 +113,10 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
         VolumeCommand::Abandon { on, names } => {
             let client = engine_client(global)?;
             let abandon = async |name: &str| {
-                let body = serde_json::json!({ "name": name, "host": on });
+                let body = serde_json::json!(berth_wire::data::Abandonment {
+                    name: name.to_owned(),
+                    host: on.clone(),
+                });
                 client.post_value("/berth/abandonments", &body).await.map(drop)
             };
             for_each_name(global, &names, "abandoned", abandon).await

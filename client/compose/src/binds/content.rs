@@ -39,7 +39,7 @@ impl BindPlanner<'_> {
     pub(super) fn is_compared(&self, bind: &Bind, checkout: &dyn Checkout) -> bool {
         let kind = checkout.state(&bind.source).kind;
         kind != PathKind::Missing
-            && (bind.is_inside() || bind.earlier_source != bind.source)
+            && (bind.is_inside() || bind.earlier_source != bind.source || self.is_in_repository(bind, checkout))
             && (!bind.was(BindUse::Copied) || self.request.copies == Some(false))
             && (bind.is_read_only || kind == PathKind::File || has_sources(bind, checkout))
     }

@@ -1,12 +1,12 @@
 //! Finds the host paths that a project mounts, in whichever form, and who writes them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use berth_wire::binds::{BindUse, RecordedBind};
 use berth_wire::docker::Mount;
 use berth_wire::host_paths::holds_files;
 
-use super::BindPlanner;
+use super::{BindPlanner, Checkout};
 use crate::definitions::ConfigOrSecretSource;
 use crate::fields::parse_bool;
 use crate::paths::{clean_path, is_written, overlaps, relative_path};
@@ -88,6 +88,14 @@ impl BindPlanner<'_> {
         clean_path(&self.project.directory.join(name))
             .to_string_lossy()
             .into_owned()
+    }
+
+    /// Whether a bind is outside the project directory, but in the repository that has it.
+    pub(super) fn is_in_repository(&self, bind: &Bind, checkout: &dyn Checkout) -> bool {
+        let has_source = |root: PathBuf| Path::new(&bind.source).starts_with(root);
+        !bind.is_inside()
+            && matches!(bind.origin, Origin::Mount | Origin::CommandLine)
+            && checkout.repository(&self.project.directory).is_some_and(has_source)
     }
 
     /// Fills `binds`, without what is remembered of them.

@@ -57,6 +57,8 @@ pub(super) struct Facts<'a> {
     /// Whether that is source code or configuration.
     pub(super) has_sources: bool,
     pub(super) is_in_project: bool,
+    /// Whether only the repository makes it a file of the project.
+    pub(super) is_in_repository: bool,
     /// What the hosts have at this checkout's path.
     pub(super) here: Vec<Found<'a>>,
     /// The same at the remembered path.
@@ -81,9 +83,10 @@ impl<'a> Facts<'a> {
     pub(super) fn gather(decider: &'a Decider<'a>, bind: &'a Bind, placement: &'a Placement<'a>) -> Self {
         let (planner, checkout, memory) = (decider.planner, decider.checkout, bind.memory.as_ref());
         let local = checkout.state(&bind.source);
+        let is_in_repository = planner.is_in_repository(bind, checkout);
         // `$PWD` may name the project directory through a link.
         let identity = |path: &Path| checkout.state(&path.to_string_lossy()).identity;
-        let is_in_project = bind.is_inside() || bind.origin == Origin::File || {
+        let is_in_project = bind.is_inside() || is_in_repository || bind.origin == Origin::File || {
             let (own, mut parents) = (
                 identity(&planner.project.directory),
                 Path::new(&bind.source).ancestors(),
@@ -105,6 +108,7 @@ impl<'a> Facts<'a> {
             is_file: matches!(local.kind, PathKind::File | PathKind::EmptyFile),
             has_sources: (is_in_project || bind.earlier_source != bind.source) && has_sources(bind, checkout),
             is_in_project,
+            is_in_repository,
             here: decider.find(bind, &local, &placement.hosts, &bind.source),
             earlier: decider.find(bind, &local, &placement.hosts, &bind.earlier_source),
             local,

@@ -182,7 +182,12 @@ impl<'a> Decider<'a> {
         if required.is_stateless || required.has_volume {
             return placement;
         }
-        let is_of_host = |bind: &&Bind| bind.origin == Origin::Mount && !bind.is_inside() && !bind.may_hold_data();
+        let is_of_host = |bind: &&Bind| {
+            let may_be_copied = !bind.was(BindUse::Read)
+                && self.planner.is_in_repository(bind, self.checkout)
+                && self.checkout.state(&bind.source).kind != PathKind::Missing;
+            bind.origin == Origin::Mount && !bind.is_inside() && !bind.may_hold_data() && !may_be_copied
+        };
         for bind in self.planner.binds_of(service).filter(is_of_host) {
             // A host that is down has the path only if the service has used it there.
             let used = bind.memory.as_ref().map(|known| Placement::on(self.hosts_of(known)));
@@ -326,7 +331,9 @@ impl<'a> Decider<'a> {
     /// The hosts that have the paths of several replicas. Until there are files, each replica may add a host.
     fn replica_hosts(&self, service: &str, eligible: &Placement<'a>, binds: &[&Bind]) -> Vec<&'a SurveyedHost> {
         let may_be_copied = |bind: &&Bind| {
-            bind.is_inside() && bind.memory.is_none() && self.checkout.state(&bind.source).kind == PathKind::File
+            (bind.is_inside() || self.planner.is_in_repository(bind, self.checkout))
+                && bind.memory.is_none()
+                && self.checkout.state(&bind.source).kind == PathKind::File
         };
         if binds.iter().all(may_be_copied) {
             return Vec::new();

@@ -1,11 +1,10 @@
 //! Words the refusals, warnings and remedies of binds.
 
-use std::borrow::Cow;
-
 use berth_wire::binds::RecordedBind;
 use berth_wire::data::Cause;
+use berth_wire::message::{is_plain_word, shell_line, shell_word};
+use sha2::{Digest as _, Sha256};
 
-use super::Decider;
 use super::class::{Classified, Obstacle};
 use super::declared::Origin;
 use super::facts::{Facts, Found, names};
@@ -13,15 +12,68 @@ use super::hosts::{Placement, has_content, is_remote, kind_on};
 use super::risks::Risks;
 use super::trees::Release;
 use super::verdict::Loss;
+use super::{BindPlanner, Decider};
 use crate::names::HOST_LABEL;
 
 /// Frees a service from files that the checkout does not have.
 const SHARE_DATA: &str = "put it on network storage, and choose its hosts in a stack's deploy.placement.constraints";
 const IF_READ: &str = "add :ro if the service only reads it";
+/// Copies `/old` to the directory `$0`, unless that has files.
+const COPY_SCRIPT: &str = r#"[ -z "$(ls -A "$0")" ] && cp -a /old/. "$0""#;
+/// How much of a note's hash the record keeps. A bind has only a few notes to tell apart.
+const KEY_BYTES: usize = 4;
 
-/// A path for a command that the user may paste.
-fn quote(path: &str) -> Cow<'_, str> {
-    shlex::try_quote(path).unwrap_or_default()
+/// A warning that would hold at each deploy, and is given only when it is new.
+pub(super) struct Note {
+    pub(super) text: String,
+    /// What the record keeps of it.
+    pub(super) key: String,
+}
+
+impl Note {
+    /// The same text about other `content` is a new note. Its advice, which repeats the command line, does not count.
+    pub(super) fn new(text: String, content: &str) -> Self {
+        let statement = text
+            .split_once(": `compose ")
+            .map_or(text.as_str(), |(statement, _)| statement);
+        let hash = Sha256::digest(format!("{statement}\n{content}"));
+        let key = hash.iter().take(KEY_BYTES).map(|byte| format!("{byte:02x}")).collect();
+        Self { text, key }
+    }
+}
+
+/// A path in a sentence, in quotes if it could be taken for a part of that.
+pub(super) fn quoted(path: &str) -> String {
+    if is_plain_word(path) {
+        path.to_owned()
+    } else {
+        format!("{path:?}")
+    }
+}
+
+impl BindPlanner<'_> {
+    /// This command as an `up` in backticks, with a further path to forget or another choice of copies.
+    fn up_command(&self, forget: Option<&str>, copies: Option<bool>) -> String {
+        let (request, mut words) = (&self.request, vec!["compose", "up", "-d"]);
+        for path in request
+            .forgotten
+            .iter()
+            .map(String::as_str)
+            .filter(|path| Some(*path) != forget)
+            .chain(forget)
+        {
+            words.extend(["--forget-bind", path]);
+        }
+        let copies = copies.or(request.copies);
+        words.extend(copies.map(|copies| if copies { "--copy-binds" } else { "--no-copy-binds" }));
+        if request.one_off_volumes.is_none() {
+            let could_be_stack = request.status.is_cluster_socket && self.project.asks_for_stack();
+            words.extend((could_be_stack && !request.is_stack).then_some("--no-stack"));
+            words.extend(request.options.no_deps.then_some("--no-deps"));
+            words.extend(request.options.services.iter().map(String::as_str));
+        }
+        format!("`{}`", shell_line(&words))
+    }
 }
 
 impl Decider<'_> {
@@ -34,41 +86,70 @@ impl Decider<'_> {
     /// Such as `/srv/shop/data on a`.
     fn location(&self, known: &RecordedBind) -> String {
         match self.holders(known).as_str() {
-            "" => known.source.clone(),
-            hosts => format!("{} on {hosts}", known.source),
+            "" => quoted(&known.source),
+            hosts => format!("{} on {hosts}", quoted(&known.source)),
         }
     }
 
     /// What to say of a bind whose place a volume takes, unless it has no files or a rollback has already left it.
     pub(super) fn describe_displaced(&self, known: &RecordedBind) -> Option<String> {
-        let (service, source, target, old) = (&known.service, &known.source, &known.target, self.location(known));
+        let (service, target, old) = (&known.service, quoted(&known.target), self.location(known));
         let hosts = if known.hosts.is_empty() {
             Vec::from_iter(self.hosts)
         } else {
             self.hosts_of(known)
         };
-        let mut text = format!("service {service}: the data of {target} is in {old}, and does not move to the volume");
+        let mut text = format!("service {service}: the data of {target} does not move to the volume. It is in {old}");
         if !self.is_local {
-            let host = hosts
-                .first()
-                .filter(|one| !one.id.is_empty() && !known.hosts.is_empty());
-            let through = host.map_or_else(String::new, |host| format!("berth -H ssh://root@{} ", host.name));
-            let script = r#"'[ -z "$(ls -A "$0")" ] && cp -a /old/. "$0"'"#;
-            let [source, target, name] = [source, target, &known.name].map(|path| quote(path));
-            text = format!(
-                "{text}: unless the volume has the data already, stop the service and copy it through that host with \
-                 {through}compose run --rm --no-deps -u 0 -v {source}:/old --entrypoint sh {service} -c {script} \
-                 {target}, which fails if the volume has files; once the data is there, run up --forget-bind {name}"
+            let (copy, up) = (
+                self.copy_commands(known),
+                self.planner.up_command(Some(&known.name), None),
             );
+            text = format!("{text}. If the volume is still empty, copy it: {copy}. Then deploy: {up}");
         }
-        let has_files = hosts.iter().any(|host| kind_on(host, source).is_none_or(has_content));
+        let has_files = hosts
+            .iter()
+            .any(|host| kind_on(host, &known.source).is_none_or(has_content));
         (has_files && !self.planner.has_left(known)).then_some(text)
+    }
+
+    /// Stops a service, and fills the volume that replaces its bind. Only the bind's host can mount both.
+    fn copy_commands(&self, known: &RecordedBind) -> String {
+        let (planner, service) = (self.planner, known.service.as_str());
+        let mut holders = self.hosts_of(known).into_iter();
+        let other = holders
+            .next()
+            .filter(|host| !host.id.is_empty() && host.id != planner.request.status.asked_host());
+        let compose = other.map_or_else(
+            || "compose".to_owned(),
+            |host| {
+                let files = planner.project.files.iter();
+                let files = files.map(|file| format!(" -f {}", shell_word(&file.to_string_lossy())));
+                let (name, files) = (&planner.project.name, String::from_iter(files));
+                format!("berth -H ssh://root@{} compose -p {name}{files}", host.name)
+            },
+        );
+        let volume = format!("{}:/old", known.source);
+        let run = shell_line(&[
+            "-v",
+            &volume,
+            "--entrypoint",
+            "sh",
+            service,
+            "-c",
+            COPY_SCRIPT,
+            &known.target,
+        ]);
+        format!(
+            "`compose stop {}` `{compose} run --rm --no-deps -u 0 {run}`",
+            shell_word(service)
+        )
     }
 }
 
 impl Facts<'_> {
-    fn flag(&self) -> String {
-        format!("up --forget-bind {}", quote(self.bind.shown()))
+    fn forget_command(&self) -> String {
+        self.decider.planner.up_command(Some(self.bind.shown()), None)
     }
 
     /// Why it is not copied, and the change that would allow that.
@@ -81,7 +162,7 @@ impl Facts<'_> {
                 "bind it directly with :ro if the service only reads it",
             ),
             Obstacle::Outside => of(
-                "it is outside the project",
+                "it is outside the project and its repository",
                 "move it into the project with :ro if the service only reads it",
             ),
             Obstacle::WritableDirectory => of("it is a writable directory", for_data),
@@ -92,13 +173,11 @@ impl Facts<'_> {
             Obstacle::Missing => of("this checkout has no file or directory there", "add it to the project"),
             Obstacle::Changed => {
                 let first = (!self.bind.is_read_only).then(|| format!("{IF_READ}, and "));
-                let advice = format!("{}replace the host's with {}", first.unwrap_or_default(), self.flag());
+                let (first, path) = (first.unwrap_or_default(), shell_word(self.bind.shown()));
+                let advice = format!("{first}replace the host's with --forget-bind {path}");
                 of("a service may have written the host's", &advice)
             }
-            Obstacle::Database => of(
-                "it is a database or an empty writable file, which the service probably writes",
-                for_data,
-            ),
+            Obstacle::Database => of("it is a database or an empty writable file", for_data),
             Obstacle::Hollow => of(
                 "this checkout has no files there",
                 "deploy from a checkout that has its files",
@@ -114,7 +193,7 @@ impl Facts<'_> {
         match classified.obstacle.as_ref().map(|one| self.explain(one).1) {
             None => "pass --copy-binds".to_owned(),
             // Outside the project, the client's lack of files does not tell data from configuration.
-            Some(advice) if classified.is_data && !self.bind.is_inside() => {
+            Some(advice) if classified.is_data && !self.is_in_project => {
                 format!("{SHARE_DATA}; or pass --copy-binds, and {advice}")
             }
             Some(_) if classified.is_data && !has_content(self.local.kind) => SHARE_DATA.to_owned(),
@@ -124,33 +203,34 @@ impl Facts<'_> {
     }
 
     pub(super) fn describe_lost_copy(&self) -> String {
-        let (target, flag) = (&self.bind.target, self.flag());
-        format!("the content of {target} was copied, and this checkout lacks it: restore it, or do without by {flag}")
+        let (target, forget) = (quoted(&self.bind.target), self.forget_command());
+        format!("this checkout lacks it, and its files were copied to {target}. Restore them, or do without: {forget}")
     }
 
     pub(super) fn describe_loss(&self, loss: Loss, classified: &Classified, risks: &Risks<'_>) -> String {
-        let Risks { path, lacking, .. } = risks;
-        let (target, flag) = (&self.bind.target, self.flag());
+        let (path, lacking) = (quoted(risks.path), &risks.lacking);
+        let (target, forget) = (quoted(&self.bind.target), self.forget_command());
         let location = |known: Option<&RecordedBind>| known.map(|one| self.decider.location(one)).unwrap_or_default();
         match loss {
             Loss::Copy => self.describe_lost_copy(),
             Loss::Namesake => format!(
-                "{} has the data of a removed project of this name, which had other services: use this checkout's \
-                 path by {flag}, or run up in that project's directory",
+                "it would get the data of a removed project of this name. That is in {}. Deploy from that project's \
+                 directory, or use this checkout's path: {forget}",
                 location(self.written)
             ),
             Loss::Rival => format!(
-                "project {0}, which these files named before, still writes {path}, and two databases would corrupt \
-                 it: run compose -p {0} down first, or set the label berth.overlap=true (in a stack, under deploy)",
-                risks.rival.unwrap_or_default()
+                "project {0} still writes {path}. These files named it before, and two databases would corrupt the \
+                 data. Set the label berth.overlap=true (in a stack, under deploy), or first remove it: \
+                 `compose -p {0} down`",
+                shell_word(risks.rival.unwrap_or_default())
             ),
             Loss::Vanished => format!(
-                "{path} has vanished from {}: restore it, or start without it by {flag}",
+                "{path} has vanished from {}. Restore it, or start without it: {forget}",
                 risks.vanished
             ),
             Loss::FormerSource => format!(
-                "the data of {target} is in {}, and {path} is empty: name that path, move the data, or start without \
-                 it by {flag}",
+                "{path} is empty. The data of {target} is in {}. Name that path, move the data, or start without it: \
+                 {forget}",
                 location(risks.former)
             ),
             Loss::Evidence | Loss::Host => self.describe_better_data(risks),
@@ -161,13 +241,13 @@ impl Facts<'_> {
                     .map(|one| self.explain(one))
                     .unwrap_or_default();
                 format!(
-                    "the service would get an empty directory on {lacking}, and it cannot be copied, since {reason}: \
-                     {advice}, or put it at {path} there yourself"
+                    "the service would get an empty directory on {lacking}. It cannot be copied, since {reason}. Put \
+                     it at {path} there, or {advice}"
                 )
             }
-            Loss::Device => format!("the device of a volume must exist: create {path} on {lacking}"),
+            Loss::Device => format!("the device of a volume must exist. Create {path} on {lacking}"),
             Loss::Volume => format!(
-                "{}: restore the volume's mount, stop the service and copy its files, or start empty by {flag}",
+                "{}. Restore the volume's mount, stop the service and copy its files, or start empty: {forget}",
                 self.describe_volume(risks).unwrap_or_default()
             ),
             Loss::Edits => self.describe_undeployed(classified, risks),
@@ -177,15 +257,15 @@ impl Facts<'_> {
     fn describe_volume(&self, risks: &Risks<'_>) -> Option<String> {
         let (container, mount) = risks.volume?;
         let host = container.labels.get(HOST_LABEL).map(|host| format!(" on {host}"));
-        let (target, name, path, host) = (&self.bind.target, &mount.name, risks.path, host.unwrap_or_default());
+        let [target, path, source] = [self.bind.target.as_str(), risks.path, mount.source.as_str()].map(quoted);
+        let (name, host) = (&mount.name, host.unwrap_or_default());
         Some(format!(
-            "the data of {target} is in the volume {name} ({}{host}), and {path} is empty",
-            mount.source
+            "{path} is empty. The data of {target} is in the volume {name}, at {source}{host}"
         ))
     }
 
     fn describe_better_data(&self, risks: &Risks<'_>) -> String {
-        let (path, flag, hosts) = (risks.path, self.flag(), names(risks.found, |_| true));
+        let (forget, hosts) = (self.forget_command(), names(risks.found, |_| true));
         let holder = risks
             .left
             .and_then(|known| self.decider.hosts_of(known).first().copied());
@@ -194,63 +274,91 @@ impl Facts<'_> {
         } else {
             ""
         };
-        let is_stack = self.decider.planner.request.is_stack && self.is_up;
-        let verb = if is_stack {
-            "constrain it to"
+        let verb = if self.decider.planner.request.is_stack && self.is_up {
+            "Constrain it to"
         } else {
-            "run the command through"
+            "Run the command through"
         };
-        let afresh = match holder.filter(|_| !self.is_up) {
-            None => format!("copying it first if need be, or start without it by {flag}"),
-            Some(host) => format!("as with -H ssh://root@{}", host.name),
+        let go_there = match holder.filter(|_| !self.is_up) {
+            None => format!("{verb} a host that has the data, copy the data first, or start without it: {forget}"),
+            Some(host) => format!("{verb} a host that has the data, as with -H ssh://root@{}", host.name),
         };
-        let go_there = format!("{verb} a host that has the data at that path, {afresh}");
         let Some((host, cause)) = &risks.cause else {
             let old = risks.left.map(|known| self.decider.location(known)).unwrap_or_default();
-            return format!("its data is in {old}{gone}, but the service would run on {hosts}: {go_there}");
+            return format!("the service would run on {hosts}. Its data is in {old}{gone}. {go_there}");
         };
         let advice = if matches!(cause, Cause::DiskMissing(_)) {
-            format!(": mount it, or start empty by {flag}")
+            format!(". Mount it, or start empty: {forget}")
         } else if matches!(cause, Cause::LeftBehind(_)) {
-            format!(": copy it back, or do without them by {flag}")
+            format!(". Copy it back, or do without them: {forget}")
         } else {
-            format!("{gone}: {go_there}")
+            format!("{gone}. {go_there}")
         };
-        format!("the service would run on {host}: {}{advice}", cause.describe(path))
-    }
-
-    fn describe_undeployed(&self, classified: &Classified, risks: &Risks<'_>) -> String {
-        let (bind, path, flag) = (self.bind, risks.path, self.flag());
-        let advice = if !classified.is_data {
-            self.remedy(classified)
-        } else if path != bind.source && !self.here.iter().any(|one| one.lacks) {
-            format!("run {flag}")
-        } else if !bind.is_inside() {
-            "put them there yourself".to_owned()
-        } else if bind.is_writable() {
-            format!("add :ro to its mounts if no service writes it, and run {flag} --copy-binds")
-        } else {
-            format!("run {flag} --copy-binds")
-        };
-        let mut hosts = names(risks.found, |_| true);
-        if let Some(Release::Written(file)) = &classified.release {
-            hosts = format!("{hosts}, where {file:?} is new or changed");
-        }
         format!(
-            "this checkout's files would not be deployed, since it uses other ones in {path} on {hosts}: to deploy \
-             them, {advice}; to keep the host's, pass --no-copy-binds"
+            "the service would run on {host}. Its path {}{advice}",
+            cause.describe(risks.path)
         )
     }
 
-    /// Where a live bind gets something else than the files suggest.
+    fn describe_undeployed(&self, classified: &Classified, risks: &Risks<'_>) -> String {
+        let (planner, bind) = (self.decider.planner, self.bind);
+        let replace = planner.up_command(Some(bind.shown()), Some(true));
+        let advice = if !classified.is_data {
+            let first = classified
+                .obstacle
+                .as_ref()
+                .map(|one| format!(", {}", self.explain(one).1));
+            format!(
+                "{}: {}",
+                first.unwrap_or_default(),
+                planner.up_command(None, Some(true))
+            )
+        } else if risks.path != bind.source && !self.here.iter().any(|one| one.lacks) {
+            format!(": {}", self.forget_command())
+        } else if !self.is_in_project {
+            ", put them there yourself".to_owned()
+        } else if bind.is_writable() {
+            format!(", add :ro to its mounts if no service writes it: {replace}")
+        } else {
+            format!(": {replace}")
+        };
+        let mut old = format!("{} on {}", quoted(risks.path), names(risks.found, |_| true));
+        if let Some(Release::Written(file)) = &classified.release {
+            old = format!("{old}, where {file:?} is new or changed");
+        }
+        let keep = planner.up_command(None, Some(false));
+        format!(
+            "this checkout's files would not be deployed. It uses those in {old}. To deploy yours{advice}. To keep \
+             the host's: {keep}"
+        )
+    }
+
+    /// The data that a live bind leaves behind with this deploy.
     pub(super) fn warnings(&self, classified: &Classified, risks: &Risks<'_>) -> Vec<String> {
-        let (decider, bind, mut warnings) = (self.decider, self.bind, Vec::new());
-        let Risks { path, lacking, .. } = risks;
+        if !classified.is_data {
+            return Vec::new();
+        }
+        let (decider, path, hosts) = (self.decider, quoted(risks.path), names(risks.found, |_| true));
+        let location = |known: Option<&RecordedBind>| known.map(|known| decider.location(known));
+        let starts_empty = self.is_gone && !decider.is_local && risks.found.iter().all(Found::is_empty);
+        let warnings = [
+            location(risks.left).map(|old| format!("it now uses the files on {hosts}. Its former files stay in {old}")),
+            location(risks.former).map(|old| format!("it now uses {path} on {hosts}. Its former files stay in {old}")),
+            self.describe_volume(risks),
+            location(self.written.filter(|_| starts_empty)).map(|old| format!("it starts empty, since {old} is gone")),
+        ];
+        warnings.into_iter().flatten().collect()
+    }
+
+    /// Where a live bind gets something else than the files suggest.
+    pub(super) fn notes(&self, classified: &Classified, risks: &Risks<'_>) -> Vec<Note> {
+        let (decider, bind, mut texts) = (self.decider, self.bind, Vec::new());
+        let (path, lacking) = (quoted(risks.path), &risks.lacking);
         let is_asked = decider.planner.request.copies == Some(true) && (bind.is_read_only || self.is_file);
         if let Some(obstacle) = &classified.obstacle
-            && (self.was_copied || is_asked && bind.is_inside())
+            && (self.was_copied || is_asked && self.is_in_project)
         {
-            warnings.push(format!("it is not copied, since {}", self.explain(obstacle).0));
+            texts.push(format!("it is not copied, since {}", self.explain(obstacle).0));
         }
         let is_missed = if risks.works_without {
             !classified.is_data
@@ -258,64 +366,55 @@ impl Facts<'_> {
             self.has_files() || !bind.is_writable()
         };
         if is_missed && !lacking.is_empty() {
-            warnings.push(format!(
-                "there are no files at {path} on {lacking}, so the service gets an empty directory"
+            texts.push(format!(
+                "the service gets an empty directory. There are no files at {path} on {lacking}"
             ));
         }
-        if classified.is_data {
-            warnings.extend(self.describe_other_hosts(risks));
-            let hosts = names(risks.found, |_| true);
-            let former = risks.former.map(|known| decider.location(known));
-            warnings
-                .extend(former.map(|old| format!("it now uses {path} on {hosts}, and its former files stay in {old}")));
-            warnings.extend(self.describe_volume(risks));
-            let starts_empty = self.is_gone && !decider.is_local && risks.found.iter().all(Found::is_empty);
-            let gone = self
-                .written
-                .filter(|_| starts_empty)
-                .map(|known| decider.location(known));
-            warnings.extend(gone.map(|old| format!("{old} is gone, so it starts without any data that was there")));
-        }
-        warnings.extend(self.describe_source(risks, classified.is_data));
-        warnings
+        texts.extend(self.describe_empty_hosts(risks).filter(|_| classified.is_data));
+        texts.extend(self.describe_source(risks, classified.is_data));
+        // Each edit that is not deployed is news.
+        let is_edited = self.has_sources && risks.found.iter().any(Found::differs);
+        let content = if is_edited {
+            decider.checkout.digest(&bind.source)
+        } else {
+            String::new()
+        };
+        texts.into_iter().map(|text| Note::new(text, &content)).collect()
     }
 
-    fn describe_other_hosts(&self, risks: &Risks<'_>) -> Option<String> {
+    fn describe_empty_hosts(&self, risks: &Risks<'_>) -> Option<String> {
         let (decider, bind, path) = (self.decider, self.bind, risks.path);
-        let known = self.written.filter(|known| !known.hosts.is_empty() && self.has_data)?;
+        let known = self
+            .written
+            .filter(|known| !known.hosts.is_empty() && self.has_data && risks.left.is_none())?;
         let (recorded, old) = (Placement::on(decider.hosts_of(known)), decider.location(known));
-        if risks.left.is_some() {
-            let hosts = names(risks.found, |_| true);
-            return Some(format!(
-                "it now uses the files on {hosts}, and no longer those in {old}"
-            ));
-        }
         let empty = names(risks.found, |one| one.is_empty() && !recorded.includes(one.host));
         let is_free = decider.own_data(bind).is_some() && !decider.planner.requirements[&bind.service].has_volume;
         let expects_files = is_free || bind.is_read_only || bind.origin == Origin::CommandLine;
         (!empty.is_empty() && expects_files && !path.contains("{{") && !is_remote(self.placement, path))
-            .then(|| format!("its files are in {old}, and on {empty} it would start without them"))
+            .then(|| format!("on {empty} it would start without its files. They are in {old}"))
     }
 
     /// Says so if a live bind is not what the client sees.
     fn describe_source(&self, risks: &Risks<'_>, is_data: bool) -> Option<String> {
-        let (bind, path, found, has_files) = (self.bind, risks.path, risks.found, has_content(self.local.kind));
-        if path != bind.source {
+        let (bind, path, found) = (self.bind, quoted(risks.path), risks.found);
+        let has_files = has_content(self.local.kind);
+        if risks.path != bind.source {
             // A client of 0.1.0 may have moved the service away from its data.
-            let doubt = format!("but {} has files too: check which of them are its data", bind.source);
+            let doubt = format!("Check which is its data: {} has files too", quoted(&bind.source));
             let is_empty = found.iter().all(Found::is_empty);
             let why = match (is_data, has_files) {
-                (true, _) if is_empty => "which has no files: it never had any, or they were moved or deleted",
+                (true, _) if is_empty => "That has no files: it never had any, or they were moved or deleted",
                 (true, _) if self.here.iter().any(|one| one.is_filled) => &doubt,
-                (true, true) => "where its data is, and not this checkout's files",
-                (true, false) => "where its data is",
-                (false, true) if found.iter().any(Found::differs) => "and not this checkout's files",
-                (false, true) => "which has the same content and must not be deleted (--copy-binds needs no checkout)",
-                (false, false) => "since this checkout has no files there",
+                (true, true) => "Its data is there, and this checkout's files are not used",
+                (true, false) => "Its data is there",
+                (false, true) if found.iter().any(Found::differs) => "This checkout's files are not used",
+                (false, true) => "That has the same content, and must not be deleted",
+                (false, false) => "This checkout has no files there",
             };
-            let (hosts, flag) = (names(found, |_| true), self.flag());
+            let (hosts, forget) = (names(found, |_| true), self.forget_command());
             return Some(format!(
-                "it still uses {path} on {hosts}, {why}; {flag} changes to this checkout"
+                "it still uses {path} on {hosts}. {why}. To change to this checkout: {forget}"
             ));
         }
         let silent = names(found, |one| !one.host.id.is_empty() && one.state.is_none());
@@ -324,10 +423,19 @@ impl Facts<'_> {
         }
         let others = names(found, |one| one.is_filled && !one.is_same);
         let differs = |one: &Found<'_>| one.differs() && one.has(|state| !state.digest.is_empty());
-        let detail = found.iter().any(differs).then_some(", whose content differs");
-        let advice = (!is_data && has_files).then_some("; --copy-binds deploys this one");
-        let [detail, advice] = [detail, advice].map(Option::unwrap_or_default);
-        (bind.is_inside() && !others.is_empty() && (self.written.is_none() || has_files))
-            .then(|| format!("it uses {path} on {others}, and not this machine's{detail}{advice}"))
+        let detail = if found.iter().any(differs) {
+            ", whose content differs"
+        } else {
+            ""
+        };
+        let copy = self.decider.planner.up_command(None, Some(true));
+        let advice = (!is_data && has_files).then(|| format!(". To deploy this one: {copy}"));
+        let is_own = bind.is_inside() || self.is_in_repository;
+        (is_own && !others.is_empty() && (self.written.is_none() || has_files)).then(|| {
+            format!(
+                "it uses {path} on {others}, and not this machine's{detail}{}",
+                advice.unwrap_or_default()
+            )
+        })
     }
 }

@@ -10,6 +10,7 @@ use berth_wire::maps::CollectMap as _;
 
 use super::declared::{Bind, Origin, is_inside};
 use super::hosts::{has_content, kind_on};
+use super::messages::{Note, quoted};
 use super::trees::{Release, times_at};
 use super::verdict::Verdict;
 use super::{BindPlanner, BindRequest, Decided, Decider};
@@ -111,7 +112,8 @@ impl BindPlanner<'_> {
         let mut forgotten = self.request.forgotten.iter();
         match forgotten.find(|path| !names.iter().any(|name| self.is_within(name, path))) {
             Some(path) => Err(ComposeError::Usage(format!(
-                "--forget-bind {path}: the project has no such bind"
+                "--forget-bind {}: the project has no such bind",
+                quoted(path)
             ))),
             None => Ok(()),
         }
@@ -123,6 +125,12 @@ impl BindPlanner<'_> {
             || next.is_retired != self.observed.is_retired
             || next.binds.iter().any(|bind| !self.observed.binds.contains(bind))
             || !self.request.forgotten.is_empty()
+    }
+
+    /// Whether the deploy from which the service runs has given this warning.
+    pub(super) fn has_said(&self, bind: &Bind, note: &Note) -> bool {
+        let last = self.record.find(&bind.service, &bind.target);
+        self.is_deployed(&bind.service) && last.is_some_and(|last| last.warned.contains(&note.key))
     }
 
     fn is_within(&self, inner: &str, outer: &str) -> bool {
@@ -306,7 +314,7 @@ impl Decider<'_> {
         record
     }
 
-    /// Keeps what still holds of the last entry, so that an unchanged deploy from anywhere writes nothing.
+    /// Keeps what still holds of the last entry, so that an unchanged deploy from anywhere writes only new warnings.
     fn entry(&self, bind: &Bind, verdict: &Verdict, service: &Decided<'_>) -> RecordedBind {
         let source = verdict.copy.as_ref().map_or(&verdict.source, |mount| &mount.source);
         let mut known = self
@@ -334,6 +342,7 @@ impl Decider<'_> {
             began_empty: is_empty || last.is_some_and(|last| last.began_empty),
             since: self.since(bind, verdict, service),
             copied_at: copied_at.cloned().unwrap_or_default(),
+            warned: verdict.notes.iter().map(|note| note.key.clone()).collect(),
         }
     }
 

@@ -5,6 +5,7 @@ use berth_wire::data::{Cause, Evidence};
 use berth_wire::docker::{ContainerSummary, MountPoint};
 
 use super::class::History;
+use super::content::has_sources;
 use super::declared::Origin;
 use super::facts::{Facts, Found, names};
 use super::hosts::is_on;
@@ -72,7 +73,7 @@ impl<'a> Facts<'a> {
         Risks {
             path,
             found,
-            wants_copy: planner.copies_binds() || lacks,
+            wants_copy: (planner.copies_binds() || lacks) && !self.stays_live(found),
             lacking,
             works_without,
             lacks_files: lacks && self.has_files() && !self.may_start_empty(path, found),
@@ -100,6 +101,14 @@ impl<'a> Facts<'a> {
         }
     }
 
+    /// A host's own files outside the project directory stay in use until this command asks for a copy.
+    fn stays_live(&self, found: &[Found<'_>]) -> bool {
+        self.is_in_repository
+            && self.decider.planner.request.copies != Some(true)
+            && self.last.is_some_and(|last| last.usage != BindUse::Copied)
+            && found.iter().any(|one| one.is_filled)
+    }
+
     fn evidence(&self, path: &str, found: &Found<'_>, left: Option<&RecordedBind>) -> Evidence {
         let (decider, bind) = (self.decider, self.bind);
         let is_exempt = bind.is_read_only || decider.planner.requirements[&bind.service].is_stateless;
@@ -114,8 +123,8 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// Whether the client's files are probably not meant for the service: they are those of its own machine, or of a
-    /// local run beside data that the hosts already keep.
+    /// Whether the client's files are probably not meant for the service: they are those of its own machine, or the
+    /// data of a local run.
     fn may_start_empty(&self, path: &str, found: &[Found<'_>]) -> bool {
         let (bind, observed) = (self.bind, &self.decider.planner.observed);
         let is_prepared = found.iter().all(|one| !one.lacks || one.is(PathKind::EmptyDirectory));
@@ -124,7 +133,9 @@ impl<'a> Facts<'a> {
             known.source == path && (self.has_data || stored.is_some_and(|stored| !stored.name.is_empty()))
         });
         let is_data = is_established && !(bind.is_inside() && self.has_sources) || !bind.is_inside() && is_prepared;
-        self.local.kind == PathKind::Directory && bind.is_writable() && is_data
+        let replaces_copy = self.last.is_some_and(|last| last.usage == BindUse::Copied);
+        let is_local_data = || !replaces_copy && !has_sources(bind, self.decider.checkout);
+        self.local.kind == PathKind::Directory && (bind.is_writable() && is_data || is_local_data())
             || !bind.is_inside() && found.iter().any(|one| !one.lacks)
     }
 

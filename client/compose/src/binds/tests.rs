@@ -57,6 +57,11 @@ impl Checkout for World {
         self.state_on(&self.client, path, true).digest
     }
 
+    fn repository(&self, directory: &Path) -> Option<PathBuf> {
+        let has_git = |parent: &&Path| self.state(&parent.join(".git").to_string_lossy()).kind != PathKind::Missing;
+        directory.ancestors().find(has_git).map(Path::to_owned)
+    }
+
     fn file_names(&self, root: &Path) -> Vec<String> {
         let content = self.digest(&root.to_string_lossy());
         content.split(',').map(str::to_owned).collect()

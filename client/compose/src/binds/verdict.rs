@@ -5,6 +5,7 @@ use berth_wire::docker::Mount;
 
 use super::class::{Class, History, Obstacle};
 use super::facts::Facts;
+use super::messages::Note;
 use super::risks::Risks;
 use super::trees::Release;
 
@@ -18,7 +19,9 @@ pub(super) struct Verdict {
     pub(super) usage: BindUse,
     /// The change after which it would tie the service to no host.
     pub(super) remedy: String,
+    /// What this deploy changes for it.
     pub(super) warnings: Vec<String>,
+    pub(super) notes: Vec<Note>,
     /// Why the service must not be deployed.
     pub(super) error: Option<String>,
     pub(super) release: Option<Release>,
@@ -105,6 +108,7 @@ impl Facts<'_> {
             },
             remedy: self.remedy(&classified),
             warnings: self.warnings(&classified, &risks),
+            notes: self.notes(&classified, &risks),
             error: loss.map(|loss| self.describe_loss(loss, &classified, &risks)),
             scan: self.wanted_scan(classified.release.as_ref(), &risks),
             copied_at: left.map(|known| self.copy_times(known, &risks)),
@@ -128,14 +132,12 @@ impl Facts<'_> {
         } else if is_empty {
             warnings.push("it has no files in this checkout, so its copy is empty".to_owned());
         }
-        if !bind.is_read_only {
-            let advice = "add :ro to confirm that, or keep its directory in a named volume if the service writes it";
-            warnings.push(format!("it is copied, and the copy is read-only: {advice}"));
-        }
+        let frozen = "it is copied, and the copy is read-only. Add :ro, or use a named volume if the service writes it";
         Ok(Verdict {
             // Only the ID of the new copy shows that the last one had files.
             error: (is_empty && is_new && bind.was(BindUse::Copied)).then(|| self.describe_lost_copy()),
             warnings,
+            notes: Vec::from_iter((!bind.is_read_only).then(|| Note::new(frozen.to_owned(), ""))),
             ..Verdict::copied(mount)
         })
     }

@@ -13,7 +13,7 @@ use berth_scheduler::services::binds::{abandon_path, hosts_to_abandon};
 use berth_scheduler::volumes::commands::check_not_moving;
 use berth_scheduler::volumes::evidence::about_copy;
 use berth_scheduler::volumes::orders::abandon_volume;
-use berth_wire::data::{is_bind, shell_word};
+use berth_wire::data::{Abandonment, is_bind, shell_word};
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -33,14 +33,6 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/berth/abandonments/steps", post(serve_step))
 }
 
-#[derive(Debug, Deserialize)]
-struct Order {
-    /// A volume's name or a host path.
-    name: String,
-    /// A name or ID; empty for this host.
-    host: Option<String>,
-}
-
 /// One host's part.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Step {
@@ -56,7 +48,7 @@ fn nothing_waits(path: &str) -> ServiceError {
 }
 
 async fn abandon(Shared(cluster): Shared<Arc<Cluster>>, body: Bytes) -> ApiResult {
-    let Order { mut name, host } = parse(&body)?;
+    let Abandonment { mut name, host } = parse(&body)?;
     name.truncate(name.trim_end_matches('/').len().max(1).min(name.len()));
     let step = Step {
         name: name.clone(),

@@ -171,7 +171,7 @@ fn a_service_does_not_return_to_an_original_that_it_has_left_behind() {
     assert_prints(&up_on(2), 0, &["now uses the files on host2"]);
     let db = cluster.expect_replaced("shop_db", &db);
     fs::write(db[0].path("/data/rows"), "two").unwrap();
-    up_on(0).assert_fails("was copied to host2, and has later writes there");
+    up_on(0).assert_fails("has later writes there");
     cluster.expect_kept("shop_db", &db);
 
     fs::copy(shop.path("copy/rows"), shop.path("data/rows")).unwrap();
