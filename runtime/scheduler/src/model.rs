@@ -7,6 +7,7 @@ pub mod budget;
 mod changes;
 pub(crate) mod data;
 mod documents;
+pub(crate) mod excerpt;
 mod features;
 mod former_ids;
 pub mod keys;

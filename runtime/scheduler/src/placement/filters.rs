@@ -9,6 +9,7 @@ use berth_wire::forecast::{Obstacle, ObstacleKind};
 
 use super::HostUsage;
 use super::topology::Topology;
+use crate::model::excerpt::{MAX_QUOTE_BYTES, MAX_REASON_BYTES, excerpt, stored_bytes};
 
 /// Maximum number of hosts listed by name in a reason; the rest are only counted.
 const MAX_LISTED_NAMES: usize = 8;
@@ -97,7 +98,7 @@ impl Diagnosis {
 #[derive(Debug)]
 pub(crate) struct Candidates<'q, 'a> {
     pub(crate) hosts: Vec<&'q HostUsage<'a>>,
-    /// Each filter that excluded hosts, with the names of those hosts.
+    /// Each filter that excluded hosts, with the names of those hosts, as far as [`MAX_REASON_BYTES`] allows.
     pub(crate) reasons: Vec<String>,
     /// Whether [`Self::require_reported`] has excluded a host.
     pub(crate) may_change: bool,
@@ -155,10 +156,19 @@ impl<'q, 'a> Candidates<'q, 'a> {
             }
         }
         let excluded: Vec<_> = self.hosts.extract_if(.., |usage| !passes(usage)).collect();
-        if !excluded.is_empty() {
-            self.reasons
-                .push(format!("{description}: not {}", host_names(&excluded)));
+        if excluded.is_empty() {
+            return;
         }
+        let description = excerpt(description.to_string(), MAX_QUOTE_BYTES);
+        let reason = format!("{description}: not {}", host_names(&excluded));
+        // The newest reason stays, since it may be the one that excludes the last host.
+        let mut bytes: usize = self.reasons.iter().chain([&reason]).map(|one| stored_bytes(one)).sum();
+        while bytes > MAX_REASON_BYTES
+            && let Some(dropped) = self.reasons.pop()
+        {
+            bytes -= stored_bytes(&dropped);
+        }
+        self.reasons.push(reason);
     }
 
     /// A filter that may be using stale data: hosts report their images, local containers, container removals and

@@ -16,6 +16,7 @@ use super::timers::Timer;
 use crate::containers::group::{ColocationGroup, GroupMember};
 use crate::containers::host_selection::{HostCheck, HostSelection, PlacementQuery};
 use crate::model::data::CopyStatus;
+use crate::model::excerpt::{MAX_QUOTE_BYTES, excerpt};
 use crate::model::{ContainerState, Health, Placement, Plan, State, Stored, TransactionBuilder, keys};
 use crate::volumes::VolumeMove;
 use crate::volumes::restores::VolumeRestore;
@@ -506,7 +507,8 @@ impl<'a> SchedulingRound<'a, '_> {
         plan.is_final = evicts || before.is_final && !container.is_accepted_by_host();
         if let Some(failure) = container.current_failure() {
             plan.failed = before.failed;
-            plan.failed.insert(from.clone(), failure.message.clone());
+            plan.failed
+                .insert(from.clone(), excerpt(failure.message.clone(), MAX_QUOTE_BYTES));
         }
         writes
             .set(keys::container(id, "plan"), &plan)
@@ -537,5 +539,5 @@ fn describe_abandoned_volumes(
     }
     let (paths, holder) = (&member.observed.anonymous_volumes, member.container.instance_host()?);
     (!paths.is_empty() && holder != to)
-        .then(|| MoveNote::LeftData(&paths.join(", "), state.host_name(holder)).to_string())
+        .then(|| MoveNote::LeftData(&excerpt(paths.join(", "), MAX_QUOTE_BYTES), state.host_name(holder)).to_string())
 }

@@ -6,6 +6,7 @@ use super::host_paths::follow_host_paths;
 use super::round::SchedulingRound;
 use super::timers::Timer;
 use crate::containers::host_selection::{HostCheck, PlacementQuery};
+use crate::model::excerpt::{MAX_QUOTE_BYTES, excerpt};
 use crate::model::{Container, LocalResource, Placement, Plan, Rejection, Request, ResourceLocation, Stored, keys};
 use crate::volumes::commands::check_not_moving;
 
@@ -179,7 +180,8 @@ impl<'a> SchedulingRound<'a, '_> {
             None => return None,
         };
         let mut plan = pending.container.clone_plan();
-        plan.failed.insert(placement.host.clone(), why.clone());
+        plan.failed
+            .insert(placement.host.clone(), excerpt(why.clone(), MAX_QUOTE_BYTES));
         if is_movable && status >= HTTP_INTERNAL_SERVER_ERROR {
             let mut query = self.placement_query(pending, users)?;
             let accounts = self.ledger().accounts.iter().map(|account| account.host.id.as_str());

@@ -26,6 +26,7 @@ use berth_wire::transaction::{Transaction, Write};
 use super::agenda::{Agenda, Conditions};
 use super::round::SchedulingRound;
 use super::timers::Timer;
+use crate::model::excerpt::MAX_BATCH_BYTES;
 use crate::model::{Feature, State, Stored, TransactionBuilder};
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
@@ -150,13 +151,14 @@ impl<'a> SchedulingRound<'a, '_> {
         slots: &mut [Slot<'a>],
         batch: &BTreeSet<SlotId<'a>>,
     ) -> Vec<Write> {
-        let mut writes = Vec::new();
+        let (mut writes, mut bytes) = (Vec::new(), 0);
         let mut stand_ins = rollout.count_stand_ins(slots);
         for index in 0..slots.len() {
             let is_in_batch = batch.contains(&slots[index].id);
             self.reconcile_slot(rollout, slots, index, is_in_batch, &mut stand_ins);
             let of_slot = slots[index].writes(self.state);
-            if !writes.is_empty() && writes.len() + of_slot.len() > MAX_WRITES {
+            bytes += of_slot.iter().map(value_bytes).sum::<usize>();
+            if !writes.is_empty() && (writes.len() + of_slot.len() > MAX_WRITES || bytes > MAX_BATCH_BYTES) {
                 break;
             }
             // Only a slot that exceeds a transaction by itself is split; it would otherwise block the service.
@@ -225,6 +227,13 @@ impl<'a> SchedulingRound<'a, '_> {
         let mut writes = self.new_transaction();
         writes.if_key_unchanged(keys::guard(), self.state.guards.get(&Feature::Services));
         writes
+    }
+}
+
+fn value_bytes(write: &Write) -> usize {
+    match write {
+        Write::Set(write) => write.value.len(),
+        Write::Delete(_) => 0,
     }
 }
 

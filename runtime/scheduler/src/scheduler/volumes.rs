@@ -13,6 +13,7 @@ use berth_wire::cluster::Availability;
 use super::round::SchedulingRound;
 use super::services::task_id;
 use crate::containers::group::ColocationGroup;
+use crate::model::excerpt::{MAX_BATCH_BYTES, MAX_REASON_BYTES, excerpt};
 use crate::model::{State, Stored, keys};
 use crate::services::constraints::slots_have_followed;
 use crate::volumes::commands::{current_drain, main_volume};
@@ -68,6 +69,7 @@ impl<'a> SchedulingRound<'a, '_> {
             if let Some(MoveChange::Begin(moving)) = &change {
                 in_transit.extend(moving.volumes.iter().cloned());
             }
+            shorten_reasons(&mut drain);
             self.write_move_and_drain(source, change.as_ref(), &drain);
         }
     }
@@ -194,6 +196,16 @@ impl<'a> SchedulingRound<'a, '_> {
             writes.replace(keys::volume_move(source), state.volume_moves.get(source), next);
         }
         self.queue_transaction(&mut writes);
+    }
+}
+
+/// Each volume repeats the reason of its set, so they share what one write may take.
+fn shorten_reasons(drain: &mut VolumeDrain) {
+    let errors = drain.failed.values_mut().flat_map(|errors| errors.values_mut());
+    let reasons: Vec<&mut String> = drain.stays.values_mut().chain(errors).collect();
+    let share = MAX_REASON_BYTES.min(MAX_BATCH_BYTES / reasons.len().max(1));
+    for reason in reasons {
+        *reason = excerpt(std::mem::take(reason), share);
     }
 }
 

@@ -19,6 +19,7 @@ use super::constraints::copies::SlotCopies;
 use super::parse::DEFAULT_GRACE_NANOS;
 use super::writers::{may_overlap, written_by};
 use super::{Desired, Port, Revision, Task, TaskRef, TaskReport, TaskState, keys};
+use crate::model::excerpt::{MAX_REASON_BYTES, excerpt};
 use crate::model::{Agent, RunState, State, TransactionBuilder, to_json};
 
 /// How long the agent may take to notice an exit.
@@ -66,6 +67,10 @@ pub struct LocalTask {
     pub was_stopped: bool,
     /// Until when an exit is the effect of a client's signal, in Unix nanoseconds. Kept in memory only.
     pub signal_deadline: Option<i64>,
+    /// How many restarts clients have asked for. Kept in memory only.
+    pub begun_restarts: u64,
+    /// How many of those are over.
+    pub finished_restarts: u64,
 }
 
 impl LocalTask {
@@ -74,6 +79,13 @@ impl LocalTask {
         let grace = revision.and_then(|revision| revision.spec.template.container_spec.stop_grace_period);
         self.signal_deadline =
             Some((now + OBSERVATION_DELAY_NANOS).saturating_add(grace.unwrap_or(DEFAULT_GRACE_NANOS)));
+    }
+
+    /// Whether an exit may be only the middle of a client's restart. `finished_restarts` is from before the container
+    /// was inspected. The task then goes on, and the end of the restart causes another inspection.
+    #[must_use]
+    pub fn is_between_runs(&self, container: Option<&Observed>, finished_restarts: u64) -> bool {
+        self.begun_restarts > finished_restarts && container.is_some_and(|new| new.run_state == RunState::Ended)
     }
 
     /// Records the container's new state, and the cause of an exit.
@@ -401,6 +413,8 @@ impl AssignedTask<'_> {
 
     /// Fills in the report's times and writes it, unless the store has it already.
     fn report(&self, mut report: TaskReport) -> Option<TaskStep> {
+        // The scheduler repeats it in the service's status, and in a rollback.
+        report.error = excerpt(report.error, MAX_REASON_BYTES);
         if let Some(last) = self.stored.report {
             (report.time, report.running_since) = (last.time, last.running_since);
             if report == **last {

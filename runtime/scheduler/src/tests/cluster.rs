@@ -159,6 +159,7 @@ impl Cluster {
     /// Applies a transaction, and returns whether its conditions held.
     pub(super) fn write(&mut self, transaction: &Transaction) -> bool {
         assert!(transaction.conditions.len() + transaction.writes.len() <= 100);
+        assert!(serde_json::to_string(transaction).unwrap().len() <= 3 << 19);
         let conditions_hold = transaction
             .conditions
             .iter()

@@ -7,6 +7,7 @@ use std::ops::Deref;
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 
+use crate::model::excerpt::{MAX_REASON_BYTES, excerpt};
 use crate::model::{State, Stored, TransactionBuilder};
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::Timer;
@@ -61,6 +62,7 @@ impl SlotTask<'_> {
     }
 
     pub(super) fn keep_pending(&mut self, reason: String) {
+        let reason = excerpt(reason, MAX_REASON_BYTES);
         if self.pending_reason != reason {
             self.edit().pending_reason = reason;
         }

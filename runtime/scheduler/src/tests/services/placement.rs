@@ -133,3 +133,22 @@ fn replicas_keep_to_the_hosts_of_their_binds() {
     web.wait(60_000);
     assert_eq!(web.hosts(), ["c", "c"]);
 }
+
+#[test]
+fn deploy_fails_at_its_deadline_whatever_its_constraint_holds() {
+    for text in ["0", "\\", "\u{1}"] {
+        let constraint = parse_constraint(&format!("node.labels.zone=={}", text.repeat(20_000))).unwrap();
+        let mut web = Web::create(|spec| {
+            spec.settings.replicas = Some(100);
+            spec.settings.constraints = vec![constraint];
+        });
+        assert_eq!(web.task_count(), 100);
+        web.wait(DEADLINE_MS + MONITOR_MS);
+        let failure = &web.status().failure;
+        assert!(failure.contains("no suitable node (node.labels.zone=="), "{failure}");
+        assert!(
+            failure.ends_with(": not a, b, c)") && failure.len() < 2_000,
+            "{failure}"
+        );
+    }
+}
