@@ -18,6 +18,7 @@ use berth_engine::{
 use berth_node::{HostInfoFuture, HostInfoHandler, NodeConfig};
 use berth_sdk::EtcdClient;
 use berth_wire::data::{Evidence, Standing};
+use berth_wire::log_options::LogOptions;
 use berth_wire::network::ClusterNetwork;
 use berth_wire::task_commands::ContainerCommand;
 use tokio::net::TcpListener;
@@ -223,6 +224,10 @@ struct ClusterStartGate(Arc<Cluster>, Arc<ProjectSockets>);
 
 impl ClusterStartControl for ClusterStartGate {
     fn defer_start(&self, id: &str) -> Option<StartDecision> {
+        // `docker update` may have given a task a restart policy, but its successor may have its volumes by now.
+        if self.0.is_task(id) {
+            return Some(Box::pin(std::future::ready(false)));
+        }
         self.0.delay_start(id).map(|verdict| Box::pin(verdict) as StartDecision)
     }
 
@@ -278,6 +283,10 @@ impl ClusterStartControl for ClusterStartGate {
         tokio::runtime::Handle::current().block_on(self.1.open(id, labels, source))
     }
 
+    fn log_options(&self) -> Option<LogOptions> {
+        self.0.log_options()
+    }
+
     fn is_task(&self, id: &str) -> bool {
         self.0.is_task(id)
     }
@@ -331,6 +340,10 @@ impl ClusterBackend for ClusterApi {
         self.0
             .admit_command(id, command, is_running)
             .map_err(|error| error.to_string())
+    }
+
+    fn finish_restart(&self, id: &str) {
+        self.0.finish_restart(id);
     }
 
     fn swarm_info(&self) -> Option<serde_json::Value> {

@@ -25,6 +25,7 @@ use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
 use berth_tasks::boxed;
 use berth_wire::cluster::{HOSTS_KEY, HostRow};
+use berth_wire::log_options::LogOptions;
 use berth_wire::task_commands::ContainerCommand;
 use http::HeaderName;
 use tokio::net::TcpListener;
@@ -335,6 +336,18 @@ impl Cluster {
     pub fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), ClusterError> {
         self.joined()
             .map_or(Ok(()), |joined| joined.agent.admit_command(id, command, is_running))
+    }
+
+    /// The cluster's default log options, as this host has last seen them; `None` outside a cluster.
+    #[must_use]
+    pub fn log_options(&self) -> Option<LogOptions> {
+        let view = self.joined()?.store.snapshot();
+        let options = if view.is_synced {
+            view.log_options.as_deref().cloned()
+        } else {
+            crate::agent::last_known::LastKnown::read(&self.dir).map(|known| known.log_options)
+        };
+        Some(options.unwrap_or_default())
     }
 
     /// Called when an admitted restart has succeeded or failed.

@@ -58,6 +58,9 @@ pub trait ClusterBackend: Debug + Send + Sync {
     /// The message for the client, if the container is a task that cannot take the command.
     fn admit_command(&self, id: &str, command: ContainerCommand, is_running: bool) -> Result<(), String>;
 
+    /// Called when an admitted restart has succeeded or failed.
+    fn finish_restart(&self, id: &str);
+
     /// The `Swarm` section of `/info`; `None` outside a cluster.
     fn swarm_info(&self) -> Option<Value>;
 

@@ -31,7 +31,7 @@ fn no_command_starts_a_second_writer_or_ends_a_service() {
     expect_next("es");
     assert_prints(&cluster.docker("service rollback -q db"), 0, &["stop-first"]);
     let mut current = expect_next("es");
-    assert_commands_name_the_service(&cluster, &first, &current);
+    assert_only_running_tasks_take_commands(&cluster, &first, &current);
 
     let host = first.host.unwrap();
     for (command, entries) in [("stop", "es"), ("kill -s TERM", "es"), ("rm -f", "s")] {
@@ -49,30 +49,24 @@ fn no_command_starts_a_second_writer_or_ends_a_service() {
         .update("db", &format!("--force --update-monitor 3s {labels}"))
         .ok();
     let last = expect_next("se");
-    for command in ["pause", "unpause"] {
-        cluster.docker_on(host, &format!("{command} {}", last.container)).ok();
-    }
+    // Without restart attempts, a restart that counted as an exit would end the service.
+    cluster.docker_on(host, &format!("restart {}", last.container)).ok();
+    let restarted = cluster.expect_serving("db", |tasks| tasks.len() == 1 && tasks[0].pid != last.pid);
+    assert_eq!(restarted[0].id, last.id);
+    expect_eq(|| restarted[0].read("/data/log"), format!("{log}es"));
+    cluster.expect_kept("db", &restarted);
 }
 
-fn assert_commands_name_the_service(cluster: &Fixture, replaced: &Task, current: &Task) {
+fn assert_only_running_tasks_take_commands(cluster: &Fixture, replaced: &Task, current: &Task) {
     let (host, old, new) = (current.host.unwrap(), &replaced.container, &current.container);
     for docker in [
         cluster.swarm.docker(host),
         crate::cluster_docker_cli(cluster.hosts(), (host + 1) % 3),
     ] {
-        for (line, advice) in [
-            (format!("start {old}"), "update --force db"),
-            (format!("restart {old}"), "update --force db"),
-            (format!("restart {new}"), "update --force db"),
-            (format!("pause {new}"), "scale db=0"),
-            (format!("rename {new} other"), "create --name"),
-            (format!("update --restart always {new}"), "update --restart-condition"),
-            (format!("network connect bridge {new}"), "update --network-add"),
-            (format!("network disconnect bridge {new}"), "update --network-rm"),
-        ] {
-            run_line(&docker, &line).assert_fails(&format!("use docker service {advice}"));
+        for command in ["start", "restart", "update --restart always", "network connect bridge"] {
+            run_line(&docker, &format!("{command} {old}")).assert_fails("docker service update --force db");
         }
-        for command in ["start", "kill -s CONT", "update --pids-limit 100"] {
+        for command in ["start", "pause", "unpause", "kill -s CONT", "update --pids-limit 100"] {
             run_line(&docker, &format!("{command} {new}")).ok();
         }
     }

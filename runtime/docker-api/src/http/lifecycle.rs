@@ -69,8 +69,18 @@ pub(crate) async fn stop(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
 
 pub(crate) async fn restart(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let (signal, grace) = (parse_signal_param(params)?, stop_timeout(params)?);
-    admit(api, id, ContainerCommand::Restart).await?;
-    change_container_state(api, id, LifecycleOperation::Restart { signal, grace }).await
+    let (api, reference) = (Arc::clone(api), id.to_owned());
+    let id = api.engine.containers().find(id).await?.container.id.clone();
+    // The engine goes on if the client disconnects, and the cluster must still learn when it has finished.
+    let restart = berth_tasks::spawn(async move {
+        admit(&api, &id, ContainerCommand::Restart).await?;
+        let result = change_container_state(&api, &reference, LifecycleOperation::Restart { signal, grace }).await;
+        if let Some(hosts) = &api.hosts {
+            hosts.finish_restart(&id);
+        }
+        result
+    });
+    restart.await.map_err(|_| Failure::Stopping)?
 }
 
 pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {

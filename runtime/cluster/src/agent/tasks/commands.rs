@@ -1,24 +1,13 @@
-//! A container command on a task either has its usual effect, or fails and names the service command. Requests from
-//! both sockets end at the task's host, which decides without the store.
+//! A container command has its usual effect on a running task. On any other task it fails, and names the service
+//! command. Requests from both sockets end at the task's host, which decides without the store.
 
-use berth_scheduler::services::Switch;
+use berth_scheduler::RunState;
+use berth_wire::message::shell_word;
 use berth_wire::task_commands::ContainerCommand;
 
 use crate::agent::AgentState;
 use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
-
-/// The arguments of `docker service` that do for the service `name` what the command does for a container.
-fn service_command(command: ContainerCommand, name: &str) -> String {
-    match command {
-        ContainerCommand::Start | ContainerCommand::Restart => format!("update --force {name}"),
-        ContainerCommand::Stop | ContainerCommand::Pause => format!("scale {name}=0"),
-        ContainerCommand::Rename => "create --name NAME".to_owned(),
-        ContainerCommand::SetRestartPolicy => format!("update --restart-condition CONDITION {name}"),
-        ContainerCommand::Connect => format!("update --network-add NETWORK {name}"),
-        ContainerCommand::Disconnect => format!("update --network-rm NETWORK {name}"),
-    }
-}
 
 impl AgentState {
     /// Records a signal that stops a task, unless its process ignores it.
@@ -31,8 +20,8 @@ impl AgentState {
         });
     }
 
-    /// Fails if the container is a task that cannot take the command. Records a stop, so that the exit is neither a
-    /// success nor a failure of the application.
+    /// Fails if the container is a task that does not run, since only its agent starts it, and only once. Records a
+    /// stop, so that the exit is neither a success nor a failure of the application.
     pub(crate) fn admit_command(
         &self,
         id: &str,
@@ -44,30 +33,36 @@ impl AgentState {
         let Some(task) = tasks.get_mut(id) else {
             return Ok(());
         };
+        // It may have exited since the engine was asked, and have a successor.
+        let has_ended = task
+            .container
+            .as_ref()
+            .is_some_and(|one| one.run_state == RunState::Ended);
+        if is_running && !has_ended {
+            task.was_stopped |= matches!(command, ContainerCommand::Stop | ContainerCommand::Restart);
+            task.begun_restarts += u64::from(command == ContainerCommand::Restart);
+            return Ok(());
+        }
+        if command == ContainerCommand::Stop {
+            return Ok(());
+        }
         let view = self.store.snapshot();
         let stored = view.services.all.get(&task.record.service).map(|stored| &stored.value);
         let service = stored.or(saved.get(&task.record.service).map(|saved| &saved.service));
-        let is_admitted = match command {
-            ContainerCommand::Stop => true,
-            ContainerCommand::Start => is_running,
-            ContainerCommand::Restart
-            | ContainerCommand::Pause
-            | ContainerCommand::Rename
-            | ContainerCommand::SetRestartPolicy
-            | ContainerCommand::Connect
-            | ContainerCommand::Disconnect => {
-                is_running && service.is_some_and(|service| Switch::ContainerCommands.is_on(service))
-            }
-        };
-        if is_admitted {
-            task.was_stopped |= is_running && matches!(command, ContainerCommand::Stop | ContainerCommand::Restart);
-            return Ok(());
-        }
         let name = service.map_or(&task.record.service, |service| &service.name);
         Err(ClusterError::Conflict(format!(
-            "container {:?} is a task of service {name}: use docker service {}",
+            "container {:?} is a task of service {name}, and does not run. To give the service new tasks: \
+             `docker service update --force {}`",
             task.record.name(name),
-            service_command(command, name)
+            shell_word(name)
         )))
+    }
+
+    /// Ends a restart that [`Self::admit_command`] has admitted, whether or not it has succeeded.
+    pub(crate) fn finish_restart(&self, id: &str) {
+        self.tasks.records.update(id, |task| {
+            task.finished_restarts = task.begun_restarts.min(task.finished_restarts + 1);
+        });
+        self.events.mark_container_changed(id);
     }
 }

@@ -73,14 +73,21 @@ impl TaskObserver {
             self.searched_at = state.reloads;
         }
         while let Some(id) = self.changed.first() {
+            let restarts = agent
+                .tasks
+                .records
+                .lock()
+                .get(id)
+                .map_or(0, |one| one.finished_restarts);
             let inspected = agent.engines.local().container(id).await?;
             self.post_starts.note(agent, id, inspected.as_ref());
             self.slow_starts.note(id, inspected.as_ref()).await;
             let container = inspected.as_ref().map(summarize);
-            agent
-                .tasks
-                .records
-                .update(id, |local| local.observe(container, now_nanos()));
+            agent.tasks.records.update(id, |local| {
+                if !local.is_between_runs(container.as_ref(), restarts) {
+                    local.observe(container, now_nanos());
+                }
+            });
             self.changed.pop_first();
         }
         let mut all = agent.tasks.records.lock().clone();

@@ -194,7 +194,10 @@ impl DnsSources<'_> {
     fn dns_names(&self, container: &Container, network_state: &NetworkState) -> ContainerDnsEntry {
         let (labels, endpoints) = (&container.config.labels, container_endpoints(container, network_state));
         let (project, neighbours) = (project_of(labels), labels.get(NEIGHBOURS_LABEL).into_iter());
-        let is_task = labels.get("com.docker.swarm.task.name") == Some(&container.name);
+        // An image that was committed from a task passes these labels on, but neither the name nor the ID.
+        let task_id = labels.get("com.docker.swarm.task.id").filter(|id| !id.is_empty());
+        let is_task = labels.get("com.docker.swarm.task.name") == Some(&container.name)
+            || task_id.is_some_and(|id| container.id.starts_with(id.as_str()));
         let mut view = DnsView {
             addresses: endpoints.addresses.clone(),
             caller: Arc::new(describe(container)),

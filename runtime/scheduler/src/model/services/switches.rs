@@ -9,7 +9,7 @@ pub enum Switch {
     Overlap,
     /// A new revision need not register itself, even if the old one did.
     OptionalRegistration,
-    /// Clients may restart, pause, rename and connect the container of a running task.
+    /// Accepted without effect: a running task takes all container commands.
     ContainerCommands,
 }
 
