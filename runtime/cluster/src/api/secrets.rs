@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::State;
 use berth_scheduler::services::guard::check_supported;
-use berth_scheduler::services::secrets::{check_no_rollback_needs, check_size, put_secret, remove_secret};
+use berth_scheduler::services::secrets::{check_size, put_secret, remove_secret};
 use berth_scheduler::services::{Secret, SecretKind, swarm_id};
 use berth_wire::clock;
 use berth_wire::docker::nullable;
@@ -265,26 +265,12 @@ async fn commit(joined: &JoinedHost, mut secret: Secret, data: Option<Vec<u8>>) 
     joined.store.commit_guarded(&decide).await
 }
 
-#[derive(Debug, Deserialize)]
-struct RemoveQuery {
-    #[serde(default)]
-    force: BoolQueryParam,
-}
-
 async fn remove(
     InCluster(joined): InCluster,
     Extension(kind): Extension<SecretKind>,
     Path(reference): Path<String>,
-    Query(query): Query<RemoveQuery>,
 ) -> Result<StatusCode, ClusterError> {
-    let decide = |state: &State| {
-        let secret = state.services.find_secret(kind, &reference)?;
-        let removal = remove_secret(state, &secret.id);
-        if removal.is_ok() && !query.force.0 {
-            check_no_rollback_needs(state, secret)?;
-        }
-        removal
-    };
+    let decide = |state: &State| remove_secret(state, &state.services.find_secret(kind, &reference)?.id);
     joined.store.commit_guarded(&decide).await?;
     Ok(StatusCode::NO_CONTENT)
 }

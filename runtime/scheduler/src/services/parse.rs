@@ -79,7 +79,7 @@ pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String
     let settings = settings::parse_settings(&sent, endpoint.ingress.clone())?;
     let stored = &mut json["TaskTemplate"];
     let networks = networks::resolve_networks(state, &sent.task_template.networks, stored, builtin)?;
-    let files = mounts::resolve_files(state, container, &mut stored["ContainerSpec"])?;
+    let files = mounts::resolve_files(state, &sent.name, container, &mut stored["ContainerSpec"])?;
     let template = read::<TaskTemplate>(canonical_template(stored, container.stop_grace_period))?;
     check_limit("bytes in a service spec", json.to_string().len(), MAX_SPEC_BYTES)?;
 

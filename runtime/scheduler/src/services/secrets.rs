@@ -3,7 +3,7 @@
 use berth_wire::transaction::Transaction;
 
 use super::ownership::needed_versions;
-use super::{Change, Phase, Secret, SecretKind, ServiceError, error, guard, keys};
+use super::{Change, Phase, Secret, SecretKind, Service, ServiceError, error, guard, keys};
 use crate::model::{State, TransactionBuilder, budget};
 
 /// Swarm's limit for a secret. Data of this size or more is refused.
@@ -153,34 +153,13 @@ pub fn remove_secret(state: &State, id: &str) -> Result<Transaction, ServiceErro
     Err(error(400, message))
 }
 
-/// Checks that no unfinished update depends on a secret or config for its rollback. Afterwards, removing it is the last
-/// step of a rotation.
-///
-/// # Errors
-/// If there is such an update.
-pub fn check_no_rollback_needs(state: &State, secret: &Secret) -> Result<(), ServiceError> {
-    let services = &state.services;
-    for service in services
-        .live()
-        .filter(|one| one.change == Change::Update && !one.is_repeat)
-    {
-        let is_completed = services
-            .status(service)
-            .is_some_and(|status| status.phase == Phase::Completed);
-        let previous = service
-            .previous
-            .as_ref()
-            .and_then(|previous| services.revision(&previous.revision));
-        if !is_completed && previous.is_some_and(|old| old.spec.files.iter().any(|file| file.secret == secret.id)) {
-            let (kind, name, service) = (secret.kind.as_str(), &secret.name, &service.name);
-            let message = format!(
-                "{kind} '{name}' is in use by the following service: {service}, which needs it for a rollback until \
-                 its update has completed"
-            );
-            return Err(error(400, message));
-        }
-    }
-    Ok(())
+/// Whether a service may return to secrets and configs that have been removed. That lasts until its update has
+/// completed, so that a rotation that removes the old one at once can still be rolled back.
+pub(crate) fn may_return_to_removed(state: &State, service: &Service) -> bool {
+    let status = state.services.status(service);
+    service.change == Change::Update
+        && !service.is_repeat
+        && status.is_none_or(|status| status.phase != Phase::Completed)
 }
 
 #[cfg(test)]

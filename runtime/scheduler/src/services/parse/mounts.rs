@@ -19,9 +19,10 @@ use crate::services::{FileMount, Secret, SecretKind, ServiceError, error};
 const MAX_FILES: usize = 64;
 
 /// Returns a container's secrets and configs, sorted by path, and completes each reference in `stored` with its ID and
-/// name.
+/// name. `service` is the name in the spec.
 pub(super) fn resolve_files(
     state: &State,
+    service: &str,
     spec: &ContainerSpec,
     stored: &mut Value,
 ) -> Result<Vec<FileMount>, ServiceError> {
@@ -29,24 +30,37 @@ pub(super) fn resolve_files(
     check_limit("secrets and configs", count, MAX_FILES)?;
     let mut files = Vec::new();
     for (sent, entry) in spec.secrets.iter().zip(items_mut(stored, "Secrets")) {
-        let secret = find(state, SecretKind::Secret, sent.id.as_deref(), &sent.name)?;
-        files.push(parse_file(secret, &sent.file, "Secrets", "/run/secrets")?);
+        let secret = find(state, service, SecretKind::Secret, sent.id.as_deref(), &sent.name)?;
+        files.push(parse_file(&secret, &sent.file, "Secrets", "/run/secrets")?);
         (entry["SecretID"], entry["SecretName"]) = (json!(secret.id), json!(secret.name));
     }
     for (sent, entry) in spec.configs.iter().zip(items_mut(stored, "Configs")) {
-        let config = find(state, SecretKind::Config, sent.id.as_deref(), &sent.name)?;
-        files.push(parse_file(config, &sent.file, "Configs", "/")?);
+        let config = find(state, service, SecretKind::Config, sent.id.as_deref(), &sent.name)?;
+        files.push(parse_file(&config, &sent.file, "Configs", "/")?);
         (entry["ConfigID"], entry["ConfigName"]) = (json!(config.id), json!(config.name));
     }
     files.sort_by(|one, other| one.path.cmp(&other.path));
     Ok(files)
 }
 
-fn find<'a>(state: &'a State, kind: SecretKind, id: Option<&str>, name: &str) -> Result<&'a Secret, ServiceError> {
+/// A service that was rolled back to a removed secret or config keeps it through further updates.
+fn find(state: &State, service: &str, kind: SecretKind, id: Option<&str>, name: &str) -> Result<Secret, ServiceError> {
     let id = id.unwrap_or_default();
     let mut secrets = state.services.secrets.values().map(|secret| &*secret.value);
     let is_meant = |secret: &Secret| secret.id == id || (id.is_empty() && secret.name == name);
     let found = secrets.find(|secret| secret.kind == kind && is_meant(secret));
+    let found = found.cloned().or_else(|| {
+        let service = state.services.live().find(|one| one.name == service)?;
+        let files = &state.services.revision(&service.current.revision)?.spec.files;
+        let file = files.iter().find(|file| file.secret == id)?;
+        (!state.services.secrets.contains_key(id)).then(|| Secret {
+            id: id.to_owned(),
+            kind,
+            name: name.to_owned(),
+            version: file.version.clone(),
+            ..Secret::default()
+        })
+    });
     let reference = if name.is_empty() { id } else { name };
     found.ok_or_else(|| error(400, format!("{} not found: {reference}", kind.as_str())))
 }

@@ -1,6 +1,7 @@
 //! What a service owns while it has no container, and what its ended tasks do not.
 
 use super::*;
+use crate::services::commands::roll_back_service;
 use crate::services::ownership::Owned;
 use crate::services::{self, FileMount};
 
@@ -83,16 +84,16 @@ fn slot_keeps_its_reservation_for_as_long_as_it_restarts() {
 }
 
 #[test]
-fn secret_of_the_previous_revision_stays_until_the_update_has_completed() {
+fn removed_secret_serves_a_rollback_until_the_update_has_completed() {
     let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
     release(&mut web, "v2");
     web.wait(MONITOR_MS);
     web.wait(MONITOR_MS);
     web.update(|spec| spec.task.files.clear());
-    let check =
-        |web: &Web| services::secrets::check_no_rollback_needs(&web.cluster.state, &services::Secret::default());
-    assert!(check(&web).unwrap_err().message.contains("service: web"));
+    // The store has the data, but no secret.
+    let roll_back = |web: &Web| roll_back_service(&web.cluster.state, "web", web.service().generation, "", 0);
+    assert!(roll_back(&web).is_ok());
     web.wait(MONITOR_MS);
     web.wait(MONITOR_MS);
-    assert_eq!(check(&web), Ok(()));
+    assert!(roll_back(&web).unwrap_err().message.ends_with("has been removed"));
 }
