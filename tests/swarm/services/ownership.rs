@@ -46,7 +46,7 @@ fn stopped_service_keeps_its_resources_with_and_without_a_cluster() {
     assert_eq!(listed(&cluster, 0, "volume ls -qf dangling=true"), "unused");
     expect_eq(|| prune(&cluster, 0), [200; 4]);
     cluster.docker("network inspect back").ok();
-    for line in ["volume rm old", "volume rm data-7", "rmi web:1", "rmi web:2"] {
+    for line in ["volume rm old", "volume rm data-7"] {
         cluster.docker(line).assert_fails("is in use by service db");
     }
     for line in ["tag web:1 web:alias", "rmi web:alias", "volume rm -f data-1"] {

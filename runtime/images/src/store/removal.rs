@@ -67,6 +67,30 @@ impl ImageStore {
         self.remove_locked(reference, options, in_use)
     }
 
+    /// Removes the names that [`ImageStore::remove`] would, and keeps the image.
+    ///
+    /// # Errors
+    /// As [`ImageStore::remove`].
+    pub fn untag(
+        &self,
+        reference: &str,
+        options: RemoveImageOptions,
+        in_use: impl Fn(&str) -> Option<ContainerUsingImage>,
+    ) -> Result<Vec<RemovedImageItem>, ImageError> {
+        self.ensure_builtin_for(Some(reference))?;
+        let _write_guard = self.lock_for_write();
+        let names = plan_removal(&self.state(), reference, options, &in_use)?.names;
+        self.remove_names(&names)
+    }
+
+    fn remove_names(&self, names: &[Reference]) -> Result<Vec<RemovedImageItem>, ImageError> {
+        if !names.is_empty() {
+            self.update_names(|references| references.retain(|name, _| !names.contains(name)))?;
+        }
+        let untagged = |name: &Reference| RemovedImageItem::Untagged(name.familiar_string());
+        Ok(names.iter().map(untagged).collect())
+    }
+
     /// Removes an unused image, unless it has children, or has a tag and was not last tagged at `tagged`.
     ///
     /// # Errors
@@ -100,13 +124,7 @@ impl ImageStore {
             names,
             delete_image,
         } = plan_removal(&self.state(), reference, options, &in_use)?;
-        let mut removed: Vec<RemovedImageItem> = names
-            .iter()
-            .map(|name| RemovedImageItem::Untagged(name.familiar_string()))
-            .collect();
-        if !names.is_empty() {
-            self.update_names(|references| references.retain(|name, _| !names.contains(name)))?;
-        }
+        let mut removed = self.remove_names(&names)?;
         let mut next = delete_image.then_some(id);
         while let Some(id) = next {
             let parent = self.state().parents().remove(&id);

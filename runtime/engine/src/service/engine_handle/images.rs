@@ -19,7 +19,7 @@ use crate::model::clock;
 use crate::model::error::Failure;
 use crate::model::image_names::ImageNames;
 use crate::model::names::SHORT_ID_LEN;
-use crate::model::ownership::Owners;
+use crate::model::ownership::{Owner, Owners};
 
 /// Removal options for prune. Forcing is safe, because prune selects only untagged or unused images.
 const FORCE_REMOVAL: RemoveImageOptions = RemoveImageOptions {
@@ -180,16 +180,20 @@ impl Images<'_> {
         Ok(())
     }
 
-    /// Untags or removes an image.
+    /// Untags or removes an image. Unless that is forced, one that a service owns loses only its names.
     ///
     /// # Errors
-    /// If a container uses the image, a service may own it, or it has several tags.
+    /// If a container uses the image, its owner is unknown, or it has several tags.
     pub async fn remove(self, reference: &str, options: RemoveImageOptions) -> Result<Vec<RemovedImageItem>, Failure> {
         let owners = self.0.owners(!options.force).await;
         let guard = self.0.removal_lock.write().await;
-        let mut used = self.users(&owners).await?;
         let id = self.find(reference).await?.id;
-        let error = check_removal("image", reference, owners(&id).filter(|_| !options.force)).err();
+        let owner = owners(&id).filter(|_| !options.force);
+        if matches!(owner, Some(Owner::Service(_))) {
+            return self.untag(reference, &id, options).await;
+        }
+        let mut used = self.users(&owners).await?;
+        let error = check_removal("image", reference, owner).err();
         // An owner counts like a stopped container: further names may go, and a child does not take the image along.
         let parents = self.parents().await?.into_values();
         let kept = parents.filter(|parent| *parent != id && owners(parent).is_some());
@@ -212,6 +216,24 @@ impl Images<'_> {
         self.empty_trash().await?;
         for removed in &removed {
             self.emit_removed(&id, removed);
+        }
+        Ok(removed)
+    }
+
+    /// Removes names of the image `id`, which its service finds without them.
+    async fn untag(
+        self,
+        reference: &str,
+        id: &str,
+        options: RemoveImageOptions,
+    ) -> Result<Vec<RemovedImageItem>, Failure> {
+        // So that ended tasks do not count.
+        let nobody: Owners = Box::new(|_: &str| None);
+        let (name, used) = (reference.to_owned(), self.users(&nobody).await?);
+        let untag = move |images: &ImageStore| images.untag(&name, options, |id| used.get(id).cloned());
+        let removed = self.0.actions.with_image_store(untag).await?;
+        for removed in &removed {
+            self.emit_removed(id, removed);
         }
         Ok(removed)
     }
