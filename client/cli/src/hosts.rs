@@ -24,7 +24,7 @@ use crate::docker::containers::{engine_client, for_each_name};
 use crate::docker::{cluster_network, output};
 use crate::exit::{Failure, Outcome};
 use crate::remote::granted_host;
-use crate::terminal::{eprint_line, print, print_line};
+use crate::terminal::{eprint_line, eprint_message, print, print_line};
 
 /// Maximum size of a join token read from standard input.
 const MAX_TOKEN_BYTES: u64 = 8 << 10;
@@ -134,7 +134,7 @@ async fn leave(global: &GlobalFlags, force: bool, discard_services: bool) -> Out
     if notes.is_empty() {
         eprint_line("this host is on its own again; its containers keep running");
     }
-    notes.into_iter().for_each(eprint_line);
+    notes.into_iter().for_each(eprint_message);
     Ok(0)
 }
 
@@ -217,9 +217,10 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, aband
             ("abandon-volumes", abandoned)
         };
         let (host, list) = (percent_encode(name), percent_encode(&list.join(",")));
-        engine
+        let response = engine
             .delete_value(&format!("/nodes/{host}?force={force}&{key}={list}"))
             .await?;
+        strings(&response["Notes"]).for_each(eprint_message);
         let host = rows
             .iter()
             .find(|row| row.host.name == name)

@@ -82,7 +82,7 @@ pub(super) async fn remove(
         .filter_map(|other| Some(joined.host_row(other).ok()?.host.id))
         .collect();
     let removal = cluster.remove_host(&row.host, query.force.0, &abandoned, &companions);
-    json_response(&removal.await?)
+    super::swarm::notes_response(Vec::new(), &removal.await?)
 }
 
 pub(super) async fn change_host(InCluster(joined): InCluster, Path(host): Path<String>, body: Bytes) -> ApiResult {

@@ -139,8 +139,8 @@ pub(super) async fn leave(
     response
 }
 
-/// The response to a join or leave. Its warnings are also logged, since Docker's clients ignore the body.
-fn notes_response(mut notes: Vec<String>, warnings: &[String]) -> ApiResult {
+/// The response to a join, leave or removal. Its warnings are also logged, since Docker's clients ignore the body.
+pub(super) fn notes_response(mut notes: Vec<String>, warnings: &[String]) -> ApiResult {
     for warning in warnings {
         tracing::warn!("{warning}");
         notes.push(format!("warning: {warning}"));

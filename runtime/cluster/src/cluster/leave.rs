@@ -8,7 +8,9 @@ use berth_discovery::key_count::KeyCount;
 use berth_scheduler::keys::document_key as key;
 use berth_scheduler::services::binds::before_host_removal;
 use berth_scheduler::services::constraints::stranded_services;
-use berth_scheduler::volumes::orders::{abandon_on_host, check_joint_removal, check_removal, record_removal};
+use berth_scheduler::volumes::orders::{
+    abandon_on_host, check_joint_removal, check_removal, departing_volumes, record_removal,
+};
 use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
@@ -51,14 +53,14 @@ pub(crate) struct LeaveReport {
 
 impl Cluster {
     /// Removes another host from the cluster. It must join again to return. Slots wait for its volumes, except the
-    /// `abandoned` ones. `companions` are the IDs of the hosts that the same command removes.
+    /// `abandoned` ones. `companions` are the IDs of the hosts that the same command removes. Returns warnings.
     pub(crate) async fn remove_host(
         &self,
         host: &HostDocument,
         force: bool,
         abandoned: &[&str],
         companions: &[String],
-    ) -> Result<(), ClusterError> {
+    ) -> Result<Vec<String>, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
         let failed = |error: SdkError| {
@@ -103,7 +105,7 @@ impl Cluster {
             joined.network.flush().await;
         }
         tracing::info!(host = host.name, "a host was removed from the cluster");
-        Ok(())
+        Ok(departing_volumes(&state, &host.id, abandoned))
     }
 
     /// Leaves the cluster and returns to a standalone store.
@@ -174,6 +176,7 @@ impl Cluster {
         if !was_last && last_view.hosts.len() > 1 && !joined.identity.is_cloned_host() {
             let id = &joined.identity.id;
             report.warnings.extend(stranded_services(&last_view, id));
+            report.warnings.extend(departing_volumes(&last_view, id, &[]));
         }
         Ok(LeaveReport { notes, ..report })
     }

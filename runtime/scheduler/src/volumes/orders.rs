@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::message::shell_word;
 use berth_wire::transaction::Transaction;
 
 use super::commands::check_not_restoring;
@@ -337,6 +338,31 @@ fn check_schedulers_wait(state: &State, id: &str, replica: &str, companions: &[S
     Err(error(409, message))
 }
 
+/// A warning for each volume of a removed service that a host takes along. Its record stays, so that a later service of
+/// that name does not start without its data.
+#[must_use]
+pub fn departing_volumes(state: &State, id: &str, abandoned: &[&str]) -> Vec<String> {
+    let is_departing = state.hosts.len() > 1 && state.successor_of(id).is_none();
+    let record = state.slot_volumes.get(id).filter(|_| is_departing);
+    let (host, mut warnings) = (state.host_name(id), Vec::new());
+    for (name, copy) in record.into_iter().flat_map(|record| &record.volumes) {
+        if copy.has_replica()
+            && !copy.has_live_user(state)
+            && !copy.is_missing(state, id, name)
+            && !abandoned.contains(&name.as_str())
+            && let Some(service) = copy.users.keys().next()
+        {
+            warnings.push(format!(
+                "volume {name} of the removed service {service} is on {host}, so a new {service} would wait for that \
+                 machine. To give up the data, run in the cluster: `berth volume abandon --on {} {}`",
+                shell_word(host),
+                shell_word(name)
+            ));
+        }
+    }
+    warnings
+}
+
 /// Checks that a host may leave the cluster, giving up the `abandoned` volumes.
 ///
 /// # Errors
@@ -392,7 +418,7 @@ pub fn check_joint_removal(
             let siblings = records.hosts_where(name, |other, theirs| {
                 other != id && state.hosts.contains_key(other) && theirs.is_sibling_of(copy)
             });
-            (copy.has_replica() || siblings.is_empty() && copy.has_live_user(state))
+            (copy.has_live_user(state) && (copy.has_replica() || siblings.is_empty()))
                 .then(|| format!("{service} has its volume {name} on {host}"))
         })
     };

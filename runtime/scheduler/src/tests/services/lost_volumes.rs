@@ -4,8 +4,8 @@ use super::*;
 use crate::services::Job;
 use crate::services::ownership::Owned;
 use crate::volumes::orders::{
-    abandon_volume, check_creation, check_joint_removal, check_not_lost, check_removal, forget_removed_volume,
-    record_removal,
+    abandon_volume, check_creation, check_joint_removal, check_not_lost, check_removal, departing_volumes,
+    forget_removed_volume, record_removal,
 };
 use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::{MAX_INVENTORY_ITEMS, hash_further_volumes};
@@ -95,6 +95,20 @@ fn volume_of_the_same_name_is_used_only_by_order() {
     assert_waits(&web, "was on an earlier host named a");
     abandon(&mut web, "data");
     assert_eq!(web.hosts(), ["c"]);
+}
+
+#[test]
+fn volume_of_a_removed_service_only_warns_of_its_host_leaving() {
+    let mut web = database();
+    assert!(departing_volumes(&web.cluster.state, "a", &[]).is_empty());
+    remove_web(&mut web);
+    let state = &web.cluster.state;
+    assert_eq!(check_removal(state, "a", false, &[]), Ok(()));
+    assert!(departing_volumes(state, "a", &["data"]).is_empty());
+    assert!(departing_volumes(state, "a", &[])[0].ends_with("`berth volume abandon --on a data`"));
+    remove_host(&mut web, "a");
+    deploy_as(&mut web, "web");
+    assert_waits(&web, HAS_LEFT);
 }
 
 #[test]
