@@ -186,6 +186,55 @@ paths:
         '404': {$ref: '#/components/responses/NoData'}
         default: {$ref: '#/components/responses/StoreError'}
 
+  /berth/hosts/overview:
+    servers: *store
+    get:
+      operationId: getStackOverviews
+      tags: [store]
+      x-role: read-only
+      summary: List each stack's release and backups
+      security: [{}, {user: []}, {grant: []}]
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {type: array, items: {$ref: '#/components/schemas/StackOverview'}}}}
+        '404': {$ref: '#/components/responses/NoData'}
+        default: {$ref: '#/components/responses/StoreError'}
+
+  /berth/hosts/stacks/{name}/releases:
+    servers: *store
+    get:
+      operationId: getReleaseOverview
+      tags: [store]
+      x-role: read-only
+      summary: List a stack's releases; `who` needs a grant or root
+      security: [{}, {user: []}, {grant: []}]
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}, description: The stack.}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Releases'}}}
+        '404': {$ref: '#/components/responses/NoData'}
+        default: {$ref: '#/components/responses/StoreError'}
+
+  /berth/hosts/services/{name}/usage:
+    servers: *store
+    get:
+      operationId: getUsage
+      tags: [store]
+      x-role: read-only
+      summary: Measure up to 100 running tasks of a service
+      security: [{}, {user: []}, {grant: []}]
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}, description: Such as shop_web.}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {type: array, items: {$ref: '#/components/schemas/Usage'}}}}
+        '404': {$ref: '#/components/responses/NoData'}
+        default: {$ref: '#/components/responses/StoreError'}
+
   /berth/hosts/containers:
     servers: *store
     get:
@@ -338,6 +387,20 @@ paths:
       x-role: admin
       summary: Set the placement strategy
       requestBody: {required: true, content: {application/json: {schema: {type: string, enum: [spread, binpack]}}}}
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        '400': {$ref: '#/components/responses/Rejected'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/log-options:
+    post:
+      operationId: setLogOptions
+      tags: [engine]
+      x-role: admin
+      summary: Replace the default log options of new containers and tasks
+      requestBody:
+        required: true
+        content: {application/json: {schema: {type: object, additionalProperties: {type: string}}}}
       responses:
         '200': {$ref: '#/components/responses/Done'}
         '400': {$ref: '#/components/responses/Rejected'}
@@ -712,6 +775,20 @@ paths:
         '200': {$ref: '#/components/responses/Done'}
         '404': {$ref: '#/components/responses/NotFound'}
         '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/ui:
+    get:
+      operationId: getUiData
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: Get a path below the store's /berth/hosts with all details, for berth ui
+      parameters:
+        - {name: path, in: query, schema: {type: string}, description: Such as summary.}
+      responses:
+        '200': {description: The document. A log is a string., content: {application/json: {}}}
+        '404': {$ref: '#/components/responses/NotFound'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/releases/{stack}:
@@ -1737,7 +1814,26 @@ components:
         host: {type: string, description: The host's ID.}
         container: {type: string, description: The container's ID.}
         service: {type: string, description: The service's name.}
+        stack: {type: string, description: The stack whose release has failed.}
         is_down: {type: boolean, description: As in Service.}
+    StackOverview:
+      type: object
+      required: [name, releases, volumes, backups, binds]
+      properties:
+        name: {type: string}
+        releases: {$ref: '#/components/schemas/Releases', description: Only the current and the last release.}
+        volumes: {type: array, items: {type: string}, description: The volumes that hold its data.}
+        backups: {type: array, items: {type: object}, description: Their rows of the BackupReport.}
+        binds: {type: integer, description: 'The paths of hosts that it writes, which no backup has.'}
+    Usage:
+      type: object
+      required: [id, time, cpu_nanoseconds, memory, memory_limit]
+      properties:
+        id: {type: string, description: The task.}
+        time: {type: string, format: date-time}
+        cpu_nanoseconds: {type: integer, description: Since its start.}
+        memory: {type: integer, description: Bytes without inactive page cache.}
+        memory_limit: {type: integer, description: The host's memory if it has no limit.}
     BackupReport:
       type: object
       description: Times are Unix seconds, and hosts are given by name.
@@ -2012,6 +2108,7 @@ components:
           is_remote: {type: boolean, description: On a network file system.}
           resembles_data: {type: boolean, description: A binary or private file.}
           unmounted: {type: string, description: 'Its noted mount point, if nothing is mounted there.'}
+          permissions: {type: array, items: {type: integer}, description: 'UID, GID and mode of an empty directory.'}
           time: {type: integer, description: The host's clock in Unix nanoseconds.}
           tree:
             type: object
@@ -2049,6 +2146,10 @@ components:
                 type: object
                 additionalProperties: {type: integer}
                 description: Likewise, when it moved between copies with equal names and sizes.
+              warned:
+                type: array
+                items: {type: string}
+                description: Hashes of the lasting warnings of its last deploy.
     Stacks:
       type: object
       required: [host_id, former_host_ids, is_cluster_socket, has_network, unsupported, services]

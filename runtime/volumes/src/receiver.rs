@@ -20,7 +20,7 @@ pub struct Receiver<S> {
     channel: Channel<S>,
     control: Arc<Control>,
     offer: Offer,
-    check: Box<dyn Fn() -> io::Result<()> + Send>,
+    check: Box<dyn Fn(bool) -> io::Result<()> + Send>,
 }
 
 impl<S: Read + Write> Receiver<S> {
@@ -32,13 +32,13 @@ impl<S: Read + Write> Receiver<S> {
             channel,
             control,
             offer,
-            check: Box::new(|| Ok(())),
+            check: Box::new(|_| Ok(())),
         })
     }
 
-    /// Runs `check` at the end of each pass, including the last. Its error fails the copy.
+    /// Runs `check` at the end of each pass, with whether the copy is complete. Its error fails the copy.
     #[must_use]
-    pub fn with_check(mut self, check: impl Fn() -> io::Result<()> + Send + 'static) -> Self {
+    pub fn with_check(mut self, check: impl Fn(bool) -> io::Result<()> + Send + 'static) -> Self {
         self.check = Box::new(check);
         self
     }
@@ -92,7 +92,7 @@ impl<S: Read + Write> Receiver<S> {
                 Request::Sync => {
                     volume.sync_file_system()?;
                     unsynced_bytes = 0;
-                    (self.check)()?;
+                    (self.check)(false)?;
                     self.channel.respond(&Ok(Vec::new()))?;
                 }
                 Request::Verify { is_incremental } => return self.verify(&mut volumes, is_incremental),
@@ -108,7 +108,7 @@ impl<S: Read + Write> Receiver<S> {
         pause::block_at("building", &self.control);
         self.control.check()?;
         volumes.first().map_or(Ok(()), StagedVolume::sync_file_system)?;
-        (self.check)()?;
+        (self.check)(true)?;
         self.channel.respond(&Ok(digests))?;
         // Let the sender close first: the end of the connection would cancel its own digest.
         drop(self.channel.receive());

@@ -21,6 +21,7 @@ fn service_survives_an_unfit_target_a_restart_and_the_loss_of_its_new_host() {
     // The hosts share their files, so the path has the host's name.
     let directory = hosts.path(0, "binds");
     fs::create_dir_all(directory.join("host1")).unwrap();
+    fs::write(directory.join("host1/settings"), "").unwrap();
     let bind = format!(
         "--mount type=bind,src={}/{{{{.Node.Hostname}}}},dst=/conf",
         directory.display()

@@ -2,6 +2,7 @@
 
 mod download;
 mod dry_run;
+mod empty_binds;
 mod incoming;
 mod outgoing;
 pub(crate) mod restorer;

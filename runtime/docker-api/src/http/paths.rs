@@ -3,12 +3,13 @@
 mod tree;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::body::Body;
 use berth_engine::{path_digest, path_state};
-use berth_wire::binds::{PathQuery, PathState, PathStates};
+use berth_wire::binds::{PathKind, PathQuery, PathState, PathStates};
 use http::{Request, StatusCode};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -53,6 +54,9 @@ fn read(path: &Path, query: PathQuery) -> PathState {
     let now = UNIX_EPOCH.elapsed().ok();
     let mut state = path_state(path);
     state.time = now.and_then(|now| i64::try_from(now.as_nanos()).ok());
+    if state.kind == PathKind::EmptyDirectory {
+        state.permissions = path.metadata().ok().map(|one| (one.uid(), one.gid(), one.mode()));
+    }
     match query {
         PathQuery::Identity(Some(identity)) if identity != state.identity => state.digest = path_digest(path),
         PathQuery::Identity(_) => {}

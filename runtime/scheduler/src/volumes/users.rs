@@ -19,6 +19,8 @@ pub struct FutureTask<'a> {
     pub revision: &'a Revision,
     /// Its create request, without the files of secrets and configs, which the agent supplies.
     pub body: Value,
+    /// The same on the move's source, where a template may name other paths.
+    pub body_on_source: Value,
 }
 
 /// The tasks that follow a move's volumes. During an update, a slot may continue with either revision.
@@ -30,6 +32,10 @@ pub fn future_tasks<'a>(state: &'a State, moving: &VolumeMove) -> Vec<FutureTask
         if task.data_host() != moving.source || is_idle && !meets_constraints(state, service, &moving.source) {
             continue;
         }
+        let on_source = Task {
+            host: moving.source.clone(),
+            ..task.clone()
+        };
         task.host.clone_from(&moving.target);
         for id in [&task.revision, &service.current.revision] {
             let Some(revision) = state.services.revision(id) else {
@@ -42,6 +48,7 @@ pub fn future_tasks<'a>(state: &'a State, moving: &VolumeMove) -> Vec<FutureTask
                     service: &service.name,
                     revision,
                     body: create_body(state, service, &without_files, &task, ""),
+                    body_on_source: create_body(state, service, &without_files, &on_source, ""),
                 }
             });
         }

@@ -16,7 +16,7 @@ use berth_volumes::{VolumeSettings, check_space, pause};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::dry_run::check_tasks;
+use super::dry_run::{EmptyBinds, check_tasks};
 use super::run_blocking;
 use crate::agent::{AgentState, images};
 use crate::local_engine::LocalEngine;
@@ -209,7 +209,7 @@ impl Downloader {
                     .await
                     .map_err(io::Error::other)?;
             }
-            check_tasks(agent, &VolumeMove::of_restore(restore)).await?;
+            check_tasks(agent, &VolumeMove::of_restore(restore), EmptyBinds::Required).await?;
         }
         Ok(())
     }

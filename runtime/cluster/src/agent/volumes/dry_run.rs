@@ -8,22 +8,48 @@ use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::users::{FutureTask, future_tasks};
 use berth_wire::docker::CreateRequest;
 
+use super::{empty_binds, run_blocking};
 use crate::agent::ports::unavailable_ports;
 use crate::agent::tasks::wait_for_overlays;
 use crate::agent::{AgentState, images};
 use crate::transport::http::from_value;
 
+/// What a check does about a bind source that this host lacks, and that is an empty directory on the move's source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EmptyBinds {
+    /// It fails, without asking the source. That of a restore may be lost.
+    Required,
+    /// It passes. The tasks still run, and may yet write there.
+    Allowed,
+    /// It creates the directory.
+    Created,
+}
+
 /// Fails with the first thing that this host lacks. Fetches missing images.
-pub(super) async fn check_tasks(agent: &AgentState, moving: &VolumeMove) -> io::Result<()> {
-    let view = agent.store.snapshot();
+pub(super) async fn check_tasks(agent: &AgentState, moving: &VolumeMove, binds: EmptyBinds) -> io::Result<()> {
+    let (view, mut missing) = (agent.store.snapshot(), Vec::new());
     for task in future_tasks(&view, moving) {
-        let checked = check_task(agent, &view, &task, &moving.source).await;
+        let mut request: CreateRequest = from_value(&task.body)?;
+        if binds != EmptyBinds::Required {
+            let on_source: CreateRequest = from_value(&task.body_on_source)?;
+            missing.extend(empty_binds::take(agent, &moving.source, &mut request, on_source).await?);
+        }
+        let checked = check_task(agent, &view, &task, &request, &moving.source).await;
         checked.map_err(|error| io::Error::other(format!("service {}: {error}", task.service)))?;
+    }
+    if binds == EmptyBinds::Created {
+        run_blocking(move || missing.iter().try_for_each(empty_binds::EmptyBind::create)).await?;
     }
     Ok(())
 }
 
-async fn check_task(agent: &AgentState, state: &State, task: &FutureTask<'_>, source: &str) -> io::Result<()> {
+async fn check_task(
+    agent: &AgentState,
+    state: &State,
+    task: &FutureTask<'_>,
+    request: &CreateRequest,
+    source: &str,
+) -> io::Result<()> {
     let host = state.hosts.get(&agent.identity.id);
     let architecture = host.and_then(|host| host.facts.get("architecture"));
     let Some((image, _)) = task.revision.image_for(architecture.map(String::as_str)) else {
@@ -36,7 +62,6 @@ async fn check_task(agent: &AgentState, state: &State, task: &FutureTask<'_>, so
     wait_for_overlays(agent, state, task.revision)
         .await
         .map_err(io::Error::other)?;
-    let request: CreateRequest = from_value(&task.body)?;
     for (cause, problem) in [
         (ErrorKind::AddrInUse, "is in use"),
         (ErrorKind::AddrNotAvailable, "needs an address that the host lacks"),
@@ -46,5 +71,5 @@ async fn check_task(agent: &AgentState, state: &State, task: &FutureTask<'_>, so
         }
     }
     let engine = agent.local_engine().await;
-    engine.check_create(&image.id, &request).await
+    engine.check_create(&image.id, request).await
 }

@@ -12,7 +12,7 @@ use berth_tasks::boxed;
 use berth_volumes::{Connection, Offer, Receiver, check_space};
 use tokio::runtime::Handle;
 
-use super::dry_run::check_tasks;
+use super::dry_run::{EmptyBinds, check_tasks};
 use super::run_blocking;
 use crate::agent::{AgentState, images};
 use crate::local_engine::LocalEngine;
@@ -72,13 +72,18 @@ async fn accept(agent: &Arc<AgentState>, moving: &Arc<VolumeMove>, receiver: Rec
 }
 
 /// [`check_tasks`] for the receiver's thread. A copy can take hours, in which the services and this host change.
-fn blocking_check(agent: Arc<AgentState>, moving: Arc<VolumeMove>) -> impl Fn() -> io::Result<()> {
+fn blocking_check(agent: Arc<AgentState>, moving: Arc<VolumeMove>) -> impl Fn(bool) -> io::Result<()> {
     let runtime = Handle::current();
-    move || {
+    move |is_complete: bool| {
+        let binds = if is_complete {
+            EmptyBinds::Created
+        } else {
+            EmptyBinds::Allowed
+        };
         let (agent, moving) = (Arc::clone(&agent), Arc::clone(&moving));
         let check = runtime.spawn(boxed(async move {
             tokio::select! {
-                checked = check_tasks(&agent, &moving) => checked,
+                checked = check_tasks(&agent, &moving, binds) => checked,
                 () = agent.wait_for_end_of_move(&moving.id) => Err(io::Error::other("the move was aborted")),
             }
         }));
@@ -100,7 +105,7 @@ async fn prepare(agent: &AgentState, engine: &dyn LocalEngine, moving: &VolumeMo
             .await
             .map_err(io::Error::other)?;
     }
-    check_tasks(agent, moving).await
+    check_tasks(agent, moving, EmptyBinds::Allowed).await
 }
 
 /// Returns their data directories. A move is accepted only once, because a second connection finds the names taken.
