@@ -22,6 +22,8 @@ use berth_docker_api::{ApiConfig, FrontProcessUser, TcpConfig};
 use berth_engine::{EngineConfig, RegistryOptions};
 use berth_node::{ClientLimits, InitialCluster, LogLevel, LogLevelCallback, NodeConfig, NodeTls};
 use berth_sdk::EtcdClient;
+use berth_wire::docker::LogConfig;
+use berth_wire::log_options;
 use nix::unistd::{Group, User};
 
 use crate::config::tls::ListenerKind;
@@ -323,6 +325,10 @@ fn build_engine_config(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<E
         table: flags.table.clone(),
         cgroup_parent: flags.cgroup_parent.clone(),
         users: userns::id_map(flags)?,
+        log: LogConfig {
+            driver: flags.log_driver.clone(),
+            config: log_options::parse(&flags.log_opt).map_err(anyhow::Error::msg)?,
+        },
         registries: RegistryOptions {
             mirrors: flags.registry_mirror.clone(),
             insecure: flags.insecure_registry.clone(),
@@ -482,18 +488,22 @@ pub(crate) fn dns_settings(flags: &DnsFlags, use_default: bool) -> anyhow::Resul
     })
 }
 
-pub(crate) fn ambassador_settings(args: &AmbassadorArgs) -> anyhow::Result<AmbassadorSettings> {
-    let services = listen_addresses(args)?
+pub(crate) fn ambassador_settings(
+    args: &AmbassadorArgs,
+    remote: Option<berth_sdk::EngineClient>,
+) -> anyhow::Result<AmbassadorSettings> {
+    let services = listen_addresses(args, remote.is_some())?
         .into_iter()
         .map(|(service, listen)| ForwardedService {
             name: service.name.clone(),
             port: service.port,
             protocol: service.protocol,
-            listen: listen.to_owned(),
+            listen: listen.map(str::to_owned),
         });
     Ok(AmbassadorSettings {
         prefix: args.prefix.clone(),
         services: services.collect(),
+        remote,
         timeouts: RouteTimeouts {
             connect: Duration::from_secs(args.wait.into()),
             drain: Duration::from_secs(args.drain_time.into()),
@@ -503,14 +513,15 @@ pub(crate) fn ambassador_settings(args: &AmbassadorArgs) -> anyhow::Result<Ambas
     })
 }
 
-/// Pairs each service with its listen address.
-fn listen_addresses(args: &AmbassadorArgs) -> anyhow::Result<Vec<(&ServiceArg, &str)>> {
+/// Pairs each service with its listen address, which is optional on a machine outside the cluster.
+fn listen_addresses(args: &AmbassadorArgs, is_remote: bool) -> anyhow::Result<Vec<(&ServiceArg, Option<&str>)>> {
     let all = args
         .services
         .iter()
         .map(|service| match (&service.listen, &args.listen) {
-            (Some(listen), None) => Ok((service, listen.as_str())),
-            (None, Some(listen)) if args.services.len() == 1 => Ok((service, listen.as_str())),
+            (Some(listen), None) => Ok((service, Some(listen.as_str()))),
+            (None, Some(listen)) if args.services.len() == 1 => Ok((service, Some(listen.as_str()))),
+            (None, None) if is_remote => Ok((service, None)),
             (None, None) => bail!("{}: no listen address; use --listen HOST:PORT", service.name),
             (Some(_), Some(_)) | (None, Some(_)) => {
                 bail!("--listen: it is for one service without an address of its own, NAME=HOST:PORT for several")

@@ -38,6 +38,8 @@ pub mod labels;
 #[doc(hidden)]
 pub mod leftovers;
 #[doc(hidden)]
+pub mod log_options;
+#[doc(hidden)]
 pub mod maps;
 #[doc(hidden)]
 pub mod message;

@@ -6,6 +6,7 @@ mod binds;
 mod container_access;
 mod grants;
 mod hosts;
+mod log_options;
 mod lost_volumes;
 mod machines;
 mod metrics;
@@ -84,6 +85,7 @@ impl Api {
             .route("/berth/owned/{host}", get(ownership::inspect))
             .route("/berth/quorum", get(quorum::plan).post(quorum::restore))
             .route("/berth/strategy", post(placement::set_strategy))
+            .route("/berth/log-options", post(log_options::set))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))
             .merge(backups::routes())
@@ -96,6 +98,7 @@ impl Api {
             .merge(service_logs::routes())
             .merge(secrets::routes())
             .merge(stacks::routes())
+            .merge(web_ui::routes())
             .merge(volumes::routes());
         Self(router.with_state(cluster))
     }

@@ -116,6 +116,7 @@ impl TestEnv {
             subnet: Some("10.213.0.0/24".to_owned()),
             address_pools: Vec::new(),
             mtu: None,
+            log: berth_wire::docker::LogConfig::default(),
             registries: berth_engine::RegistryOptions::default(),
             table: self.tag.clone(),
             cgroup_parent: self.tag.clone(),

@@ -21,6 +21,7 @@ pub(crate) mod inputs;
 pub(crate) mod keys_identity;
 pub(crate) mod lifecycle;
 pub(crate) mod links;
+pub(crate) mod log_defaults;
 pub(crate) mod merge;
 pub(crate) mod names;
 pub(crate) mod network_failure;

@@ -9,6 +9,7 @@ pub(crate) mod engine_id;
 pub(crate) mod event_loop;
 pub(crate) mod events;
 pub(crate) mod handle;
+mod log_rotation;
 pub(crate) mod records;
 pub(crate) mod recover;
 mod restore;

@@ -34,7 +34,7 @@ pub use update::resolve_update;
 pub mod checks {
     pub use super::dns::{is_network_alias, is_printable_token, parse_extra_hosts};
     pub use super::limits::{MIN_MEMORY, MIN_NANO_CPUS};
-    pub use super::log::{LogOptionError, check_log_option};
+    pub use super::log::{LogOptionError, check_log_config, check_log_option};
     pub use super::mounts::{MAX_MOUNTS, has_read_only_conflict, image_path, misplaced_options, validate_target_for};
     pub use super::process::validate_uts_name;
     pub use super::validation::{HEALTH_TEST_KINDS, too_short_health_time};

@@ -42,6 +42,7 @@ pub mod volumes;
 #[cfg(test)]
 mod tests;
 
+pub use berth_plan::checks::check_log_config;
 pub use berth_plan::container_id_from;
 pub use containers::commands::{
     cancel_start, force_remove_container, placement_precondition, release_from_cluster, save_uploaded_archive,

@@ -167,6 +167,8 @@ def check_services_and_volumes():
     assert planned["losses"][0]["obstacles"][0] == {"kind": "volume", "subject": "data"}
     assert send("engine", "post", "/services/create", SERVICE)[0] == 201
     [service] = call("listServices", until=lambda rows: rows and rows[0]["state"] == "running")
+    call("getUsage", name="db", until=len)
+    assert call("getStackOverviews")[0]["volumes"] == ["data"]
     call("listStacks", quorum="true")
     call("probePaths", {"/etc/passwd": ""}, until=lambda paths: paths["/etc/passwd"]["digest"])
     survey = {"paths": {"/etc": None}, "constraints": ["node.hostname==none", "constraint:node==none"]}
@@ -216,6 +218,9 @@ def check_releases():
     call("endRelease", {"has_succeeded": True, "versions": {"blog_web": 1}}, stack="blog", number=1)
     [release] = call("listReleases", role="read-only", stack="blog")["releases"]
     assert release["who"] == "admin", release
+    for role, who in [(None, ""), ("read-only", "admin")]:
+        [shown] = call("getReleaseOverview", role=role, name="blog", until=lambda page: page["releases"])["releases"]
+        assert shown["who"] == who, shown
     call("beginRelease", {"restores": 1}, stack="blog")
     assert send("engine", "delete", "/services/blog_web")[0] == 200
     assert call("planRollback", stack="blog", number=1)["services"]
@@ -234,6 +239,8 @@ def check_problems():
 
 def check_settings():
     call("setStrategy", "binpack")
+    call("setLogOptions", {"max-size": "big"}, 400)
+    call("setLogOptions", {"max-size": "10m"})
     call("setBackups", {"to": "nowhere", "key": "key"}, 400)
     call("setBackups", {"to": "off"})
     call("getNetwork", probe="true")

@@ -25,7 +25,7 @@ const DENIED: &str = "
     /auth /build /build/prune /commit /grpc /session /distribution/*/json /exec/*/start /exec/*/resize
     /containers/create /containers/prune /containers/* /containers/*/* /containers/*/update /containers/*/start
     /containers/*/stop /containers/*/restart /containers/*/kill /containers/*/pause /containers/*/unpause
-    /containers/*/maintenance
+    /containers/*/maintenance /containers/*/tunnel/* /berth/ui
     /containers/*/rename /containers/*/wait /containers/*/attach /containers/*/attach/ws /containers/*/resize
     /containers/*/archive /containers/*/export /containers/*/exec
     /images/search /images/prune /images/create /images/load /images/get /images/* /images/*/get /images/*/tag
@@ -35,7 +35,7 @@ const DENIED: &str = "
     /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/creatable /berth/stacks/*/forecast
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/services/*/stop /berth/services/*/start /berth/quorum
-    /berth/hosts/* /berth/strategy /berth/machines /berth/machines/* /berth/plans /berth/owned/*
+    /berth/hosts/* /berth/strategy /berth/log-options /berth/machines /berth/machines/* /berth/plans /berth/owned/*
     /berth/backups/setting /berth/backups/probe /berth/backups/forget /berth/backups/plans /berth/backups/restores/*
     /berth/backups/jobs /berth/backups/jobs/* /berth/backups/jobs/*/* /berth/backups/recovery
     /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local /berth/abandonments/steps

@@ -10,10 +10,11 @@ use super::access::AccessCommand;
 use super::machine::MachineCommand;
 
 /// `berth cluster set` needs one of these flags.
-const SETTINGS: [&str; 7] = [
+const SETTINGS: [&str; 8] = [
     "strategy",
     "network",
     "range",
+    "log_opt",
     "backup_to",
     "backup_env",
     "backup_key",
@@ -145,7 +146,7 @@ pub(crate) enum ClusterAction {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Change the placement strategy, the cluster network or the backups
+    /// Change the placement strategy, the cluster network, the limits of logs or the backups
     ///
     /// Backups need restic 0.18 or later on every host. They save the cluster's state and all named volumes hourly.
     ///
@@ -201,6 +202,10 @@ pub(crate) struct ClusterSettingFlags {
     /// while the network is off
     #[arg(long, value_name = "CIDR")]
     pub(crate) range: Option<Cidr>,
+    /// Default log option of new containers and tasks, such as max-size=50m; may be repeated. These replace all earlier
+    /// ones, and '' leaves none. A host's --log-opt and a container's own options override them
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) log_opt: Vec<String>,
 }
 
 /// The cluster's backup repository.

@@ -293,6 +293,19 @@ pub struct EngineFlags {
         help_heading = "Engine"
     )]
     pub mtu: Option<u32>,
+    /// Log driver of containers that name none: json-file, local, journald, syslog or none
+    #[arg(
+        long,
+        env,
+        value_name = "DRIVER",
+        default_value = "json-file",
+        help_heading = "Engine"
+    )]
+    pub log_driver: String,
+    /// Default option of that driver for new containers, such as max-size=10m, or max-size=-1 to keep all output; may
+    /// be repeated. It overrides the cluster's
+    #[arg(long, env, value_name = "NAME=VALUE", help_heading = "Engine")]
+    pub log_opt: Vec<String>,
     /// Docker Hub mirror to try first; may be repeated
     #[arg(long, env, value_name = "URL", value_delimiter = ',', help_heading = "Engine")]
     pub registry_mirror: Vec<String>,

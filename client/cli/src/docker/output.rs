@@ -293,7 +293,9 @@ pub(crate) fn format_info(info: &SystemInfo) -> String {
         text.push_str(&format!("{name}: {value}\n"));
     }
     for warning in info.warnings.iter().flatten() {
-        text.push_str(&format!("warning: {warning}\n"));
+        let warning = warning.strip_prefix("WARNING: ").unwrap_or(warning);
+        text.push_str(&crate::terminal::laid_out(&format!("warning: {warning}")));
+        text.push('\n');
     }
     text
 }

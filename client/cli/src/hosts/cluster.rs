@@ -4,6 +4,7 @@ use std::path::Path;
 
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{HostRow, Strategy};
+use berth_wire::log_options::{self, LogOptions};
 use berth_wire::network::{Mode, NEW_CLUSTER_MODE, NetworkReport, NetworkSetting};
 use tokio::time::timeout;
 
@@ -12,8 +13,9 @@ use crate::args::{
     ClusterAction, ClusterInitArgs, ClusterSettingFlags, HostsUpArgs, NetworkModeName, Output, StrategyName,
 };
 use crate::docker::cluster_network;
+use crate::documents;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{eprint_line, print_line};
+use crate::terminal::{eprint_line, eprint_message, print_line};
 
 /// If one of these files is present, `berth up` was probably meant to be `berth compose up`.
 const COMPOSE_FILES: [&str; 4] = [
@@ -94,7 +96,7 @@ fn reject_address_change(hosts: &[HostRow], address: &str) -> Result<(), Failure
 }
 
 async fn create(engine: &EngineClient, args: &ClusterInitArgs, output: Output) -> Outcome {
-    let range = args.settings.range;
+    let (range, logs) = (args.settings.range, chosen_log_options(&args.settings)?);
     let network = chosen_mode(&args.settings)
         .or(range.and(Some(NEW_CLUSTER_MODE)))
         .map(|mode| NetworkSetting { mode, range });
@@ -102,6 +104,7 @@ async fn create(engine: &EngineClient, args: &ClusterInitArgs, output: Output) -
         .up_with_network(&args.listen_addr, &args.advertise_addr, network.as_ref())
         .await?;
     configure_strategy(engine, &args.settings).await?;
+    configure_logs(engine, logs).await?;
     configure_network(engine, &args.settings, true).await?;
     if output == Output::Text {
         eprint_line("this host is the first of a cluster. To add another one, run there:");
@@ -147,6 +150,7 @@ async fn replace_authority(engine: &EngineClient) -> Result<(), Failure> {
 }
 
 async fn set(engine: &EngineClient, settings: &ClusterSettingFlags) -> Outcome {
+    configure_logs(engine, chosen_log_options(settings)?).await?;
     configure_strategy(engine, settings).await?;
     configure_network(engine, settings, false).await?;
     Ok(0)
@@ -157,6 +161,23 @@ async fn configure_strategy(engine: &EngineClient, args: &ClusterSettingFlags) -
         Some(StrategyName::Spread) => engine.set_strategy(Strategy::Spread).await?,
         Some(StrategyName::Binpack) => engine.set_strategy(Strategy::Binpack).await?,
         None => {}
+    }
+    Ok(())
+}
+
+fn chosen_log_options(args: &ClusterSettingFlags) -> Result<Option<LogOptions>, Failure> {
+    let options = log_options::parse(&args.log_opt).map_err(Failure::usage)?;
+    Ok((!args.log_opt.is_empty()).then_some(options))
+}
+
+async fn configure_logs(engine: &EngineClient, options: Option<LogOptions>) -> Result<(), Failure> {
+    let Some(options) = options else { return Ok(()) };
+    documents::post::<()>(engine, "/berth/log-options", &options).await?;
+    eprint_message("new containers and tasks get these log options; existing ones keep theirs");
+    for row in engine.hosts().await.unwrap_or_default() {
+        if !row.host.supports(log_options::ATTRIBUTE) {
+            eprint_message(&format!("warning: {} ignores them until it is upgraded", row.host.name));
+        }
     }
     Ok(())
 }

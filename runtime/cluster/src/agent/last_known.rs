@@ -1,10 +1,11 @@
-//! What services had on this host when it last saw the cluster's state, for after a restart without quorum.
+//! What applied to this host when it last saw the cluster's state, for after a restart without quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::{Feature, State};
+use berth_wire::log_options::LogOptions;
 use berth_wire::maps::CollectMap as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -22,6 +23,9 @@ pub(crate) struct LastKnown {
     pub(crate) has_services: bool,
     /// The volumes that slots use here, each with the name of one service.
     pub(crate) volumes: BTreeMap<String, String>,
+    /// The cluster's default log options.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) log_options: LogOptions,
 }
 
 impl LastKnown {
@@ -45,6 +49,7 @@ impl LastKnown {
         Self {
             has_services: Feature::Services.is_used(state),
             volumes: volumes.collect_map(),
+            log_options: state.log_options.as_deref().cloned().unwrap_or_default(),
         }
     }
 
@@ -76,7 +81,8 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
     let (host, mut saved) = (agent.identity.id.as_str(), None);
     let version = |view: &View| {
         let deploy = view.guards.get(&Feature::Services).map(|guard| guard.index);
-        (deploy, view.slot_volumes.get(host).map(|record| record.index))
+        let logs = view.log_options.as_ref().map(|options| options.index);
+        (deploy, logs, view.slot_volumes.get(host).map(|record| record.index))
     };
     loop {
         let change = move |view: &View| {

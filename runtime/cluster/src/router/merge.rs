@@ -173,6 +173,9 @@ pub(super) fn system_status(view: &View, hosts: &[(&HostDocument, Result<&Value,
         json!(["Strategy", view.strategy.as_str()]),
         json!(["Nodes", hosts.len().to_string()]),
     ];
+    if let Some(options) = view.log_options.as_deref().filter(|options| !options.is_empty()) {
+        lines.insert(1, json!(["Log options", berth_wire::log_options::format(options)]));
+    }
     for (host, info) in hosts {
         lines.push(json!([
             format!(" {}", host.name),

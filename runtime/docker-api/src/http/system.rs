@@ -124,7 +124,7 @@ async fn engine_info(api: &Api) -> Result<SystemInfo, Failure> {
                 .to_vec(),
         },
         system_time: clock::render(clock::now()),
-        logging_driver: "json-file".to_owned(),
+        logging_driver: api.engine.log_driver().to_owned(),
         cgroup_driver: "cgroupfs".to_owned(),
         cgroup_version: api.identity.cgroup_version.to_owned(),
         n_events_listener: i64::try_from(api.engine.events().subscriber_count()).unwrap_or(i64::MAX),
@@ -151,15 +151,16 @@ async fn engine_info(api: &Api) -> Result<SystemInfo, Failure> {
         },
         live_restore_enabled: true,
         security_options: security_options(facts),
-        warnings: kernel_table_warnings(),
+        warnings: host_warnings(api),
         ..required_features()
     })
 }
 
-fn kernel_table_warnings() -> Option<Vec<String>> {
+fn host_warnings(api: &Api) -> Option<Vec<String>> {
     let tables = berth_exec::kernel_tables::usage().into_iter();
     let warnings: Vec<String> = tables
         .filter_map(|table| Some(format!("WARNING: {}", table.warning()?)))
+        .chain(api.engine.log_warning().map(|warning| format!("WARNING: {warning}")))
         .collect();
     (!warnings.is_empty()).then_some(warnings)
 }

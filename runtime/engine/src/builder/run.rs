@@ -262,6 +262,8 @@ impl StageBuild<'_> {
             ..self.builder.request.host_config.clone()
         };
         host_config.log_config.driver = LOG_DRIVER.to_owned();
+        // No default may rotate the output away before the client has it.
+        host_config.log_config.config = [("max-size".to_owned(), "-1".to_owned())].into();
         host_config.tmpfs.extend(command.mounts.tmpfs());
         if !command.network.is_empty() {
             host_config.network_mode.clone_from(&command.network);

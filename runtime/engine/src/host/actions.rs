@@ -57,6 +57,7 @@ use crate::model::container::{Container, RunState};
 use crate::model::error::Failure;
 use crate::model::inputs::{Input, ProcessExit, Reply};
 use crate::model::lifecycle::Outcome;
+use crate::model::log_defaults::LogDefaults;
 use crate::model::merge;
 use crate::model::start_gate::ClusterStartControl;
 
@@ -116,6 +117,7 @@ pub(crate) struct SharedHostState {
     pub(crate) cgroup_parent: String,
     /// Default MTU of networks, in bytes.
     pub(crate) mtu: Option<u32>,
+    pub(crate) logs: LogDefaults,
 }
 
 /// Docker's warning when the host does not support block I/O weight.
@@ -127,6 +129,13 @@ pub(crate) const KERNEL_MEMORY_DEPRECATED_WARNING: &str =
     "Specifying a kernel memory limit is deprecated and will be removed in a future release.";
 
 impl SharedHostState {
+    /// See [`LogDefaults::warning`].
+    pub(crate) fn log_warning(&self) -> Option<String> {
+        let cluster = self.gate.as_ref().and_then(|gate| gate.log_options());
+        let is_in_cluster = cluster.is_some();
+        self.logs.warning(&cluster.unwrap_or_default(), is_in_cluster)
+    }
+
     /// The host's capabilities, with a fresh list of the loaded AppArmor profiles.
     pub(crate) fn current_host_info(&self) -> Cow<'_, HostFeatures> {
         match &self.facts.apparmor {
@@ -159,12 +168,20 @@ impl Actions {
         given: &ResolveContext,
     ) -> Result<ResolvedRequest, PlanError> {
         let facts = self.shared.current_host_info();
-        let spec = berth_plan::resolve_with_context(request, image, id, name, &facts, given)?;
+        let cluster = self.shared.gate.as_ref().and_then(|gate| gate.log_options());
+        let log = self
+            .shared
+            .logs
+            .inherit(&request.host_config.log_config, &cluster.unwrap_or_default());
+        let mut limited = request.clone();
+        limited.host_config.log_config = self.shared.logs.limit(log.clone());
+        let spec = berth_plan::resolve_with_context(&limited, image, id, name, &facts, given)?;
         let mut config = merge::merge_config(request, image, id);
         if config.hostname.is_empty() {
             config.hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         }
         let mut host_config = merge::host_config_with_defaults(request);
+        host_config.log_config = log;
         let mut warnings = Vec::new();
         if spec.network == Network::Host && !host_config.port_bindings.is_empty() {
             warnings.push("Published ports are discarded when using host network mode".to_owned());

@@ -8,6 +8,7 @@ use berth_dns::ServiceNameResolver;
 use berth_plan::IdMap;
 use berth_registry::RegistryOptions;
 use berth_wire::address_pool::AddressPool;
+use berth_wire::docker::LogConfig;
 use berth_wire::network::ClusterNetwork;
 
 use crate::model::error::EngineError;
@@ -40,6 +41,8 @@ pub struct EngineConfig {
     /// volumes in a separate `USER.GROUP` subdirectory of the data directory, where files written by
     /// containers have the remapped IDs.
     pub users: Option<IdMap>,
+    /// The default log driver, which is `json-file` if empty, and its options.
+    pub log: LogConfig,
     /// Registry connection options.
     pub registries: RegistryOptions,
     /// Looks up services on other hosts, so that `--link` can name a service as well as a local container.
@@ -58,12 +61,13 @@ impl EngineConfig {
     /// Validates the configuration, without side effects.
     ///
     /// # Errors
-    /// Fails if the subnet or a registry option is invalid.
+    /// Fails if the subnet, a registry option or a log option is invalid.
     pub fn check(&self) -> Result<(), EngineError> {
         if let Some(subnet) = &self.subnet {
             subnet.parse::<Subnet>()?;
         }
         self.registries.validate()?;
+        berth_plan::checks::check_log_config(&self.log).map_err(EngineError::Log)?;
         Ok(())
     }
 }

@@ -24,6 +24,9 @@ pub enum EngineError {
     /// An insecure-registry setting is invalid.
     #[error(transparent)]
     Registry(#[from] RegistryOptionsError),
+    /// The default log driver or one of its options is invalid.
+    #[error("invalid --log-driver or --log-opt")]
+    Log(#[source] PlanError),
     /// A directory or file cannot be created or read.
     #[error("{path}: {action} failed", path = path.display())]
     Path {

@@ -89,7 +89,6 @@ pub(crate) fn host_config_with_defaults(request: &CreateRequest) -> HostConfig {
         }
     };
     fill(&mut host.network_mode, "default");
-    fill(&mut host.log_config.driver, "json-file");
     fill(&mut host.restart_policy.name, "no");
     fill(&mut host.ipc_mode, "private");
     fill(&mut host.runtime, "berth");

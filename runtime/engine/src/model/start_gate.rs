@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use berth_wire::data::{Evidence, Standing};
+use berth_wire::log_options::LogOptions;
 use tokio::sync::watch;
 
 use crate::model::ownership::OwnersFuture;
@@ -69,6 +70,11 @@ pub trait ClusterStartControl: Debug + Send + Sync {
     /// The socket to mount in place of a bind's `source`, if that is the engine's and the container must see its
     /// project on all hosts. Blocks.
     fn project_socket(&self, _id: &str, _labels: &BTreeMap<String, String>, _source: &Path) -> Option<PathBuf> {
+        None
+    }
+
+    /// The cluster's default log options; `None` outside a cluster.
+    fn log_options(&self) -> Option<LogOptions> {
         None
     }
 

@@ -32,6 +32,7 @@ use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
 use crate::model::execs::Execs;
 use crate::model::inputs::{Input, LifecycleOperation};
+use crate::model::log_defaults::LogDefaults;
 use crate::model::networks::{Network, Networks};
 use crate::model::registration::{LastRegistrationWrite, RegistrationAckChannel, Registrations};
 use crate::model::subnet::Subnet;
@@ -42,6 +43,7 @@ use crate::service::engine_id::load_or_create_id;
 use crate::service::event_loop::{DnsState, EventLoop, OverlayState, PendingReplies, RegistrationTracker};
 use crate::service::events::Events;
 use crate::service::handle::{Handle, INPUT_QUEUE_CAPACITY};
+use crate::service::log_rotation;
 use crate::service::records::Records;
 use crate::service::recover::{RecoveredEngineState, recover};
 use crate::service::restore::restore_lost_records;
@@ -285,6 +287,7 @@ fn prepare_engine(
 ) -> Result<PreparedEngine, EngineError> {
     let claimed = ReservedHostResources::acquire(config)?;
     let (subnet, starts) = (claimed.subnet, Arc::new(StartTracker::default()));
+    let rotation = log_rotation::load_or_decide(&config.data_dir, &containers_dir(config));
     load_apparmor_profile();
     let (host_info, users) = users::probe_host(config)?;
     let mut records = Records::open(&config.data_dir)?;
@@ -323,8 +326,15 @@ fn prepare_engine(
             host: subnet.gateway(),
             cgroup_parent: config.cgroup_parent.clone(),
             mtu: config.mtu,
+            logs: LogDefaults {
+                host: config.log.clone(),
+                rotates: rotation.is_on,
+            },
         }),
     };
+    if let Some(warning) = actions.shared.log_warning().filter(|_| rotation.is_new) {
+        tracing::warn!("{warning}");
+    }
     let (networks, recovered) = recover_previous_state(config, subnet, &mut records, &recorded, adopted, &actions)?;
     reconcile::spawn(&actions.shared, &claims).map_err(EngineError::Thread)?;
     Ok(assemble_engine(config, actions, records, networks, recovered, claims))

@@ -104,6 +104,18 @@ impl EngineHandle {
         &self.data_dir
     }
 
+    /// The log driver of containers that name none.
+    #[must_use]
+    pub fn log_driver(&self) -> &str {
+        self.actions.shared.logs.driver()
+    }
+
+    /// Says how to switch rotation on, if new containers keep all their output only because of an upgrade.
+    #[must_use]
+    pub fn log_warning(&self) -> Option<String> {
+        self.actions.shared.log_warning()
+    }
+
     /// The engine's unique ID.
     #[must_use]
     pub fn id(&self) -> &str {

@@ -8,7 +8,7 @@ use crate::host::atomic_write::write_atomically;
 use crate::host::random::random_bytes;
 
 /// Name of the file in the data directory that stores the engine ID.
-const ENGINE_ID_FILE: &str = "engine-id";
+pub(super) const ENGINE_ID_FILE: &str = "engine-id";
 
 /// Loads or creates the engine's UUID. If it cannot be saved, as on a full disk, it lasts only for this run.
 pub(crate) fn load_or_create_id(data_dir: &Path) -> String {

@@ -1,6 +1,6 @@
 //! Validates the log driver and its rotation options.
 
-use berth_wire::docker::HostConfig;
+use berth_wire::docker::{HostConfig, LogConfig};
 
 use crate::error::PlanError;
 use crate::spec::LogSettings;
@@ -64,6 +64,18 @@ pub(super) fn resolve_log_config(host: &HostConfig) -> Result<LogSettings, PlanE
     let max_size = max_size.unwrap_or(default.map(|limit| limit.max_size));
     let limit = max_size.map(|max_size| LogLimit { max_size, max_files });
     Ok(LogSettings { kept: true, limit })
+}
+
+/// Checks a driver and options that are the defaults of containers.
+///
+/// # Errors
+/// If a container with them would be refused.
+pub fn check_log_config(config: &LogConfig) -> Result<(), PlanError> {
+    let host = HostConfig {
+        log_config: config.clone(),
+        ..HostConfig::default()
+    };
+    resolve_log_config(&host).map(drop)
 }
 
 /// Checks one option of a log driver, for containers and services alike.

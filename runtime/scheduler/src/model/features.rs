@@ -38,6 +38,8 @@ pub enum Feature {
     DataMap,
     /// Hosts run the `post_start` and `pre_stop` of tasks.
     Hooks,
+    /// Hosts apply the cluster's default log options.
+    LogOptions,
 }
 
 /// What keeps older versions out once a feature has been used.
@@ -52,7 +54,7 @@ struct Guard {
 
 impl Feature {
     /// Every feature. This version has them all.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Handover,
         Self::Secrets,
         Self::Network,
@@ -65,6 +67,7 @@ impl Feature {
         Self::Backups,
         Self::DataMap,
         Self::Hooks,
+        Self::LogOptions,
     ];
 
     /// The host attribute and the guard. Other versions read these names and numbers.
@@ -88,6 +91,7 @@ impl Feature {
             Self::Projects => ("projects", guard("projects-guard", 6, "run the cluster's projects")),
             Self::Backups => ("backups", guard("backups-guard", 7, "back up the cluster's volumes")),
             Self::DataMap => ("data-map", None),
+            Self::LogOptions => (berth_wire::log_options::ATTRIBUTE, None),
             Self::Hooks => (
                 "hooks",
                 guard("hooks-guard", 8, "run the hooks of the cluster's services"),
@@ -238,6 +242,7 @@ mod tests {
             ("backups", Some(("/_berth/cluster/backups-guard", 7))),
             ("data-map", None),
             ("hooks", Some(("/_berth/cluster/hooks-guard", 8))),
+            ("log-options", None),
         ];
         let new = HostDocument {
             name: "a".to_owned(),

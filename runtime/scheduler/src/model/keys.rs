@@ -5,7 +5,7 @@
 //! | `hosts/HOST`, `leases/HOST`, `status/HOST` | a host's description, liveness lease and status | its agent |
 //! | `registrations/HOST` | the key of the lease that the host's service discovery entries are attached to | the host's announcer, which writes those entries |
 //! | `restored/HOST` | marks the host's records as restored from a backup and unconfirmed | `berth restore`; the agent deletes it |
-//! | `settings/HOST`, `strategy` | operator settings | any host |
+//! | `settings/HOST`, `strategy`, `log-options` | operator settings | any host |
 //! | `membership` | the host that joined last; a condition for writes that depend on the list of hosts | the host that admits it |
 //! | `scheduler` | the active scheduler's host; the key's index is the term | that host |
 //! | `containers/ID/request`, `order` | the client's create request; the target of a `rebalance` move | the host that received the request |
@@ -69,6 +69,12 @@ pub fn ca_rotation() -> String {
 #[must_use]
 pub fn quorum_recovery() -> String {
     document_key("quorum", "recovery")
+}
+
+/// The key of the default log options.
+#[must_use]
+pub fn log_options() -> String {
+    format!("{DIRECTORY}/log-options")
 }
 
 /// The key of the placement strategy.

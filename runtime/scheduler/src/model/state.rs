@@ -299,6 +299,8 @@ pub struct State {
     pub settings: OrdMap<String, Stored<StoredHostSettings>>,
     /// The strategy for choosing among eligible hosts.
     pub strategy: Strategy,
+    /// The default log options of new containers.
+    pub log_options: Option<Stored<berth_wire::log_options::LogOptions>>,
     /// The active scheduler.
     pub scheduler: Option<Stored<SchedulerIdentity>>,
     /// The containers created through the cluster-wide Docker API socket, by id.
@@ -380,6 +382,7 @@ impl State {
             "faults" => insert_or_remove(&mut self.faults, id, parse_document(value, index)),
             "settings" => insert_or_remove(&mut self.settings, id, parse_document(value, index)),
             "strategy" => self.strategy = parse_document(value, index).map(|stored| *stored).unwrap_or_default(),
+            "log-options" => self.log_options = parse_document(value, index),
             "scheduler" => self.scheduler = parse_document(value, index),
             "containers" => {
                 self.apply_to_container(rest, value, index);
