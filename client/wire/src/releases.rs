@@ -38,6 +38,9 @@ pub struct ReleaseRow {
     pub images: BTreeMap<String, String>,
     /// The services that differ from the last good release before it, or else from the one before it.
     pub changes: BTreeSet<String>,
+    /// As in [`Beginning`]; a rollback has that of its target.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub commit: String,
 }
 
 /// How a deploy has ended.
@@ -79,6 +82,24 @@ pub struct Beginning {
     pub who: String,
     /// The target of a rollback.
     pub restores: Option<u64>,
+    /// The git commit of the project's directory, with `-dirty` if files differ from it; empty if there is none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub commit: String,
+}
+
+/// The response to the beginning or the end of a release.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ReleaseNumber {
+    /// A deploy that has only repeated the release before it ends with that number.
+    pub number: u64,
+}
+
+/// The response to the return of one service.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ReturnedService {
+    /// The service's ID.
+    #[serde(rename = "ID")]
+    pub id: String,
 }
 
 /// The request that ends a release.

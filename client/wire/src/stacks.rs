@@ -56,7 +56,7 @@ pub struct StackService {
     /// Its name in the cluster, such as `shop_web`.
     pub name: String,
     /// Its published ports.
-    pub ports: Option<Vec<PublishedPort>>,
+    pub ports: Vec<PublishedPort>,
     /// The slots that serve.
     pub running: u64,
     /// Its stack; empty if it has none.
@@ -136,4 +136,32 @@ pub struct SpecPlan {
     /// Why the image may not be the newest. A deploy reports this again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+    use crate::releases::{ReleaseList, ReleaseNumber};
+
+    fn assert_same<T: Serialize + DeserializeOwned>(recorded: &str) {
+        let written = serde_json::json!(crate::json::from_str::<T>(recorded).unwrap());
+        assert_eq!(written, crate::json::from_str::<serde_json::Value>(recorded).unwrap());
+    }
+
+    #[test]
+    fn documents_are_those_of_the_release() {
+        let checks: [fn(&str); 4] = [
+            assert_same::<StackStatus>,
+            assert_same::<SpecPlan>,
+            assert_same::<ReleaseList>,
+            assert_same::<ReleaseNumber>,
+        ];
+        let recorded = Vec::from_iter(include_str!("stacks/responses-0.2.0.jsonl").lines());
+        assert_eq!(recorded.len(), checks.len());
+        for (check, line) in checks.into_iter().zip(recorded) {
+            check(line);
+        }
+    }
 }

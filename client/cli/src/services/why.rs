@@ -28,7 +28,7 @@ use berth_discovery::announce::{
 };
 use berth_discovery::reachability::{Reachability, bridge_reachability};
 use explain::{DiscoveryEvidence, explain, short_name};
-use services::{Catalog, Service};
+use services::{Catalog, published_ports, starting_task};
 
 /// Timeout of the read that checks whether the store has a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         for line in catalog
             .named(&args.service)
             .into_iter()
-            .flat_map(Service::published_ports)
+            .flat_map(published_ports)
         {
             print(&escape_as_single_line(&line))?;
         }
@@ -98,8 +98,8 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
 }
 
 /// Until a task has used up the retries of its health check, only its engine has the output.
-async fn print_open_checks(global: &GlobalFlags, services: Vec<&Service>) -> std::io::Result<()> {
-    for (slot, id) in services.into_iter().filter_map(Service::starting_task) {
+async fn print_open_checks(global: &GlobalFlags, services: Vec<&berth_wire::stacks::StackService>) -> std::io::Result<()> {
+    for (slot, id) in services.into_iter().filter_map(starting_task) {
         if let engine::ContainerLookup::Found(found) = engine::find_container(global, id, true).await
             && let Some(failure) = found.failure
         {

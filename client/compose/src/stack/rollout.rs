@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::ServiceState;
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message::{Part, parts, printable};
 use berth_wire::reasons::DeployFailure;
 use serde::Deserialize;
 
@@ -387,9 +388,10 @@ impl Watch {
                 format!("Updating {done}/{}", stored.desired)
             }
         };
-        match stored.message.as_str() {
-            "" => activity,
-            message => format!("{activity} ({message})"),
+        // The advice follows if the deploy fails.
+        match parts(&stored.message).first() {
+            Some(Part::Text(cause)) => format!("{activity} ({})", printable(cause.trim_end_matches(['.', ':']))),
+            Some(Part::Command(_)) | None => activity,
         }
     }
 

@@ -1,10 +1,14 @@
-//! The cluster's report on a stack: the response of `/berth/stacks/NAME`.
+//! What Compose concludes from the cluster's report on a stack, the response of `/berth/stacks/NAME`.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use berth_wire::binds::BindRecord;
 use berth_wire::cluster::ServiceState;
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message::shell_word;
+use berth_wire::stacks;
+pub(super) use berth_wire::stacks::StackTask;
 use serde::Deserialize;
 
 use crate::names;
@@ -15,81 +19,39 @@ const CRASH_LOOP_SECS: i64 = 120;
 
 /// The services under a stack's name, and whether the cluster can run a stack.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
+#[serde(from = "stacks::StackStatus")]
 pub struct StackStatus {
-    /// The host that responded.
-    pub(super) host_id: String,
-    /// The IDs that it had before it last joined.
-    pub(super) former_host_ids: Vec<String>,
-    /// Whether the request came through the cluster socket.
-    pub is_cluster_socket: bool,
-    /// Whether the cluster network is on.
-    pub(crate) has_network: bool,
-    /// Names the hosts that are too old for a Compose stack, if there are any.
-    pub(super) unsupported: String,
+    /// Without its services.
+    document: stacks::StackStatus,
     pub(super) services: Vec<StackService>,
-    binds: Option<BindRecord>,
 }
 
 /// A service of the cluster.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub struct StackService {
-    /// Its ID.
-    pub id: String,
-    /// Its name in the cluster, such as `shop_web`.
-    pub name: String,
-    /// Its labels, which are not those of its containers.
-    pub labels: BTreeMap<String, String>,
-    /// Increases by one with each update or rollback.
-    pub version: u64,
-    /// How its last deploy stands.
-    pub state: ServiceState,
-    /// Whether it was stopped on request.
-    pub is_stopped: bool,
-    pub(super) message: String,
-    pub(super) image: String,
-    pub(super) mode: String,
-    pub(super) ports: Vec<PublishedPort>,
-    pub(super) desired: u64,
-    pub(super) running: u64,
-    pub(super) up_to_date: u64,
-    pub(super) completed: u64,
-    /// The IDs of the tasks that began a crash loop.
-    pub(super) first_crashes: Vec<String>,
-    pub(super) tasks: Vec<StackTask>,
+#[serde(transparent)]
+pub struct StackService(stacks::StackService);
+
+impl From<stacks::StackStatus> for StackStatus {
+    fn from(mut document: stacks::StackStatus) -> Self {
+        let services = document.services.drain(..).map(StackService).collect();
+        Self { document, services }
+    }
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(super) struct PublishedPort {
-    pub(super) protocol: String,
-    pub(super) target_port: u16,
-    pub(super) published_port: u16,
-    pub(super) publish_mode: String,
+impl Deref for StackStatus {
+    type Target = stacks::StackStatus;
+
+    fn deref(&self) -> &Self::Target {
+        &self.document
+    }
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct StackTask {
-    /// The ID that its container has or will have.
-    pub(super) id: String,
-    /// The same for all tasks of a slot, such as `web.1`.
-    pub(super) name: String,
-    pub(super) alias: String,
-    pub(super) slot: u64,
-    /// One of Swarm's task states.
-    pub(super) state: String,
-    /// Whether it has not been replaced or scaled away.
-    pub(super) is_active: bool,
-    pub(super) is_up_to_date: bool,
-    /// Whether it has ended, and is not restarted.
-    pub(super) has_given_up: bool,
-    /// The failures in a row of its predecessors.
-    pub(super) failures: u32,
-    pub(super) error: String,
-    /// When its state last changed, in Unix nanoseconds.
-    pub(super) time: i64,
+impl Deref for StackService {
+    type Target = stacks::StackService;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
 impl StackStatus {
@@ -224,10 +186,8 @@ impl StackService {
         let is_first = |task: &&StackTask| task.name == later.name && self.first_crashes.contains(&task.id);
         let first = self.tasks.iter().find(is_first).filter(|_| later.state == "failed");
         first.map_or_else(String::new, |StackTask { id, error, .. }| {
-            format!(
-                "; its first crash ({id:.12}, kept in compose logs {}): {error}",
-                self.compose_name()
-            )
+            let name = shell_word(self.compose_name());
+            format!(". Its first crash was {id:.12}: {error}. That log is kept: `compose logs {name}`")
         })
     }
 

@@ -18,10 +18,8 @@ pub enum Transition {
     Failed(String),
 }
 
-impl StackTask {
-    fn is_on_live_host(&self) -> bool {
-        ["preparing", "ready", "starting", "running"].contains(&self.state.as_str())
-    }
+fn is_on_live_host(task: &StackTask) -> bool {
+    ["preparing", "ready", "starting", "running"].contains(&task.state.as_str())
 }
 
 impl StackService {
@@ -58,7 +56,7 @@ impl StackService {
     /// How far an acknowledged stop is. It leaves a job whose run has ended as it is.
     #[must_use]
     pub fn stop_progress(&self) -> Transition {
-        let is_busy = self.tasks.iter().any(StackTask::is_on_live_host);
+        let is_busy = self.tasks.iter().any(is_on_live_host);
         if !self.is_stopped && (is_busy || !self.is_job()) {
             Transition::Failed("another client has started it".to_owned())
         } else if is_busy {

@@ -118,7 +118,7 @@ fn with_alias_and_ports(service: &StackService, task: &StackTask, mut row: Conta
         row.ports.push(PortSummary {
             ip: "0.0.0.0".to_owned(),
             private_port: port.target_port,
-            public_port: Some(port.published_port),
+            public_port: port.published_port,
             protocol: port.protocol.clone(),
         });
     }

@@ -12,10 +12,9 @@ use berth_scheduler::services::{ServiceError, swarm_id};
 use berth_scheduler::{Scheduler, State};
 use berth_wire::access::Identity;
 use berth_wire::binds::SurveyRequest;
-use berth_wire::releases::{Beginning, Ending};
+use berth_wire::releases::{Beginning, Ending, ReleaseNumber, ReturnedService};
 use http::HeaderMap;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::access_change::client_of;
 use super::binds::survey_hosts;
@@ -79,7 +78,7 @@ async fn record(
         match number.load(Ordering::Relaxed) {
             0 => joined.store.commit_guarded(&write).await?,
             _ if has_unused => joined.store.commit_guarded(&clean_up).await?,
-            number => return json_response(&json!({ "number": number })),
+            number => return json_response(&ReleaseNumber { number }),
         }
     }
     Err(ClusterError::Conflict(format!(
@@ -147,5 +146,6 @@ async fn restore_service(
     };
     joined.store.commit_guarded(&decide).await?;
     let view = joined.store.snapshot();
-    json_response(&json!({ "ID": view.services.find(&name)?.id }))
+    let id = view.services.find(&name)?.id.clone();
+    json_response(&ReturnedService { id })
 }

@@ -214,9 +214,7 @@ async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body
         None => commands::create_service(&view, &id, &deploy)?,
     };
     let mut plan = plan_deploy(&view, &id, &transaction, query.hosts.0)?;
-    if !images.warnings.is_empty() {
-        plan["warnings"] = json!(images.warnings);
-    }
+    plan.warnings.extend(images.warnings.iter().cloned());
     json_response(&plan)
 }
 

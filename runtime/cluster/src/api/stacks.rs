@@ -8,8 +8,8 @@ use axum::routing::get;
 use berth_scheduler::Feature;
 use berth_scheduler::report::stacks;
 use berth_scheduler::services::binds::current_record;
+use berth_wire::stacks::StackStatus;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::{ApiResult, BoolQueryParam, InCluster, json_response};
 use crate::cluster::{Cluster, JoinedHost};
@@ -56,15 +56,15 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     };
     let view = joined.agent.with_refused_reports(view);
     let own = view.hosts.get(&joined.identity.id).into_iter();
-    let former_ids: Vec<&str> = own.flat_map(|host| berth_scheduler::former_ids(host)).collect();
+    let former_ids = own.flat_map(|host| berth_scheduler::former_ids(host));
     let unsupported = Feature::ServicesV2.check(&view, "a Compose stack").err();
-    json_response(&json!({
-        "host_id": joined.identity.id,
-        "former_host_ids": former_ids,
-        "is_cluster_socket": query.is_cluster_socket.0,
-        "has_network": view.network.active_range().is_some(),
-        "unsupported": unsupported.map(|error| error.message).unwrap_or_default(),
-        "binds": stack.filter(|_| !query.quorum.0).map(|name| current_record(&view, name)),
-        "services": stacks::summaries(&view, stack),
-    }))
+    json_response(&StackStatus {
+        host_id: joined.identity.id.clone(),
+        former_host_ids: former_ids.map(str::to_owned).collect(),
+        is_cluster_socket: query.is_cluster_socket.0,
+        has_network: view.network.active_range().is_some(),
+        unsupported: unsupported.map(|error| error.message).unwrap_or_default(),
+        binds: stack.filter(|_| !query.quorum.0).map(|name| current_record(&view, name)),
+        services: stacks::summaries(&view, stack),
+    })
 }

@@ -11,7 +11,7 @@ use berth_wire::backups::report::{BackupReport, BackupRow, HistoryRow, Problem, 
 
 use crate::model::State;
 use crate::model::backups::{CLUSTER, Contents, Setting, Snapshot};
-pub use project::unsaved_data;
+pub use project::{data_of_services, unsaved_data};
 
 /// The daily maintenance is overdue after this time without a success.
 const MAX_MAINTENANCE_AGE_SECS: u64 = 2 * 86_400;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::stacks::SpecPlan;
 use berth_wire::transaction::Transaction;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::model::State;
 use crate::scheduler::Scheduler;
@@ -28,7 +29,7 @@ pub fn without_services<'a>(state: &State, ids: impl Iterator<Item = &'a str>) -
 ///
 /// # Errors
 /// If the transaction does not deploy that service.
-pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bool) -> Result<Value, ServiceError> {
+pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bool) -> Result<SpecPlan, ServiceError> {
     let mut after = state.clone();
     after.preview(deploy);
     let (action, changes) = describe_change(state, &after, id)?;
@@ -41,7 +42,13 @@ pub fn plan_deploy(state: &State, id: &str, deploy: &Transaction, with_hosts: bo
             }
         }
     }
-    Ok(json!({ "action": action, "changes": changes, "hosts": hosts, "problems": problems }))
+    Ok(SpecPlan {
+        action: action.to_owned(),
+        changes,
+        hosts,
+        problems,
+        warnings: Vec::new(),
+    })
 }
 
 /// The action that takes the service `id` from `state` to `after`, and the names of what differs.
@@ -125,6 +132,8 @@ fn names_of_changed(fields: &[(&'static str, bool)]) -> BTreeSet<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::services::commands::tests::{commit, deploy_spec};
     use crate::services::commands::{create_service, update_service};
@@ -138,7 +147,7 @@ mod tests {
         let mut deploy = deploy_spec(image, new);
         deploy.revision_id = "new".to_owned();
         let update = update_service(&state, "s1", 1, &deploy).unwrap();
-        let plan = plan_deploy(&state, "s1", &update, false).unwrap();
+        let plan = serde_json::json!(plan_deploy(&state, "s1", &update, false).unwrap());
         json!([plan["action"], plan["changes"]])
     }
 
@@ -171,7 +180,7 @@ mod tests {
         let spec = spec_with("TaskTemplate.Placement.Constraints", json!(["node.hostname==c"]));
         let state = cluster();
         let create = create_service(&state, "s1", &deploy_spec("1", &spec)).unwrap();
-        let plan = plan_deploy(&state, "s1", &create, true).unwrap();
+        let plan = serde_json::json!(plan_deploy(&state, "s1", &create, true).unwrap());
         assert_eq!(plan["action"], "create");
         assert!(text(&plan["problems"][0]).starts_with("no suitable node"), "{plan}");
     }

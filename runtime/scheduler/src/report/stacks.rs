@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use berth_wire::cluster::ServiceState;
 use berth_wire::labels::STACK_LABEL;
-use serde_json::{Value, json};
+use berth_wire::stacks::{StackService, StackTask};
+use serde::Deserialize as _;
 
 use super::docker::{
     failure_message, job_failure, last_change, no_host_message, node_id, service_endpoint, shown_state,
@@ -36,7 +37,7 @@ struct Assessment {
 /// The summaries of one stack's services, or of all services, sorted by name. Tasks are sorted by slot, oldest first,
 /// and their `time` is that of their last change, in Unix nanoseconds.
 #[must_use]
-pub fn summaries(state: &State, stack: Option<&str>) -> Vec<Value> {
+pub fn summaries(state: &State, stack: Option<&str>) -> Vec<StackService> {
     let mut services: Vec<&Stored<Service>> = state.services.live().collect();
     services.retain(|service| stack.is_none_or(|stack| stack == stack_of(service)));
     services.sort_by(|one, other| one.name.cmp(&other.name));
@@ -64,7 +65,7 @@ fn stack_of(service: &Service) -> &str {
     service.current.spec.labels.get(STACK_LABEL).map_or("", String::as_str)
 }
 
-fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Value {
+fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> StackService {
     let (spec, settings) = (&service.current.spec, &service.current.settings);
     let mut assessment = match settings.job {
         Some(_) => assess_job(state, service, tasks),
@@ -85,54 +86,53 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
     // A deploy whose tasks are merely starting is no outage.
     let is_starting = assessment.health == ServiceState::Deploying && message.is_empty();
     let slots = tasks.chunk_by(|one, other| SlotId::of(one.task) == SlotId::of(other.task));
-    let first_crashes: Vec<&String> = slots.filter_map(first_crash).map(|one| &one.task.id).collect();
-    let listed: Vec<Value> = tasks
+    let first_crashes = slots.filter_map(first_crash).map(|one| one.task.id.clone());
+    let listed = tasks
         .iter()
         .filter(|one| one.task.desired != Desired::Remove || !(one.has_ended() || one.is_on_lost_host(state)))
-        .map(|one| summarize_task(state, service, *one, is_current(*one)))
-        .collect();
-    json!({
-        "id": service.id,
-        "name": service.name,
-        "stack": stack_of(service),
-        "labels": spec.labels,
-        "version": service.generation,
-        "image": service.container().image,
-        "mode": mode_name(settings),
-        "cron": cron_of(service).unwrap_or_default(),
-        "ports": service_endpoint(state, service)["Ports"],
-        "desired": assessment.desired,
-        "running": assessment.running,
-        "up_to_date": assessment.up_to_date,
-        "completed": assessment.completed,
-        "state": assessment.health,
-        "is_down": assessment.lacks_all_replicas && !is_starting,
-        "is_stopped": service.is_stopped,
-        "message": message,
-        "first_crashes": first_crashes,
-        "tasks": listed,
-    })
+        .map(|one| summarize_task(state, service, *one, is_current(*one)));
+    StackService {
+        id: service.id.clone(),
+        name: service.name.clone(),
+        stack: stack_of(service).to_owned(),
+        labels: spec.labels.clone(),
+        version: service.generation,
+        image: service.container().image.clone(),
+        mode: mode_name(settings).to_owned(),
+        cron: cron_of(service).unwrap_or_default().to_owned(),
+        ports: Vec::deserialize(&service_endpoint(state, service)["Ports"]).unwrap_or_default(),
+        desired: assessment.desired as u64,
+        running: assessment.running as u64,
+        up_to_date: assessment.up_to_date as u64,
+        completed: assessment.completed as u64,
+        state: assessment.health,
+        is_down: assessment.lacks_all_replicas && !is_starting,
+        is_stopped: service.is_stopped,
+        message,
+        first_crashes: first_crashes.collect(),
+        tasks: listed.collect(),
+    }
 }
 
-fn summarize_task(state: &State, service: &Stored<Service>, one: TaskRef<'_>, is_current: bool) -> Value {
+fn summarize_task(state: &State, service: &Stored<Service>, one: TaskRef<'_>, is_current: bool) -> StackTask {
     let task = one.task;
     let host = node_id(task).unwrap_or_default();
     let alias = alias_pattern(service).map(|pattern| expand_alias(state, pattern, task));
-    json!({
-        "id": task.id,
-        "name": slot_name(state, service, task),
-        "alias": alias.unwrap_or_default(),
-        "slot": task.slot,
-        "host": state.host_name(host),
-        "host_id": host,
-        "state": shown_state(state, one),
-        "is_active": !task.is_retired(),
-        "is_up_to_date": is_current,
-        "has_given_up": !task.is_retired() && has_given_up(service, one),
-        "failures": task.failures,
-        "error": one.error(),
-        "time": last_change(one),
-    })
+    StackTask {
+        id: task.id.clone(),
+        name: slot_name(state, service, task),
+        alias: alias.unwrap_or_default(),
+        slot: task.slot,
+        host: state.host_name(host).to_owned(),
+        host_id: host.to_owned(),
+        state: String::deserialize(serde_json::json!(shown_state(state, one))).unwrap_or_default(),
+        is_active: !task.is_retired(),
+        is_up_to_date: is_current,
+        has_given_up: !task.is_retired() && has_given_up(service, one),
+        failures: task.failures,
+        error: one.error().to_owned(),
+        time: last_change(one),
+    }
 }
 
 fn assess_service(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Assessment {

@@ -58,6 +58,7 @@ pub fn list(state: &State, name: &str) -> ReleaseList {
             number: release.number,
             time: clock::render(release.time),
             who: release.who.clone(),
+            commit: release.commit.clone(),
             outcome: release.outcome,
             restores: release.restores,
             is_current: current == Some(release.number),
@@ -126,7 +127,7 @@ impl<'a> Stack<'a> {
         let missing = || {
             error(
                 404,
-                format!("project {} has no release {number}: see compose releases", self.name),
+                format!("project {} has no release {number}. List them: `compose releases`", self.name),
             )
         };
         self.history.get(number).ok_or_else(missing)

@@ -100,7 +100,7 @@ fn deploying_a_stored_spec_changes_nothing() {
             now: service.updated + 1,
         };
         let writes = update_service(&state, &service.id, service.generation, &deploy).unwrap();
-        let plan = plan_deploy(&state, &service.id, &writes, false).unwrap();
+        let plan = serde_json::json!(plan_deploy(&state, &service.id, &writes, false).unwrap());
         assert_eq!(plan["action"], "none", "{}: {plan}", service.name);
     }
 }

@@ -8,7 +8,7 @@ use berth_wire::reasons::RegistrationWarning;
 use serde::Serialize;
 
 use super::engine::ContainerLookup;
-use super::services::Catalog;
+use super::services::{Catalog, published_ports};
 use crate::terminal::escape_as_single_line;
 use berth_discovery::announce::{
     ChangeLogEntry, InstanceDocument, STATE_HEALTHY, STATE_IGNORED, key_segment_error, parse_endpoint_key,
@@ -195,7 +195,7 @@ fn diagnose_services(evidence: &DiscoveryEvidence) -> impl Iterator<Item = Insta
             ("", "")
         } else if evidence.registered_names.contains(&service.name) {
             (STATE_RUNNING, ", and is registered under that name")
-        } else if service.published_ports().next().is_some() {
+        } else if published_ports(service).next().is_some() {
             (
                 STATE_RUNNING,
                 " by its hosts' last reports, but is not registered: see berth hosts",

@@ -1,64 +1,30 @@
 //! Finds the cluster's services by the names that people know: in full, as in a Compose file, or by a replica.
 
-use serde::Deserialize;
+use berth_wire::message::shell_word;
+use berth_wire::stacks::{StackService as Service, StackStatus, StackTask as Task};
 use tokio::time::timeout;
 
 use super::engine::ENGINE_TIMEOUT;
 use crate::args::GlobalFlags;
 use crate::docker::containers::engine_client;
+use crate::documents;
 
 /// How many services are suggested for an unknown name.
 const MAX_SUGGESTIONS: usize = 10;
 
-/// The response of `/berth/stacks`.
-#[derive(Debug, Default, Deserialize)]
+/// The services of all stacks, and those of none.
+#[derive(Debug, Default)]
 pub(in crate::services) struct Catalog {
     services: Vec<Service>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Service {
-    pub(super) name: String,
-    stack: String,
-    pub(super) desired: u64,
-    pub(super) running: u64,
-    pub(super) is_stopped: bool,
-    ports: Option<Vec<Port>>,
-    tasks: Vec<Task>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Port {
-    #[serde(rename = "Protocol")]
-    protocol: String,
-    #[serde(rename = "TargetPort")]
-    target: u16,
-    #[serde(rename = "PublishedPort")]
-    published: u16,
-    #[serde(rename = "PublishMode")]
-    mode: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Task {
-    id: String,
-    error: String,
-    /// The name of its slot.
-    name: String,
-    alias: String,
-    state: String,
-    is_active: bool,
 }
 
 impl Catalog {
     /// It is empty if no cluster responds in time.
     pub(in crate::services) async fn fetch(global: &GlobalFlags) -> Self {
         let request = async {
-            let document = engine_client(global).ok()?.get_value("/berth/stacks").await.ok()?;
-            serde_json::from_value::<Self>(document).ok()
+            let status: StackStatus = documents::get(&engine_client(global).ok()?, "/berth/stacks").await.ok()?;
+            let services = status.services;
+            Some(Self { services })
         };
         timeout(ENGINE_TIMEOUT, request)
             .await
@@ -95,7 +61,7 @@ impl Catalog {
         }
         self.services
             .iter()
-            .filter(|service| service.short_name() == name)
+            .filter(|service| short_name(service) == name)
             .collect()
     }
 
@@ -129,8 +95,9 @@ impl Catalog {
                     .tasks
                     .iter()
                     .find(|task| task.is_active && task.state == "running");
+                let word = shell_word(&service.name);
                 task.map(|task| task.name.as_str())
-                    .ok_or_else(|| format!("no replica of {0} runs: berth why {0} says more", service.name))
+                    .ok_or_else(|| format!("no replica of {word} runs. See why: `berth why {word}`"))
             }
             _ => Err(format!(
                 "{name} is ambiguous: use one of {}",
@@ -140,34 +107,29 @@ impl Catalog {
     }
 }
 
-impl Service {
-    fn short_name(&self) -> &str {
-        let rest = self.name.strip_prefix(&self.stack);
-        rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(&self.name)
-    }
+fn short_name(service: &Service) -> &str {
+    let rest = service.name.strip_prefix(&service.stack);
+    rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(&service.name)
+}
 
-    /// The slot's name and the ID of a task that has yet to pass its health check.
-    pub(super) fn starting_task(&self) -> Option<(&str, &str)> {
-        let task = self
-            .tasks
-            .iter()
-            .find(|task| task.is_active && task.state == "starting")?;
-        Some((&task.name, &task.id))
-    }
+/// The slot's name and the ID of a task that has yet to pass its health check.
+pub(super) fn starting_task(service: &Service) -> Option<(&str, &str)> {
+    let mut tasks = service.tasks.iter();
+    let task = tasks.find(|task| task.is_active && task.state == "starting")?;
+    Some((&task.name, &task.id))
+}
 
-    /// Where clients outside the cluster connect.
-    pub(super) fn published_ports(&self) -> impl Iterator<Item = String> {
-        let ports = self.ports.iter().flatten().filter(|port| port.published != 0);
-        ports.map(|port| {
-            let hosts = if port.mode == "host" {
-                "the hosts of its replicas"
-            } else {
-                "every host"
-            };
-            format!(
-                "{} publishes {}/{} as port {} of {hosts}",
-                self.name, port.target, port.protocol, port.published
-            )
-        })
-    }
+/// Where clients outside the cluster connect.
+pub(super) fn published_ports(service: &Service) -> impl Iterator<Item = String> {
+    service.ports.iter().filter_map(|port| {
+        let hosts = if port.publish_mode == "host" {
+            "the hosts of its replicas"
+        } else {
+            "every host"
+        };
+        Some(format!(
+            "{} publishes {}/{} as port {} of {hosts}",
+            service.name, port.target_port, port.protocol, port.published_port?
+        ))
+    })
 }

@@ -28,6 +28,9 @@ pub struct Release {
     pub time: i64,
     /// Who made it; empty if that is unknown.
     pub who: String,
+    /// The git commit that its client has reported; may be empty. An older host drops it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub commit: String,
     /// How it has ended.
     pub outcome: ReleaseOutcome,
     /// The target of a rollback.
@@ -84,9 +87,11 @@ impl History {
         let number = self.releases.last().map_or(1, |last| last.number + 1);
         let target = release.restores.and_then(|target| self.get(target));
         let origin = target.map_or(number, |target| target.origin);
+        let commit = target.map_or(&release.commit, |target| &target.commit).clone();
         self.releases.push(Release {
             number,
             origin,
+            commit,
             ..release
         });
         number

@@ -127,6 +127,19 @@ pub fn unsaved_data(state: &State, project: &str, steps: &[DeployStep], new: &[N
     lines.collect()
 }
 
+/// The volumes in which these services keep data on their hosts, and the number of binds that they write.
+#[must_use]
+pub fn data_of_services(state: &State, ids: &[&str]) -> (Vec<String>, usize) {
+    let mut data = PinnedData::default();
+    for service in ids.iter().filter_map(|id| state.services.all.get(*id)) {
+        if let Some(revision) = state.services.revision(&service.current.revision) {
+            data.add_service(state, &service.id, &service.current.settings, &revision.spec);
+        }
+    }
+    let on_hosts = data.volumes.into_iter().filter(|(_, kind)| kind.is_on_host());
+    (on_hosts.map(|(name, _)| name).collect(), data.binds.len())
+}
+
 /// A new volume is about to be saved, so it has no reason.
 fn why_unsaved(state: &State, rows: &[BackupRow], name: &str, kind: VolumeKind) -> Option<&'static str> {
     let is_external = |reason| {

@@ -17,7 +17,7 @@ fn compose_spec() -> Value {
 }
 
 fn health(state: &State) -> [Value; 2] {
-    ["state", "message"].map(|field| summaries(state, None)[0][field].clone())
+    ["state", "message"].map(|field| serde_json::json!(summaries(state, None)[0])[field].clone())
 }
 
 fn replacement() -> Task {
@@ -87,7 +87,7 @@ fn a_service_is_down_if_it_wants_replicas_and_has_none() {
         deploy(&mut state, &spec_with("Mode.Replicated.Replicas", json!(replicas)));
         add_task(&mut state, &task('1', 1, "id-a"), first);
         set_status(&mut state, 2, phase, failure);
-        let summary = summaries(&state, None).remove(0);
+        let summary = serde_json::json!(summaries(&state, None)[0]);
         assert_eq!(json!([summary["state"], summary["is_down"]]), json!(expected));
     }
 }
@@ -103,9 +103,9 @@ fn a_deploy_that_finds_no_host_is_down_unless_a_replica_runs() {
     put(&mut state, &keys::task(&pending.id), &json!(pending));
     set_status(&mut state, 2, Phase::Deploying, "");
     assert_eq!(health(&state), ["deploying", "no suitable node"]);
-    assert_eq!(summaries(&state, None)[0]["is_down"], true);
+    assert_eq!(serde_json::json!(summaries(&state, None)[0])["is_down"], true);
     add_task(&mut state, &task('2', 2, "id-a"), TaskState::Running);
-    assert_eq!(summaries(&state, None)[0]["is_down"], false);
+    assert_eq!(serde_json::json!(summaries(&state, None)[0])["is_down"], false);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_stack_has_only_its_own_services() {
     let mut state = cluster();
     deploy(&mut state, &compose_spec());
     add_task(&mut state, &task('1', 1, "id-a"), TaskState::Running);
-    assert_eq!(summaries(&state, Some("shop"))[0]["tasks"][0]["alias"], "shop-web-1");
+    assert_eq!(serde_json::json!(summaries(&state, Some("shop"))[0])["tasks"][0]["alias"], "shop-web-1");
     assert!(summaries(&state, Some("blog")).is_empty());
     assert!(is_compose_stack(&state, "shop") && !is_compose_stack(&state, "blog"));
 }

@@ -21,8 +21,8 @@ const MAX_WRITES: usize = 90;
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// The encrypted data that the cluster keeps only for releases. Beyond it, a deploy drops all that it may.
 const MAX_RELEASED_DATA_BYTES: usize = 8 << 20;
-/// Enough for `user@machine`. A longer name is cut.
-const MAX_WHO_CHARS: usize = 128;
+/// Enough for `user@machine`, or a commit. A longer text is cut.
+const MAX_TEXT_CHARS: usize = 128;
 
 /// A transaction, with the release's number if it is the last one. Otherwise, commit it and ask again.
 pub type Step = (Transaction, Option<u64>);
@@ -78,16 +78,17 @@ pub fn begin(state: &State, name: &str, request: &Beginning, now: i64) -> Result
     }
     let number = history.push(Release {
         time: now,
-        who: request
-            .who
-            .chars()
-            .filter(|letter| !letter.is_control())
-            .take(MAX_WHO_CHARS)
-            .collect(),
+        who: short_line(&request.who),
+        commit: short_line(&request.commit),
         restores: request.restores,
         ..Release::default()
     });
     Ok((stack.write_history(history, MAX_RELEASES + 1), Some(number)))
+}
+
+fn short_line(text: &str) -> String {
+    let letters = text.chars().filter(|letter| !letter.is_control());
+    letters.take(MAX_TEXT_CHARS).collect()
 }
 
 /// Ends a release. A deploy that has only repeated the one before it leaves none, and gets that number.

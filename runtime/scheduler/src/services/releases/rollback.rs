@@ -132,15 +132,16 @@ pub fn restore_service(
         .released(stack.release(number)?, service)
         .filter(|kept| !stack.runs_once(&kept.deployment));
     let kept = kept.ok_or_else(|| error(404, format!("release {number} has no service {service} to return to")))?;
+    let present = stack.services.get(service).copied();
+    let may_be_removed = present.is_some_and(|present| crate::services::secrets::may_return_to_removed(state, present));
     if let Some(file) = kept.revision.spec.files.iter().find(|file| {
-        !state.services.secrets.contains_key(&file.secret) || !state.services.secret_data.contains_key(&file.version)
+        !(may_be_removed || state.services.secrets.contains_key(&file.secret)) || !state.services.secret_data.contains_key(&file.version)
     }) {
         return Err(error(
             409,
             format!("its secret or config at {} has been removed", file.path),
         ));
     }
-    let present = stack.services.get(service).copied();
     // Tasks that differ only by a restart keep running.
     let mut known = present.into_iter().flat_map(Service::kept_deployments);
     let known = known.find(|known| has_tasks_of(state, known, &kept.revision));

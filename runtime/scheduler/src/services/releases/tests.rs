@@ -51,6 +51,7 @@ impl Shop {
 
     fn begin(&mut self, restores: Option<u64>) -> u64 {
         let request = Beginning {
+            commit: String::new(),
             who: "ann\n\u{1b}".to_owned(),
             restores,
         };

@@ -21,7 +21,7 @@ impl Web {
 }
 
 fn summary(web: &Web) -> Value {
-    let summary = summaries(&web.cluster.state, None).remove(0);
+    let summary = serde_json::json!(summaries(&web.cluster.state, None)[0]);
     json!(["state", "is_stopped", "is_down", "running"].map(|field| &summary[field]))
 }
 
