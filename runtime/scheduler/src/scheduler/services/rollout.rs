@@ -15,8 +15,8 @@ use crate::services::constraints::restart::{
 use crate::services::constraints::{SlotId, awaited_move, is_up_to_date};
 use crate::services::jobs::current_iteration;
 use crate::services::waiting::wait_reason;
-use crate::services::writers::may_overlap;
-use crate::services::{Change, FailureAction, Phase, Service, ServiceStatus, Task, UpdatePolicy};
+use crate::services::writers::{may_overlap, written_sources};
+use crate::services::{Change, FailureAction, Phase, Service, ServiceError, ServiceStatus, Task, TaskRef, TaskState, UpdatePolicy};
 
 const PARTS_PER_MILLION: u64 = 1_000_000;
 
@@ -142,16 +142,19 @@ impl<'a> Rollout<'a> {
 
     /// Updates the status. Returns the automatic rollback if one is due, which replaces all other writes.
     pub(super) fn advance(&mut self, slots: &[Slot<'_>], timers: &mut Timers) -> Option<Transaction> {
+        let mut slots: Vec<&Slot<'_>> = slots.iter().filter(|slot| slot.is_wanted()).collect();
+        if self.status.phase == Phase::Paused && self.returns_by_itself(&slots) {
+            return self.roll_back(&self.status.failure).ok();
+        }
         if !self.is_deploying() {
             return None;
         }
-        let mut slots: Vec<&Slot<'_>> = slots.iter().filter(|slot| slot.is_wanted()).collect();
         let progress = slots.iter().filter(|slot| self.has_converged(slot)).count();
         self.status.progress = self.status.progress.max(progress);
         if self.status.failure.is_empty()
             && let Some(cause) = self.check_tasks(&slots).or_else(|| self.check_deadline(&slots, timers))
         {
-            return self.fail(cause);
+            return self.fail(cause, &slots);
         }
         self.status.is_proven |= self.has_first_batch_lasted(&slots, timers);
         slots.retain(|slot| !self.has_failed(slot) || !self.status.failure.is_empty());
@@ -234,13 +237,40 @@ impl<'a> Rollout<'a> {
         format!("no progress for {seconds}s{detail}")
     }
 
-    fn fail(&mut self, mut cause: String) -> Option<Transaction> {
+    /// Whether a failed update of a Compose service has left nothing that serves, and undoing it risks no data: the
+    /// old version could not read what the new one has migrated.
+    fn returns_by_itself(&self, slots: &[&Slot<'_>]) -> bool {
+        let (state, service) = (self.state, self.service);
+        let config = service.current.spec.update_config.as_ref();
+        let has_served = |one: TaskRef<'_>| {
+            service.previous.as_ref().is_some_and(|old| old.revision == one.task.revision)
+                && one.report.is_some_and(|report| report.running_since != 0)
+                && one.state() != TaskState::Complete
+                && one.error().is_empty()
+        };
+        let revision = state.services.revision(&service.current.revision);
+        self.can_be_undone()
+            && service.compose_project().is_some()
+            && config.is_none_or(|config| config.failure_action.as_deref().unwrap_or_default().is_empty())
+            && !slots.is_empty()
+            && !slots.iter().flat_map(|slot| slot.active()).any(|task| task.serves)
+            && revision.is_some_and(|revision| written_sources(&revision.spec).is_empty())
+            && state.services.tasks_of(&service.id).any(has_served)
+    }
+
+    fn can_be_undone(&self) -> bool {
+        self.service.change == Change::Update && !self.service.is_repeat
+    }
+
+    fn roll_back(&self, cause: &str) -> Result<Transaction, ServiceError> {
         let service = self.service;
-        if service.change == Change::Update
-            && !service.is_repeat
-            && self.policy().failure_action == FailureAction::Rollback
-        {
-            match roll_back_service(self.state, &service.id, service.generation, &cause, self.wall_clock) {
+        roll_back_service(self.state, &service.id, service.generation, cause, self.wall_clock)
+    }
+
+    fn fail(&mut self, mut cause: String, slots: &[&Slot<'_>]) -> Option<Transaction> {
+        let is_asked_for = self.can_be_undone() && self.policy().failure_action == FailureAction::Rollback;
+        if is_asked_for || self.returns_by_itself(slots) {
+            match self.roll_back(&cause) {
                 Ok(rollback) => return Some(rollback),
                 Err(error) => cause = format!("{cause}; cannot roll back: {}", error.message),
             }
