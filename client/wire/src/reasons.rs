@@ -105,6 +105,11 @@ codecs! {
         AliasOfService(alias, service) = "the container name {} is already in use by service '{}'",
     }
 
+    /// A line of a forecast that every deploy repeats, while it says the others only when they are new.
+    Unsaved {
+        Failing(data) = "not backed up: {} (failed or overdue). See why: `berth volume snapshots`",
+    }
+
     /// An entry among the problems of the cluster network.
     NetworkProblem {
         NotChecked(host, error) = "{}: not checked: {}",

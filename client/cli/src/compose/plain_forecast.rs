@@ -23,7 +23,12 @@ pub(super) async fn print(client: &EngineClient, project: &Project, plan: &Plan,
         return Ok(());
     };
     if starts {
-        summary::print(client, &forecast, Some(project), &Images::new()).await;
+        let context = summary::Context {
+            files: Some(project),
+            images: &Images::new(),
+            news: None,
+        };
+        summary::print(client, &forecast, context).await;
     }
     check(&forecast)
 }
@@ -81,6 +86,7 @@ fn request_for(plan: &Plan) -> ForecastRequest {
             EngineCall::Upload { .. }
             | EngineCall::Stop(_)
             | EngineCall::Restart(_)
+            | EngineCall::RunHooks { .. }
             | EngineCall::Kill(_)
             | EngineCall::AwaitHealthy(_)
             | EngineCall::AwaitRunning(_)

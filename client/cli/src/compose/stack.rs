@@ -3,6 +3,8 @@
 mod changes;
 mod dry_run;
 mod feasibility;
+mod plan;
+mod prepare;
 pub(super) mod releases;
 mod removal;
 mod rollback;
@@ -11,119 +13,98 @@ mod secrets;
 mod stopping;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::Instant;
 
 use berth_compose::stack::{DeployAction, StackService, StackStatus, Target, removal_order};
 use berth_compose::{Project, UpOptions, names};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::ServiceState;
+use berth_wire::message::shell_word;
 use serde_json::Value;
 
-use super::executor::PlanExecutor;
-use super::images::ImageWork;
-use super::state::ProjectState;
-use super::{binds, summary};
+use super::state::{ProjectState, confirmed_stack_status};
+use super::summary;
 use crate::args::ContainerCreationArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_diagnostic;
-use changes::{action_of, plan_changes, read_changes, stored_spec};
+use changes::stored_spec;
 pub(super) use dry_run::dry_run;
-use feasibility::Proposal;
+use plan::{DeployPlan, Write};
+pub(super) use prepare::Request;
 pub(super) use removal::down;
 pub(super) use rollback::rollback;
-use rollout::Deploy;
 pub(super) use stopping::{resume, start, stop};
 
 /// Deploys the selected services and waits until they are well. Nothing changes unless all specs are valid and
 /// their tasks can get hosts.
-pub(super) async fn up(
-    client: &EngineClient,
-    project: &Project,
-    mut state: ProjectState,
-    options: &UpOptions,
-    args: &ContainerCreationArgs,
-    timeout: Option<Duration>,
-    prints_summary: bool,
-) -> Result<(), Failure> {
-    // An error in the files should not wait for a build.
-    project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
-    project.check_stack_renames(&state.stack, &state.tasks, options)?;
-    let selected = project.with_dependencies(&options.services, options.no_deps)?;
-    let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
+pub(super) async fn up(request: &Request<'_>, mut state: ProjectState, prints_summary: bool) -> Result<(), Failure> {
+    let Request { client, project, .. } = *request;
+    let work = request.image_work(&state)?;
     if !work.is_empty() {
-        let project = &binds::for_stack(client, project, &state, options, args).await?.project;
-        let plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
-        Proposal::new(project, &state, &plan, options)
-            .check(client, Some(&work))
-            .await?;
-        work.run(client, &mut state, args.quiet_pull).await?;
+        // An error in the files, or a lack of hosts, should not wait for a build.
+        request.prepare_possible(&state, Some(&work)).await?;
+        work.run(client, &mut state, request.args).await?;
     }
-    let binds = decide_binds(client, project, &state, options, args).await?;
-    binds.print_warnings();
-    let project = &binds.project;
-    // Only now are the paths of data those that an orphan has.
-    project.check_stack_renames(&state.stack, &state.tasks, options)?;
-    let plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
-    let proposal = Proposal::new(project, &state, &plan, options);
-    let (mut verdict, request) = (proposal.check(client, None).await?, proposal.request());
-
-    binds.upload(client).await?;
-    PlanExecutor::new(client).execute(plan.networks).await?;
-    // New data of a secret already updates services.
-    binds.remember(client).await?;
-    secrets::store(client, &project.name, &plan.files).await?;
-    if verdict.forecast.is_some() && !plan.files.is_empty() {
-        // New data updates the services that mount it.
-        verdict.forecast = summary::fetch_forecast(client, &project.name, &request).await?;
+    let mut prepared = request.prepare_possible(&state, None).await?;
+    prepared.binds.print_warnings();
+    prepared.create_resources(client).await?;
+    let plan = prepared.plan(request, &state.stack).await?;
+    for name in prepared.verdict.stuck.keys() {
+        stopping::resume_partly(client, state.stack.service(name)).await?;
     }
-    let orphans = orphans_to_remove(project, &state.stack, options.remove_orphans);
-    let changes = match &verdict.forecast {
-        Some(forecast) => read_changes(client, plan.services, forecast),
-        None => plan_changes(client, &state.stack, plan.services, &orphans, false).await?,
+    for step in &plan.steps {
+        stopping::warn_of_rerun(state.stack.service(&step.target.name));
+    }
+    let is_settled = plan.changes_nothing() && state.stack.services().all(StackService::is_well);
+    let news = plan.reshaped_services();
+    let release = plan.apply(request.timeout.map(|limit| limit.saturating_sub(prepared.waited))).await?;
+    let context = summary::Context {
+        files: Some(&prepared.binds.project),
+        images: &state.images,
+        news: Some(&news),
     };
-    let mut deploy = Deploy::new(client, &project.name);
-    for (service, change) in changes {
-        if verdict.stuck.contains_key(&service.target.name) {
-            stopping::resume_partly(client, state.stack.service(&service.target.name)).await?;
-        } else if !change.is_skipped {
-            stopping::warn_of_rerun(state.stack.service(&service.target.name));
-            deploy.add(service.target, Some(service.spec));
-        }
-    }
-    let is_settled = deploy.changes_nothing(&state.stack) && state.stack.services().all(StackService::is_well);
-    let is_whole = options.services.is_empty() && verdict.stuck.is_empty();
-    let release = releases::deploy(deploy, &state.stack, orphans, is_whole, timeout).await?;
-    match &verdict.forecast {
+    match &prepared.verdict.forecast {
         _ if !prints_summary => {}
-        Some(forecast) if is_settled => summary::print(client, forecast, Some(project), &state.images).await,
-        Some(_) | None => summary::print_current(client, &project.name, Some(project), &state.images).await,
+        Some(forecast) if is_settled => summary::print(client, forecast, context).await,
+        Some(_) | None => summary::print_current(client, &project.name, context).await,
     }
     release.print();
-    verdict.report_stuck()
+    prepared.verdict.report_stuck()
 }
 
-/// See [`binds::following_checkout`].
-async fn decide_binds(
+/// Deploys those of the `needed` services that the stack lacks and starts the stopped ones. It changes no other.
+pub(super) async fn provide(
     client: &EngineClient,
     project: &Project,
-    state: &ProjectState,
-    options: &UpOptions,
+    state: ProjectState,
+    needed: &BTreeSet<String>,
     args: &ContainerCreationArgs,
-) -> Result<binds::Binds, Failure> {
-    let binds = binds::for_stack(client, project, state, options, args).await?;
-    if !binds.reads_other_checkout {
-        return Ok(binds);
+) -> Result<(), Failure> {
+    resume(client, &project.name, &state.stack, needed).await?;
+    let missing = needed.iter().filter(|name| state.stack.service(name).is_none());
+    let options = &UpOptions {
+        services: missing.cloned().collect(),
+        no_deps: true,
+        ..UpOptions::default()
+    };
+    if options.services.is_empty() {
+        return Ok(());
     }
-    let plan = binds
-        .project
-        .plan_stack(&state.stack, &state.plain, &state.images, options)?;
-    let request = Proposal::new(&binds.project, state, &plan, options).request();
-    let forecast = summary::fetch_forecast(client, &project.name, &request).await?;
-    let is_unchanged = forecast.is_some_and(|all| all.changes.iter().all(|one| action_of(one) == DeployAction::None));
-    if is_unchanged && request.services.iter().all(|service| !service.is_forced) {
-        return Ok(binds);
+    let are_files_unwanted = args.no_build || releases::are_files_rejected(client, &project.name).await?;
+    if state.stack.exists() && are_files_unwanted {
+        let names = options.services.join(", ");
+        print_diagnostic(&format!("note: the release that runs lacks {names}, which run leaves out"));
+        return Ok(());
     }
-    binds::for_stack(client, project, state, &binds::following_checkout(options), args).await
+    let request = Request {
+        client,
+        project,
+        options,
+        args,
+        timeout: None,
+        started: Instant::now(),
+    };
+    up(&request, state, false).await
 }
 
 /// The services that no file defines if `removes` is set. Otherwise it warns about them.
@@ -140,7 +121,7 @@ fn orphans_to_remove<'a>(project: &Project, stack: &'a StackStatus, removes: boo
         .join(", ");
     if !names.is_empty() {
         print_diagnostic(&format!(
-            "warning: no file defines these services: {names}; --remove-orphans removes them"
+            "warning: no file defines these services: {names}. To remove them, add --remove-orphans"
         ));
     }
     Vec::new()
@@ -153,13 +134,11 @@ pub(super) async fn scale(
     stack: &StackStatus,
     counts: &BTreeMap<String, u32>,
 ) -> Outcome {
-    let (mut deploy, mut stopped) = (Deploy::new(client, project), BTreeSet::new());
+    let mut starting = in_start_order(stack, counts.keys())?;
+    starting.retain(|service| counts[service.compose_name()] > 0);
+    let stack = &without_failed_updates(client, project, stack, &starting).await?;
+    let (mut plan, mut stopped) = (DeployPlan::new(client, project, stack), BTreeSet::new());
     let services = in_start_order(stack, counts.keys())?;
-    let starting = services
-        .iter()
-        .copied()
-        .filter(|service| counts[service.compose_name()] > 0);
-    releases::refuse_rejected(client, project, &Vec::from_iter(starting)).await?;
     for service in services {
         let name = service.compose_name();
         let (count, mut spec) = (counts[name], stored_spec(client, &service.id).await?);
@@ -178,13 +157,13 @@ pub(super) async fn scale(
             stopped.insert(name.to_owned());
         } else if *replicas == count {
             // With the same number, the cluster would take the spec for an update, and deploy a rebuilt image.
-            deploy.add(Target::of(service, DeployAction::None), None);
+            plan.add(Target::of(service, DeployAction::None), Write::Nothing);
         } else {
             *replicas = count.into();
-            deploy.add(Target::of(service, DeployAction::Scale), Some(spec));
+            plan.add(Target::of(service, DeployAction::Scale), Write::Spec(spec));
         }
     }
-    let (started, scaled) = (resume(client, project, stack, &stopped).await, deploy.run(None).await);
+    let (started, scaled) = (resume(client, project, stack, &stopped).await, plan.apply(None).await);
     started.and(scaled)?;
     for name in counts.keys() {
         removal::wait_for_scale_down(client, project, name).await?;
@@ -209,19 +188,48 @@ pub(super) async fn restart(
             .filter(|service| !service.is_job() && !is_left_behind(service));
         names.extend(services.map(|service| service.compose_name().to_owned()));
     }
-    let mut deploy = Deploy::new(client, project);
     let services = in_start_order(stack, names.iter())?;
-    check_stop_timeout(client, &services, timeout).await?;
-    releases::refuse_rejected(client, project, &services).await?;
+    warn_of_stop_timeout(client, &services, timeout).await?;
     stopping::check_data(client, stack, &services).await?;
-    for service in services {
+    let stack = &without_failed_updates(client, project, stack, &services).await?;
+    let mut plan = DeployPlan::new(client, project, stack);
+    for service in in_start_order(stack, names.iter())? {
         let target = Target {
             is_forced: true,
             ..Target::of(service, DeployAction::Update)
         };
-        deploy.add(target, Some(stored_spec(client, &service.id).await?));
+        plan.add(target, Write::Spec(stored_spec(client, &service.id).await?));
     }
-    deploy.run(None).await.map(|()| 0)
+    plan.apply(None).await.map(|_| 0)
+}
+
+/// Gives those of `services` whose update has failed their last spec that worked, since sending the stored one would
+/// roll the failure out. Returns the status after that.
+async fn without_failed_updates(
+    client: &EngineClient,
+    project: &str,
+    stack: &StackStatus,
+    services: &[&StackService],
+) -> Result<StackStatus, Failure> {
+    let rejected = releases::rejected(client, project, services).await?;
+    if rejected.is_empty() {
+        return Ok(stack.clone());
+    }
+    stopping::check_data(client, stack, &rejected).await?;
+    for service in rejected {
+        let (name, id) = (service.compose_name(), &service.id);
+        let path = format!("/services/{id}/update?version={}&rollback=previous", service.version);
+        client.post_value(&path, &stored_spec(client, id).await?).await?;
+        print_diagnostic(&format!(
+            "note: the last update of service {name} has failed, so this uses the version before it"
+        ));
+    }
+    confirmed_stack_status(client, project).await
+}
+
+fn not_deployed(name: &str) -> Failure {
+    let word = shell_word(name);
+    Failure::usage(format!("service {name} is not deployed. Deploy it: `compose up -d {word}`"))
 }
 
 /// The named services, each once and after its dependencies.
@@ -231,8 +239,7 @@ fn in_start_order<'a, 'n>(
 ) -> Result<Vec<&'a StackService>, Failure> {
     let mut services = BTreeMap::new();
     for name in names {
-        let missing = || Failure::usage(format!("service {name} is not deployed: compose up deploys it"));
-        services.insert(name, stack.service(name).ok_or_else(missing)?);
+        services.insert(name, stack.service(name).ok_or_else(|| not_deployed(name))?);
     }
     Ok(removal_order(services.into_values().collect())
         .into_iter()
@@ -241,14 +248,13 @@ fn in_start_order<'a, 'n>(
         .collect())
 }
 
-/// The agents stop a stack's tasks, so `--timeout` does not reach them. Fails if they would kill one earlier.
-pub(super) async fn check_stop_timeout(
+/// The agents stop a stack's tasks, so `--timeout` does not reach them. Warns if they would kill one earlier.
+pub(super) async fn warn_of_stop_timeout(
     client: &EngineClient,
     services: &[&StackService],
     timeout: Option<i64>,
 ) -> Result<(), Failure> {
-    const IGNORED: &str = "--timeout does not apply to the tasks of a stack";
-    let Some(timeout) = timeout.filter(|_| !services.is_empty()) else {
+    let Some(timeout) = timeout else {
         return Ok(());
     };
     for service in services
@@ -262,11 +268,11 @@ pub(super) async fn check_stop_timeout(
         let seconds = grace.and_then(Value::as_i64).unwrap_or_default() / 1_000_000_000;
         if !(0..=seconds).contains(&timeout) {
             let name = service.compose_name();
-            return Err(Failure::usage(format!(
-                "{IGNORED}, and those of {name} are killed after their stop_grace_period of {seconds} s: omit it"
-            )));
+            print_diagnostic(&format!(
+                "warning: --timeout does not apply to a stack: {name} is killed after its stop_grace_period of \
+                 {seconds} s"
+            ));
         }
     }
-    print_diagnostic(&format!("warning: {IGNORED}: set stop_grace_period"));
     Ok(())
 }

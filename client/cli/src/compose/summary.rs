@@ -6,14 +6,26 @@ use berth_compose::Project;
 use berth_compose::stack::Summary;
 use berth_sdk::EngineClient;
 use berth_wire::forecast::{ForecastRequest, ProjectForecast, Workload};
+use berth_wire::reasons::Unsaved;
 use serde_json::json;
 
 use super::state::{Images, inspect_all, list_containers, percent_encode};
 use crate::exit::Failure;
-use crate::terminal::{eprint_line, escape_as_single_line, print_diagnostic};
+use crate::terminal::{eprint_message, print_diagnostic};
 
 /// The cluster API takes no longer body. The services of a larger project are planned one by one.
 const MAX_REQUEST_BYTES: usize = 2 << 20;
+
+/// What the client adds to a forecast.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    /// The project with its decided binds.
+    pub(super) files: Option<&'a Project>,
+    /// Other images are inspected.
+    pub(super) images: &'a Images,
+    /// The services for which advice is new; `None` for all.
+    pub(super) news: Option<&'a BTreeSet<String>>,
+}
 
 /// `None` if the daemon is too old for forecasts.
 pub(super) async fn fetch_forecast(
@@ -43,29 +55,27 @@ async fn post(
 }
 
 /// Prints the summary of a stack as it runs.
-pub(super) async fn print_current(client: &EngineClient, name: &str, files: Option<&Project>, images: &Images) {
-    fetch_and_print(client, name, "", files, images).await;
+pub(super) async fn print_current(client: &EngineClient, name: &str, context: Context<'_>) {
+    fetch_and_print(client, name, "", context).await;
 }
 
 /// Likewise for plain containers, whose start the store may not show yet.
-pub(super) async fn print_containers(client: &EngineClient, project: &Project) {
+pub(super) async fn print_containers(client: &EngineClient, project: &Project, news: &BTreeSet<String>) {
     let containers = list_containers(client, &project.name).await.unwrap_or_default();
     let running = containers.iter().filter(|container| container.state == "running");
     let ids = Vec::from_iter(running.map(|container| format!("{:.12}", container.id))).join(",");
-    fetch_and_print(
-        client,
-        &project.name,
-        &format!("?running={ids}"),
-        Some(project),
-        &Images::new(),
-    )
-    .await;
+    let context = Context {
+        files: Some(project),
+        images: &Images::new(),
+        news: Some(news),
+    };
+    fetch_and_print(client, &project.name, &format!("?running={ids}"), context).await;
 }
 
 /// The deploy has succeeded, so an error is only a warning.
-async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, files: Option<&Project>, images: &Images) {
+async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, context: Context<'_>) {
     match post(client, name, &ForecastRequest::default(), query).await {
-        Ok(Some(forecast)) => print(client, &forecast, files, images).await,
+        Ok(Some(forecast)) => print(client, &forecast, context).await,
         Ok(None) => {}
         Err(failure) => {
             let cause = failure.error.map(|error| format!(": {error:#}")).unwrap_or_default();
@@ -76,15 +86,18 @@ async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, files: 
     }
 }
 
-/// `files` is the project with its decided binds. Images that are not among the `known` ones are inspected.
-pub(super) async fn print(client: &EngineClient, forecast: &ProjectForecast, files: Option<&Project>, known: &Images) {
-    print_services(client, forecast, files, known).await;
+pub(super) async fn print(client: &EngineClient, forecast: &ProjectForecast, context: Context<'_>) {
+    print_services(client, forecast, context).await;
+    let has_news = context.news.is_none_or(|news| !news.is_empty());
     for line in &forecast.unsaved {
-        eprint_line(escape_as_single_line(line).trim_end());
+        if has_news || matches!(Unsaved::parse(line), Some(Unsaved::Failing(_))) {
+            eprint_message(line);
+        }
     }
 }
 
-async fn print_services(client: &EngineClient, forecast: &ProjectForecast, files: Option<&Project>, known: &Images) {
+async fn print_services(client: &EngineClient, forecast: &ProjectForecast, context: Context<'_>) {
+    let (known, news) = (context.images, context.news);
     let services = || forecast.services.iter();
     if forecast.host_count == 1 && services().all(|one| one.workload == Workload::Containers) {
         return;
@@ -93,7 +106,8 @@ async fn print_services(client: &EngineClient, forecast: &ProjectForecast, files
     missing.retain(|id| !id.is_empty() && known.values().all(|image| image.id != *id));
     let mut images = inspect_all(client, missing).await.unwrap_or_default();
     images.extend(known.clone());
-    for line in Summary::new(forecast, files, &images).lines() {
-        eprint_line(&line);
+    let is_new = |name: &str| news.is_none_or(|news| news.contains(name));
+    for line in Summary::new(forecast, context.files, &images).lines(&is_new) {
+        eprint_message(&line);
     }
 }

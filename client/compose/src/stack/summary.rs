@@ -77,39 +77,38 @@ impl<'a> Summary<'a> {
                 "{placed} of {desired} replicas can run: {}",
                 causes.reasons.join(", ")
             ));
-            lines.push(format!("to free it: {}", causes.remedies.join("; ")));
+            lines.extend(remedy_lines(&causes.remedies));
         }
         lines.join("\n  ")
     }
 
-    /// A line for each service, with its advice below it, and then what concerns several.
+    /// A line for each service with what a host's loss does to it, and then what concerns several. Advice is given only
+    /// for the services for which it `is_new`.
     #[must_use]
-    pub fn lines(&self) -> Vec<String> {
+    pub fn lines(&self, is_new: &dyn Fn(&str) -> bool) -> Vec<String> {
         let cells: Vec<_> = self.rows.iter().map(Row::cells).collect();
-        let [first, second, third] = [0, 1, 2].map(|at| cells.iter().map(|row| row[at].len()).max().unwrap_or(0));
+        let [first, second] = [0, 1].map(|at| cells.iter().map(|row| row[at].len()).max().unwrap_or(0));
         let mut lines = Vec::new();
         for (row, [name, count, hosts]) in self.rows.iter().zip(&cells) {
-            let (mut notes, remedies) = self.losses(row);
-            notes.extend(row.notes(self.host_count));
-            let line = format!(
-                "  {name:first$}  {count:second$}  {hosts:third$}   {}",
-                notes.join("; ")
-            );
+            let line = format!("  {name:first$}  {count:second$}  {hosts}");
             lines.push(line.trim_end().to_owned());
-            for (index, remedy) in remedies.iter().enumerate() {
-                let lead = if index == 0 { "to free it" } else { "and" };
-                lines.push(format!("  {:first$}  {lead:>10}: {remedy}", ""));
+            let (mut notes, remedies) = self.losses(row);
+            notes.extend(row.service.problems.first().cloned());
+            if is_new(name) {
+                notes.extend(remedy_lines(&remedies).chain(row.notes(self.host_count)));
             }
+            lines.extend(notes.iter().map(|note| format!("  {:first$}  {note}", "")));
         }
-        let unchecked = self.rows.iter().filter(|row| row.lacks_health_check());
+        let new = || self.rows.iter().filter(|row| is_new(&row.service.name));
+        let unchecked = new().filter(|row| row.lacks_health_check());
         let unchecked = Vec::from_iter(unchecked.map(|row| row.service.name.as_str())).join(", ");
         if !unchecked.is_empty() {
             lines.push(format!(
                 "no health check in {unchecked}: a replica that is starting or hangs gets requests; add a healthcheck"
             ));
         }
-        if self.host_count == 1 && !lines.is_empty() {
-            lines.push("everything stops with the cluster's only host: berth join adds hosts".to_owned());
+        if self.host_count == 1 && !lines.is_empty() && new().count() == self.rows.len() {
+            lines.push("everything stops with the cluster's only host. To add one: `berth cluster token`".to_owned());
         }
         lines
     }
@@ -129,9 +128,11 @@ impl<'a> Summary<'a> {
             effects.entry((loss.remaining, reasons)).or_default().push(&loss.host);
         }
         let clauses = effects.iter().map(|((remaining, reasons), hosts)| {
+            let is_any_host = hosts.len() == self.host_count;
             let hosts = listed(hosts, " or ");
             match remaining {
                 0 => format!("stops if {hosts} is lost: {reasons}"),
+                _ if is_any_host => format!("losing a host leaves {remaining}/{}: {reasons}", service.desired),
                 _ => format!("drops to {remaining}/{} if {hosts} is lost: {reasons}", service.desired),
             }
         });
@@ -160,7 +161,7 @@ impl Row<'_> {
     }
 
     fn notes(&self, host_count: usize) -> Vec<String> {
-        let mut notes = Vec::from_iter(self.service.problems.first().cloned());
+        let mut notes = Vec::new();
         let mut copied = Vec::from_iter(self.binds.copied.iter().map(String::as_str));
         if copied.is_empty() {
             let mounts = self.spec.task_template.container_spec.mounts.iter();
@@ -214,6 +215,12 @@ impl Row<'_> {
     }
 }
 
+/// Only all of them together help.
+fn remedy_lines(remedies: &[String]) -> impl Iterator<Item = String> {
+    let leads = std::iter::once("to free it").chain(std::iter::repeat("and"));
+    leads.zip(remedies).map(|(lead, remedy)| format!("{lead}: {remedy}"))
+}
+
 /// `last` comes before the last item.
 fn listed(items: &[&str], last: &str) -> String {
     match items {
@@ -252,7 +259,7 @@ mod tests {
     fn render(host_count: usize, config: &Value, services: &[Value]) -> Vec<String> {
         let forecast = serde_json::from_value(json!({ "host_count": host_count, "services": services })).unwrap();
         let images = serde_json::from_value(json!({ "app": { "Id": "1", "Config": config } })).unwrap();
-        Summary::new(&forecast, None, &images).lines()
+        Summary::new(&forecast, None, &images).lines(&|name| name != "known")
     }
 
     #[test]
@@ -264,16 +271,28 @@ mod tests {
         let lines = render(3, &json!({ "Healthcheck": { "Test": ["CMD", "true"] } }), &services);
         let expected = [
             "  web  3/3  on a, b, c",
-            "  db   1/1  on b         stops if b is lost: volume shop_data",
+            "  db   1/1  on b",
+            "       stops if b is lost: volume shop_data",
             "       to free it: move its data to a volume on network storage (driver_opts)",
         ];
         assert_eq!(lines, expected);
-        assert!(render(3, &json!({}), &services)[3].starts_with("no health check in web: "));
+        assert!(render(3, &json!({}), &services)[4].starts_with("no health check in web: "));
         let alone = render(1, &json!({}), &services[..1]);
         assert!(
             alone[0].ends_with("on b") && alone[1].contains("only host"),
             "{alone:?}"
         );
+    }
+
+    #[test]
+    fn advice_is_given_only_when_it_is_new() {
+        let services = [service("known", &["a", "b"], &["shop_data"])];
+        let expected = [
+            "  known  2/2  on a, b",
+            "         losing a host leaves 1/2: volume shop_data",
+        ];
+        assert_eq!(render(2, &json!({}), &services), expected);
+        assert_eq!(render(1, &json!({}), &services), expected[..1]);
     }
 
     #[test]
@@ -302,11 +321,11 @@ mod tests {
         let image = json!({ "Volumes": { "/v0/": {} } });
         let lines = render(3, &image, &[service("db", &["a", "b"], &[SLOT_VOLUME])]);
         assert!(
-            lines[0].ends_with("drops to 1/2 if a or b is lost: the image's VOLUME /v0"),
+            lines[1].ends_with("drops to 1/2 if a or b is lost: the image's VOLUME /v0"),
             "{lines:?}"
         );
         assert!(
-            lines[1].contains("only if its data is disposable, set berth.stateless"),
+            lines[2].contains("only if its data is disposable, set berth.stateless"),
             "{lines:?}"
         );
 
@@ -316,7 +335,7 @@ mod tests {
         ];
         let lines = render(3, &image, &services);
         assert!(
-            lines[0].ends_with("volume data (shared with dump), anonymous volume /v1"),
+            lines[1].ends_with("volume data (shared with dump), anonymous volume /v1"),
             "{lines:?}"
         );
         assert!(

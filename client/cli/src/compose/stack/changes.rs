@@ -8,7 +8,8 @@ use berth_compose::stack::{DeployAction, ServicePlan, StackService, StackStatus}
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::forecast::{Forecast, SpecChange};
 use berth_wire::reasons::ApiError;
-use serde::Deserialize;
+use berth_wire::message::shell_word;
+use berth_wire::stacks::SpecPlan;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
@@ -19,9 +20,8 @@ use crate::terminal::print_diagnostic;
 /// Each plan asks all hosts for an image. Further services wait their turn.
 const MAX_CONCURRENT_PLANS: usize = 16;
 
-/// The response of `/berth/plans`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+/// What the cluster says that a spec would do.
+#[derive(Debug, Default)]
 pub(super) struct Change {
     action: DeployAction,
     /// See [`is_skipped`].
@@ -54,7 +54,24 @@ pub(super) fn action_of(change: &SpecChange) -> DeployAction {
     if is_skipped(change) {
         return DeployAction::None;
     }
-    serde_json::from_value(json!(change.action)).unwrap_or_default()
+    read_action(&change.action)
+}
+
+fn read_action(action: &str) -> DeployAction {
+    serde_json::from_value(json!(action)).unwrap_or_default()
+}
+
+impl From<SpecPlan> for Change {
+    fn from(plan: SpecPlan) -> Self {
+        Self {
+            action: read_action(&plan.action),
+            is_skipped: false,
+            changes: plan.changes,
+            hosts: plan.hosts,
+            problems: Vec::from_iter(plan.problems),
+            warnings: plan.warnings,
+        }
+    }
 }
 
 /// Completes each service of the forecast's request with its action and its stored `ForceUpdate`.
@@ -92,12 +109,11 @@ pub(super) async fn plan_changes(
     stack: &StackStatus,
     services: Vec<ServicePlan>,
     orphans: &[&StackService],
-    with_hosts: bool,
 ) -> Result<Vec<(ServicePlan, Change)>, Failure> {
     let removed = Vec::from_iter(orphans.iter().map(|orphan| orphan.id.as_str())).join(",");
     let planner = Arc::new(Planner {
         client: client.clone(),
-        path: format!("/berth/plans?hosts={}&without={removed}", u8::from(with_hosts)),
+        path: format!("/berth/plans?hosts=1&without={removed}"),
         orphans: orphans.iter().map(|orphan| orphan.name.clone()).collect(),
         permits: Semaphore::new(MAX_CONCURRENT_PLANS),
     });
@@ -123,7 +139,8 @@ fn print_warnings(client: &EngineClient, planned: &[(ServicePlan, Change)]) {
         if change.is_skipped {
             let name = &service.target.name;
             print_diagnostic(&format!(
-                "note: job {name} ran before the rollback: up --force-recreate --no-deps {name} runs it again"
+                "note: job {name} ran before the rollback. To run it again: `compose up -d --force-recreate --no-deps {}`",
+                shell_word(name)
             ));
         }
         for warning in &change.warnings {
@@ -151,7 +168,7 @@ impl Planner {
             service.spec["TaskTemplate"]["ForceUpdate"] = old["TaskTemplate"]["ForceUpdate"].clone();
         }
         let change: Change = match self.client.post_value(&self.path, &service.spec).await {
-            Ok(document) => serde_json::from_value(document)?,
+            Ok(document) => serde_json::from_value::<SpecPlan>(document)?.into(),
             // An older host ignores `without`, and a renamed service still has its port under its old name.
             Err(error) if self.conflicts_with_orphan(&error) => Change {
                 action: if stored.is_some() {
@@ -203,10 +220,14 @@ async fn check_volume(client: &EngineClient, volume: &Volume) -> anyhow::Result<
     let name = &volume.create.name;
     match client.inspect_volume(name).await {
         Err(error) if error.engine_status() != Some(404) => {
-            Err(anyhow::Error::from(error).context("cannot deploy it (up --no-deps SERVICE deploys another alone)"))
+            Err(anyhow::anyhow!(
+                "{}. To deploy another service alone: `compose up -d --no-deps SERVICE`",
+                error.chain()
+            ))
         }
         Err(_) if volume.external => Err(anyhow::anyhow!(
-            "the volume {name:?} is external and does not exist: create it with berth volume create {name}"
+            "the volume {name:?} is external and does not exist. Create it: `berth -H cluster volume create {}`",
+            shell_word(name)
         )),
         Ok(_) | Err(_) => Ok(()),
     }

@@ -2,18 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_compose::EngineCall;
 use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, Summary, Target};
-use berth_compose::{EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::ServiceState;
-use berth_wire::forecast::ProjectForecast;
 use serde_json::Value;
 
-use super::changes::{Change, plan_changes, read_changes};
-use super::feasibility::Proposal;
-use super::{decide_binds, orphans_to_remove, secrets};
-use crate::args::ContainerCreationArgs;
-use crate::compose::images::ImageWork;
+use super::changes::Change;
+use super::plan::Step;
+use super::{Request, secrets};
 use crate::compose::state::ProjectState;
 use crate::compose::summary;
 use crate::exit::{FAILED, Failure, Outcome};
@@ -46,36 +43,28 @@ const CONFIGS: References = References {
 type HiddenChanges = BTreeMap<String, BTreeSet<&'static str>>;
 
 /// Exits with 1 if a task would find no host.
-pub(in crate::compose) async fn dry_run(
-    client: &EngineClient,
-    project: &Project,
-    state: &ProjectState,
-    options: &UpOptions,
-    args: &ContainerCreationArgs,
-) -> Outcome {
-    let binds = decide_binds(client, project, state, options, args).await?;
-    binds.print_warnings();
-    let project = &binds.project;
-    let mut plan = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
-    project.check_stack_renames(&state.stack, &state.tasks, options)?;
-    let selected = project.with_dependencies(&options.services, options.no_deps)?;
-    let work = ImageWork::for_stack(project, &selected, &state.images, args)?;
+pub(in crate::compose) async fn dry_run(request: &Request<'_>, state: &ProjectState) -> Outcome {
+    let (client, work) = (request.client, request.image_work(state)?);
+    let mut prepared = request.prepare(state, Some(&work)).await?;
+    prepared.binds.print_warnings();
     work.print()?;
-    let forecast = ask(client, project, &Proposal::new(project, state, &plan, options), &work).await?;
-    let mut hidden = leave_out_missing(client, &project.name, &mut plan).await?;
-    let orphans = orphans_to_remove(project, &state.stack, options.remove_orphans);
-    for orphan in &orphans {
+    // They are shown with their problems, like the changed ones.
+    prepared.verdict.stuck.clear();
+    let mut hidden = leave_out_missing(client, &request.project.name, &mut prepared.specs).await?;
+    let plan = prepared.plan(request, &state.stack).await?;
+    for orphan in &plan.remove_first {
         print_line(&format!("remove {}", orphan.name))?;
     }
+    let (project, mut forecast) = (&prepared.binds.project, prepared.verdict.forecast);
+    for service in forecast.iter_mut().flat_map(|all| &mut all.placement.services) {
+        // Hosts fetch an image only once it is deployed.
+        service.image_source.clear();
+    }
     let (mut updated, mut code) = (BTreeSet::new(), 0);
-    let changes = match &forecast {
-        Some(forecast) => read_changes(client, plan.services, forecast),
-        None => plan_changes(client, &state.stack, plan.services, &orphans, true).await?,
-    };
     let wording = forecast
         .as_ref()
         .map(|forecast| Summary::new(forecast, Some(project), &state.images));
-    for (ServicePlan { target, .. }, mut change) in changes {
+    for Step { target, mut change, .. } in plan.steps {
         let name = &target.name;
         let mut more = hidden.remove(name).unwrap_or_default();
         let restarts = target
@@ -104,34 +93,17 @@ pub(in crate::compose) async fn dry_run(
         }
     }
     if let Some(forecast) = forecast.as_ref().filter(|_| code == 0) {
-        summary::print(client, forecast, Some(project), &state.images).await;
+        let context = summary::Context {
+            files: Some(project),
+            images: &state.images,
+            news: None,
+        };
+        summary::print(client, forecast, context).await;
         if !work.is_empty() {
             print_diagnostic("note: an image that is yet to be built or pulled may add a VOLUME or a health check");
         }
     }
     Ok(code)
-}
-
-/// The forecast for a deploy in which each build yields a new image.
-async fn ask(
-    client: &EngineClient,
-    project: &Project,
-    proposal: &Proposal<'_>,
-    work: &ImageWork<'_>,
-) -> Result<Option<ProjectForecast>, Failure> {
-    let mut request = proposal.request();
-    for service in &mut request.services {
-        service.is_forced |= work.builds(&project.services[&service.name].image);
-    }
-    let Some(mut forecast) = summary::fetch_forecast(client, &project.name, &request).await? else {
-        return Ok(None);
-    };
-    proposal.check_services(client, &forecast).await?;
-    for service in &mut forecast.placement.services {
-        // Hosts fetch an image only once it is deployed.
-        service.image_source.clear();
-    }
-    Ok(Some(forecast))
 }
 
 /// Prints the networks, secrets and configs to create, and takes them out of the specs, which `/berth/plans` would

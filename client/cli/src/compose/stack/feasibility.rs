@@ -6,19 +6,20 @@ use std::time::Duration;
 use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, StackService, Summary};
 use berth_compose::{Condition, EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
+use berth_wire::duration::nanoseconds;
+use berth_wire::message::shell_word;
 use berth_wire::forecast::{
-    Forecast, ForecastRequest, ObstacleKind, PlannedService, ProjectForecast, ServiceForecast, Workload,
+    ForecastRequest, ObstacleKind, PlannedService, ProjectForecast, ServiceForecast, Workload,
 };
 
 use super::changes::{action_of, check_service, is_skipped};
 use crate::compose::images::ImageWork;
 use crate::compose::state::ProjectState;
-use crate::compose::summary::fetch_forecast;
 use crate::exit::{FAILED, Failure};
 use crate::terminal::print_diagnostic;
 
-/// Hosts report a freed port or a removed volume with a short delay, so a shortage counts only if it lasts this long.
-const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a service's deploy may make no progress.
+const DEADLINE_LABEL: &str = "berth.deadline";
 
 /// The obstacles that no other image would remove.
 const INDEPENDENT_OF_IMAGE: [ObstacleKind; 5] = [
@@ -35,6 +36,8 @@ pub(super) struct Proposal<'a> {
     state: &'a ProjectState,
     plan: &'a StackPlan,
     options: &'a UpOptions,
+    /// The builds and pulls that are yet to happen.
+    pending: Option<&'a ImageWork<'a>>,
 }
 
 /// What the cluster says of a [`Proposal`].
@@ -45,10 +48,24 @@ pub(super) struct Verdict {
     /// The unchanged services that get no host, each with its message. The others are deployed without them.
     pub(super) stuck: BTreeMap<String, String>,
     /// Why the deploy must not begin.
-    errors: Vec<String>,
+    pub(super) errors: Vec<String>,
+    /// The shortest `berth.deadline` of the changed services that get no host.
+    pub(super) deadline: Option<Duration>,
 }
 
 impl Verdict {
+    pub(super) fn refuse_impossible(&self) -> Result<(), Failure> {
+        if self.errors.is_empty() {
+            return Ok(());
+        }
+        for message in self.stuck.values().chain(&self.errors) {
+            print_diagnostic(message);
+        }
+        Err(Failure::usage(
+            "no service was changed. To deploy another one alone: `compose up -d --no-deps SERVICE`".to_owned(),
+        ))
+    }
+
     /// Fails if a service was left out, since the stack is then not what the files say.
     pub(super) fn report_stuck(&self) -> Result<(), Failure> {
         if self.stuck.is_empty() {
@@ -71,12 +88,14 @@ impl<'a> Proposal<'a> {
         state: &'a ProjectState,
         plan: &'a StackPlan,
         options: &'a UpOptions,
+        pending: Option<&'a ImageWork<'a>>,
     ) -> Self {
         Self {
             project,
             state,
             plan,
             options,
+            pending,
         }
     }
 
@@ -85,7 +104,7 @@ impl<'a> Proposal<'a> {
             name: target.name.clone(),
             spec: spec.clone(),
             after: target.depends_on.keys().chain(&target.follows).cloned().collect(),
-            is_forced: target.is_forced,
+            is_forced: target.is_forced || self.pending.is_some_and(|work| work.builds(self.image_of(&target.name))),
         };
         let is_removed = |one: &&StackService| self.options.remove_orphans && !self.project.defines(one.compose_name());
         let files = |section: &str| {
@@ -114,34 +133,15 @@ impl<'a> Proposal<'a> {
         }
     }
 
-    /// Fails if the deploy is impossible, whatever images the `pending` work yields.
-    pub(super) async fn check(
-        &self,
-        client: &EngineClient,
-        pending: Option<&ImageWork<'_>>,
-    ) -> Result<Verdict, Failure> {
-        let (name, request) = (&self.project.name, self.request());
-        let mut verdict = self.judge(fetch_forecast(client, name, &request).await?, pending);
-        if !verdict.errors.is_empty() || !verdict.stuck.is_empty() {
-            tokio::time::sleep(CONFIRM_INTERVAL).await;
-            verdict = self.judge(fetch_forecast(client, name, &request).await?, pending);
-        }
-        if verdict.errors.is_empty() {
-            if let Some(forecast) = &verdict.forecast {
-                self.check_services(client, forecast).await?;
-            }
-            return Ok(verdict);
-        }
-        for message in verdict.stuck.values().chain(&verdict.errors) {
-            print_diagnostic(message);
-        }
-        Err(Failure::usage(
-            "no service was changed; up --no-deps SERVICE deploys another alone".to_owned(),
-        ))
+    fn image_of(&self, service: &str) -> &str {
+        &self.project.services[service].image
     }
 
     /// Checks the names and volumes of the services for which the forecast has found no obstacle.
-    pub(super) async fn check_services(&self, client: &EngineClient, forecast: &Forecast) -> Result<(), Failure> {
+    pub(super) async fn check_services(&self, client: &EngineClient, verdict: &Verdict) -> Result<(), Failure> {
+        let Some(forecast) = &verdict.forecast else {
+            return Ok(());
+        };
         for (service, change) in self.plan.services.iter().zip(&forecast.changes) {
             if is_skipped(change) {
                 continue;
@@ -155,17 +155,17 @@ impl<'a> Proposal<'a> {
         Ok(())
     }
 
-    fn judge(&self, forecast: Option<ProjectForecast>, pending: Option<&ImageWork<'_>>) -> Verdict {
+    pub(super) fn judge(&self, forecast: Option<ProjectForecast>) -> Verdict {
         let (Some(forecast), mut verdict) = (forecast, Verdict::default()) else {
             return Verdict::default();
         };
         let summary = Summary::new(&forecast, Some(self.project), &self.state.images);
-        for (ServicePlan { target, .. }, change) in self.plan.services.iter().zip(&forecast.changes) {
+        for (ServicePlan { target, spec, .. }, change) in self.plan.services.iter().zip(&forecast.changes) {
             let (name, is_changed) = (
                 &target.name,
                 target.is_forced || action_of(change) != DeployAction::None,
             );
-            let awaits_image = pending.is_some_and(|work| work.provides(&self.project.services[name].image));
+            let awaits_image = self.pending.is_some_and(|work| work.provides(self.image_of(name)));
             if forecast
                 .service(name)
                 .is_some_and(|service| is_impossible(service, awaits_image))
@@ -173,6 +173,9 @@ impl<'a> Proposal<'a> {
                 let message = format!("service {name}: {}", summary.shortage(name));
                 if is_changed {
                     verdict.errors.push(message);
+                    let label = spec["Labels"][DEADLINE_LABEL].as_str().and_then(nanoseconds);
+                    let own = label.map(|nanos| Duration::from_nanos(nanos.unsigned_abs()));
+                    verdict.deadline = own.into_iter().chain(verdict.deadline).min();
                 } else if !self.state.stack.service(name).is_some_and(StackService::is_well) {
                     verdict.stuck.insert(name.clone(), message);
                 }
@@ -186,7 +189,9 @@ impl<'a> Proposal<'a> {
                 if is_changed && dependency.required && is_unmet && verdict.stuck.contains_key(other) {
                     let condition = dependency.condition.name();
                     verdict.errors.push(format!(
-                        "service {name}: it depends on {other} with {condition}: up --no-deps {name} deploys it anyway"
+                        "service {name}: it depends on {other} with {condition}. To deploy it anyway: `compose up -d \
+                         --no-deps {}`",
+                        shell_word(name)
                     ));
                 }
             }

@@ -1,35 +1,33 @@
-//! Records each deploy as a release, lists releases, and keeps other commands from rolling out a rejected one.
+//! Records each deploy as a release, lists releases, and finds the services whose specs a release has rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
-use berth_compose::LoadOptions;
-use berth_compose::stack::{StackService, StackStatus};
+use berth_compose::stack::StackService;
 use berth_sdk::EngineClient;
 use berth_wire::clock::parse_rfc3339;
-use berth_wire::releases::{Beginning, Ending, ReleaseList, ReleaseOutcome, ReleaseRow};
+use berth_wire::message::{printable, shell_word};
+use berth_wire::releases::{Beginning, Ending, ReleaseList, ReleaseNumber, ReleaseOutcome, ReleaseRow};
 use nix::unistd::{Uid, User, gethostname};
-use serde::Deserialize;
 use serde_json::json;
 
-use super::removal::remove_services;
-use super::rollout::Deploy;
+use super::plan::DeployPlan;
 use crate::args::{GlobalFlags, Output};
 use crate::compose::executor::ignore_not_found;
 use crate::compose::state::{ProjectState, percent_encode};
 use crate::docker::containers::now_unix_seconds;
 use crate::docker::output::{format_age, format_table};
+use crate::documents;
 use crate::exit::{Failure, Outcome};
-use crate::remote::cluster_command;
-use crate::terminal::{eprint_line, print, print_diagnostic, print_line, shell_line};
+use crate::terminal::{eprint_line, print, print_diagnostic, print_line};
 
 /// Keeps a row of the table on one line. Further services are only counted.
 const MAX_LISTED_SERVICES: usize = 4;
 
-/// How the command line has selected the project, for the commands that are printed.
-static TYPED: OnceLock<LoadOptions> = OnceLock::new();
+/// In a huge or remote checkout, git may take longer. The release then has no commit.
+const GIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last line of a deploy that has succeeded, if it has a release.
 #[derive(Debug, Default)]
@@ -58,43 +56,77 @@ impl Released {
     }
 }
 
-/// A release that has begun. If it is dropped, as by Ctrl-C, it stays unfinished.
-#[derive(Debug, Deserialize)]
-pub(super) struct OpenRelease {
-    number: u64,
+/// Which release a plan makes.
+#[derive(Debug, Clone)]
+pub(super) enum Record {
+    Nothing,
+    /// One from the files, unless it changes nothing. `is_whole` is false for `up SERVICE`.
+    Deploy { is_whole: bool, commit: String },
+    /// A return to the release with this number.
+    Rollback(u64),
 }
 
-impl OpenRelease {
-    pub(super) async fn begin(client: &EngineClient, project: &str, restores: Option<u64>) -> Result<Self, Failure> {
-        let request = Beginning {
+/// The release of a plan that is being applied. If it is dropped, as by Ctrl-C, the release stays unfinished.
+#[derive(Debug)]
+pub(super) enum Recording {
+    /// The plan makes none, and leaves these.
+    Unchanged(ReleaseList),
+    Open { number: u64, is_whole: bool },
+}
+
+impl Recording {
+    pub(super) async fn begin(plan: &DeployPlan<'_>) -> Result<Self, Failure> {
+        let (client, project) = (plan.client, plan.project);
+        let mut request = Beginning {
             who: user_at_machine(),
-            restores,
+            ..Beginning::default()
         };
-        Ok(serde_json::from_value(
-            client.post_value(&path(project), &json!(request)).await?,
-        )?)
+        let is_whole = match &plan.record {
+            Record::Nothing => return Ok(Self::Unchanged(ReleaseList::default())),
+            Record::Rollback(target) => {
+                request.restores = Some(*target);
+                true
+            }
+            Record::Deploy { is_whole, commit } => {
+                let list = fetch(client, project).await?;
+                // Files that equal what an interrupted deploy or a change by hand has left make that a release.
+                let confirms = |list: &ReleaseList| *is_whole && !list.is_settled && !list.releases.is_empty();
+                if list.as_ref().is_none_or(|list| plan.changes_nothing() && !confirms(list)) {
+                    return Ok(Self::Unchanged(list.unwrap_or_default()));
+                }
+                request.commit.clone_from(commit);
+                *is_whole
+            }
+        };
+        let ReleaseNumber { number } = documents::post(client, &path(project), &request).await?;
+        Ok(Self::Open { number, is_whole })
     }
 
-    /// Records the result of [`Deploy::run_for_versions`], and passes its failure on, with the way back.
+    /// Records the versions at which the services were well, or passes their failure on, with the way back.
     pub(super) async fn finish(
         self,
-        client: &EngineClient,
-        project: &str,
-        is_whole: bool,
+        plan: &DeployPlan<'_>,
         result: Result<BTreeMap<String, u64>, Failure>,
     ) -> Result<Released, Failure> {
+        let (client, project) = (plan.client, plan.project);
+        let (mut number, is_whole) = match self {
+            Self::Open { number, is_whole } => (number, is_whole),
+            Self::Unchanged(list) => {
+                let last = list.releases.last().map_or(0, |last| last.number);
+                return result.map(|_| Released::describe(project, &list, last));
+            }
+        };
         let versions = result.as_ref().ok().cloned();
         let ending = Ending {
             has_succeeded: versions.is_some(),
             is_whole,
             versions: versions.unwrap_or_default(),
         };
-        let mut number = self.number;
         match client
             .post_value(&format!("{}/{number}/end", path(project)), &json!(ending))
             .await
         {
-            Ok(response) => number = serde_json::from_value::<Self>(response)?.number,
+            Ok(response) => number = serde_json::from_value::<ReleaseNumber>(response)?.number,
             Err(error) => print_diagnostic(&format!(
                 "warning: release {number} stays unfinished: {}",
                 error.chain()
@@ -107,7 +139,7 @@ impl OpenRelease {
             }
             print_diagnostic(&format!(
                 "release {number} has failed{}",
-                advice(project, &list, number)
+                advice(&list, number)
             ));
             return Err(failure);
         }
@@ -122,55 +154,16 @@ impl OpenRelease {
 }
 
 /// The way back from a failed release, unless that would undo a later one.
-fn advice(project: &str, list: &ReleaseList, failed: u64) -> String {
+fn advice(list: &ReleaseList, failed: u64) -> String {
     let later = list
         .releases
         .iter()
         .rfind(|row| row.number > failed && row.outcome != ReleaseOutcome::Failed);
     match (later, list.rollback_target) {
         (Some(ReleaseRow { number, who, .. }), _) => format!("; release {number} by {who} has superseded it"),
-        (None, Some(target)) => format!(
-            "; to return all services to release {target}: {} rollback {target}",
-            compose_command(project)
-        ),
+        (None, Some(target)) => format!(". To return all services to release {target}: `compose rollback {target}`"),
         (None, None) => String::new(),
     }
-}
-
-/// Removes the orphans and runs the deploy, as a release unless it changes nothing. `is_whole` is false for
-/// `up SERVICE`.
-pub(super) async fn deploy(
-    deploy: Deploy<'_>,
-    stack: &StackStatus,
-    orphans: Vec<&StackService>,
-    is_whole: bool,
-    timeout: Option<Duration>,
-) -> Result<Released, Failure> {
-    let (client, project) = (deploy.client, deploy.project);
-    let list = fetch(client, project).await?;
-    // Files that equal what an interrupted deploy or a change by hand has left make that a release.
-    let confirms = |list: &ReleaseList| is_whole && !list.is_settled && !list.releases.is_empty();
-    let release = match &list {
-        Some(list) if !orphans.is_empty() || !deploy.changes_nothing(stack) || confirms(list) => {
-            Some(OpenRelease::begin(client, project, None).await?)
-        }
-        Some(_) | None => None,
-    };
-    let work = async {
-        remove_services(client, project, orphans).await?;
-        deploy.run_for_versions(timeout).await
-    };
-    let result = work.await;
-    if let Some(release) = release {
-        return release.finish(client, project, is_whole, result).await;
-    }
-    result?;
-    let list = list.unwrap_or_default();
-    Ok(list
-        .releases
-        .last()
-        .map(|last| Released::describe(project, &list, last.number))
-        .unwrap_or_default())
 }
 
 pub(super) fn path(project: &str) -> String {
@@ -236,13 +229,13 @@ pub(in crate::compose) async fn are_files_rejected(client: &EngineClient, projec
         .is_some_and(|last| last.restores.is_some() || has_failed(last)))
 }
 
-/// Fails if sending the stored spec of one of `services` would roll out what a deploy or rollback has rejected.
-pub(super) async fn refuse_rejected(
+/// Those of `services` whose stored spec is that of a failed update. Fails for a job that a rollback has left behind.
+pub(super) async fn rejected<'a>(
     client: &EngineClient,
     project: &str,
-    services: &[&StackService],
-) -> Result<(), Failure> {
-    let list = fetch(client, project).await?;
+    services: &[&'a StackService],
+) -> Result<Vec<&'a StackService>, Failure> {
+    let (list, mut rejected) = (fetch(client, project).await?, Vec::new());
     for service in services {
         let is_rejected = if let Some(list) = &list {
             list.rejected.contains(&service.name)
@@ -253,25 +246,16 @@ pub(super) async fn refuse_rejected(
                     .pointer("/UpdateStatus/State")
                     .is_some_and(|state| state == "paused")
         };
-        if !is_rejected {
-            continue;
-        }
-        let (name, command) = (service.compose_name(), compose_command(project));
-        if service.is_job_or_finished() {
+        if is_rejected && service.is_job_or_finished() {
+            let name = shell_word(service.compose_name());
             return Err(Failure::usage(format!(
-                "job {name} is that of a release that was rolled back: {command} up --force-recreate --no-deps \
-                 {name} runs the one in the files"
+                "job {name} is that of a release that was rolled back. To run the one in the files: `compose up -d \
+                 --force-recreate --no-deps {name}`"
             )));
         }
-        let target = list.as_ref().and_then(|list| list.rollback_target);
-        let rollback = target
-            .map(|target| format!(", or run {command} rollback {target}"))
-            .unwrap_or_default();
-        return Err(Failure::usage(format!(
-            "service {name}: this would roll out its failed update: first deploy working files with up{rollback}"
-        )));
+        rejected.extend(is_rejected.then_some(*service));
     }
-    Ok(())
+    Ok(rejected)
 }
 
 /// `berth compose releases`.
@@ -281,11 +265,15 @@ pub(in crate::compose) async fn list(global: &GlobalFlags, client: &EngineClient
         print_line(&json!(list.releases).to_string())?;
         return Ok(0);
     }
-    let (now, header) = (now_unix_seconds(), ["RELEASE", "CREATED", "BY", "STATUS", "CHANGES"]);
-    print(&format_table(
-        &header,
-        list.releases.iter().map(|row| cells(project, row, now)),
-    ))?;
+    let mut header = vec!["RELEASE", "CREATED", "BY", "STATUS", "CHANGES"];
+    let has_commits = list.releases.iter().any(|row| !row.commit.is_empty());
+    header.extend(has_commits.then_some("COMMIT"));
+    let lines = list.releases.iter().map(|row| {
+        let mut cells = cells(project, row, now_unix_seconds());
+        cells.extend(has_commits.then(|| printable(&row.commit)));
+        cells
+    });
+    print(&format_table(&header, lines))?;
     if list.releases.is_empty() {
         print_diagnostic("note: the next up that changes something first records what runs as release 1");
     } else if let Some(last) = list
@@ -350,31 +338,18 @@ fn user_at_machine() -> String {
     format!("{user}@{}", gethostname().unwrap_or_default().to_string_lossy())
 }
 
-/// Keeps the flags that a printed `rollback` must repeat.
-pub(in crate::compose) fn remember_flags(options: &LoadOptions) {
-    TYPED.get_or_init(|| options.clone());
-}
-
-fn flag_for_each<'a>(flag: &'a str, paths: &'a [PathBuf]) -> impl Iterator<Item = &'a str> {
-    paths
-        .iter()
-        .filter_map(|path| path.to_str())
-        .flat_map(move |path| [flag, path])
-}
-
-/// This command line, up to its subcommand.
-fn compose_command(project: &str) -> String {
-    let typed = TYPED.get().cloned().unwrap_or_default();
-    let mut arguments = vec!["compose"];
-    arguments.extend(flag_for_each("-f", &typed.files));
-    arguments.extend(flag_for_each("--project-directory", typed.directory.as_slice()));
-    arguments.extend(flag_for_each("--env-file", &typed.env_files));
-    // The name may come from standard input, or from a variable that was set for one command only.
-    let reads_input = typed.files.iter().any(|file| file == Path::new("-"));
-    if typed.name.is_some() || reads_input || !typed.current_dir.ends_with(project) {
-        arguments.extend(["-p", project]);
+/// The commit that `directory` has checked out, as in [`Beginning::commit`].
+pub(super) async fn git_commit(directory: &Path) -> String {
+    let mut git = tokio::process::Command::new("git");
+    git.args(["describe", "--always", "--dirty", "--exclude=*"])
+        .current_dir(directory)
+        .env("GIT_OPTIONAL_LOCKS", "0")
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    match tokio::time::timeout(GIT_TIMEOUT, git.output()).await {
+        Ok(Ok(output)) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        Ok(_) | Err(_) => String::new(),
     }
-    format!("{} {}", cluster_command(), shell_line(&arguments))
 }
 
 #[cfg(test)]
@@ -386,7 +361,7 @@ mod tests {
         for (outcome, expected) in [
             ("succeeded", "superseded it"),
             ("unfinished", "superseded it"),
-            ("failed", "rollback 7"),
+            ("failed", "rollback 7`"),
         ] {
             let row = json!({ "number": 9, "time": "", "who": "ann", "outcome": outcome, "is_current": true,
                 "images": {}, "changes": [] });
@@ -395,7 +370,7 @@ mod tests {
                 rollback_target: Some(7),
                 ..ReleaseList::default()
             };
-            assert!(advice("shop", &list, 8).ends_with(expected), "{outcome}");
+            assert!(advice(&list, 8).ends_with(expected), "{outcome}");
         }
     }
 }

@@ -7,7 +7,7 @@ use berth_compose::{has_unknown_state, names, service_name_of};
 use berth_sdk::EngineClient;
 use berth_wire::docker::ContainerSummary;
 
-use super::{check_stop_timeout, orphans_to_remove, secrets};
+use super::{warn_of_stop_timeout, orphans_to_remove, secrets};
 use crate::args::DownArgs;
 use crate::compose::ProjectContext;
 use crate::compose::executor::ignore_not_found;
@@ -36,7 +36,7 @@ pub(in crate::compose) async fn down(
         services.retain(|service| project.defines(service.compose_name()));
         services.extend(orphans_to_remove(project, stack, args.remove_orphans));
     }
-    check_stop_timeout(client, &services, args.timeout).await?;
+    warn_of_stop_timeout(client, &services, args.timeout).await?;
     remove_services(client, &context.name, services).await?;
     let is_removed = |service: &str| stack.service(service).is_none();
     if state.tasks.iter().any(|task| is_removed(service_name_of(task))) {

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use berth_compose::stack::{DeployAction, Rollout, ServiceWrite, StackService, StackStatus, Target};
-use berth_sdk::{EngineClient, LogsOptions};
+use berth_compose::stack::{Rollout, ServiceWrite, StackService, StackStatus};
+use berth_sdk::LogsOptions;
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message::printable;
+use berth_wire::releases::ReturnedService;
 use serde_json::Value;
 
+use super::plan::{DeployPlan, Write};
 use crate::compose::state::confirmed_stack_status;
 use crate::docker::containers::now_unix_seconds;
 use crate::docker::registry::{credentials_for, parse_reference};
@@ -24,56 +27,11 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of a failed task's log is shown.
 const LOG_TAIL_LINES: u64 = 10;
 
-/// A deploy of some of a stack's services.
-pub(super) struct Deploy<'a> {
-    pub(super) client: &'a EngineClient,
-    pub(super) project: &'a str,
-    targets: Vec<Target>,
-    specs: BTreeMap<String, Value>,
-    /// In a rollback, the request that returns each service to the release.
-    returns: BTreeMap<String, String>,
-}
-
-impl<'a> Deploy<'a> {
-    pub(super) fn new(client: &'a EngineClient, project: &'a str) -> Self {
-        Self {
-            client,
-            project,
-            targets: Vec::new(),
-            specs: BTreeMap::new(),
-            returns: BTreeMap::new(),
-        }
-    }
-
-    /// Adds a service that a request to `path` returns to a release.
-    pub(super) fn add_return(&mut self, target: Target, path: String) {
-        self.returns.insert(target.name.clone(), path);
-        self.targets.push(target);
-    }
-
-    /// Whether each service has its spec and is well.
-    pub(super) fn changes_nothing(&self, stack: &StackStatus) -> bool {
-        self.targets.iter().all(|target| {
-            target.action == DeployAction::None
-                && !target.is_forced
-                && stack.service(&target.name).is_some_and(StackService::is_well)
-        })
-    }
-
-    /// Adds a service after its dependencies. Without a spec it is only awaited.
-    pub(super) fn add(&mut self, target: Target, spec: Option<Value>) {
-        self.specs.extend(spec.map(|spec| (target.name.clone(), spec)));
-        self.targets.push(target);
-    }
-
-    /// Succeeds once all services are well. Without `timeout`, their own deadlines end the wait.
-    pub(super) async fn run(self, timeout: Option<Duration>) -> Result<(), Failure> {
-        self.run_for_versions(timeout).await.map(drop)
-    }
-
-    /// Like [`Self::run`]. Returns the version at which each service was well, by its name in the cluster.
-    pub(super) async fn run_for_versions(self, timeout: Option<Duration>) -> Result<BTreeMap<String, u64>, Failure> {
-        let (mut rollout, mut progress) = (Rollout::new(self.targets.clone()), Progress::new(false));
+impl DeployPlan<'_> {
+    /// Takes the steps. Returns the version at which each service was well, by its name in the cluster.
+    pub(super) async fn roll_out(&self, timeout: Option<Duration>) -> Result<BTreeMap<String, u64>, Failure> {
+        let targets = Vec::from_iter(self.steps.iter().map(|step| step.target.clone()));
+        let (mut rollout, mut progress) = (Rollout::new(targets.clone()), Progress::new(false));
         let started = Instant::now();
         let status = loop {
             let remaining = timeout.unwrap_or(Duration::MAX).saturating_sub(started.elapsed());
@@ -95,13 +53,13 @@ impl<'a> Deploy<'a> {
         };
         self.show(&rollout, &mut progress);
         progress.finish();
-        for service in self.targets.iter().filter_map(|target| status.service(&target.name)) {
+        for service in targets.iter().filter_map(|target| status.service(&target.name)) {
             if let Some(warning) = service.crash_loop_warning(now_unix_seconds()) {
                 print_diagnostic(&format!("warning: service {}: {warning}", service.compose_name()));
             }
         }
         self.report_failures(&rollout).await?;
-        let services = self.targets.iter().filter_map(|target| status.service(&target.name));
+        let services = targets.iter().filter_map(|target| status.service(&target.name));
         Ok(services
             .map(|service| (service.name.clone(), service.version))
             .collect_map())
@@ -126,20 +84,15 @@ impl<'a> Deploy<'a> {
 
     /// Creates or updates a service, and returns its ID.
     async fn send(&self, write: &ServiceWrite, stored: Option<&StackService>) -> Result<String, String> {
-        if let Some(path) = self.returns.get(&write.name) {
-            let response = self
-                .client
-                .post_value(path, &Value::Null)
-                .await
-                .map_err(|error| error.chain())?;
-            return Ok(response
-                .get("ID")
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .to_owned());
-        }
-        let Some(mut spec) = self.specs.get(&write.name).cloned() else {
-            return Err(stored.map(StackService::problem).unwrap_or_default());
+        let step = self.steps.iter().find(|step| step.target.name == write.name);
+        let mut spec = match step.map(|step| &step.write) {
+            Some(Write::Spec(spec)) => spec.clone(),
+            Some(Write::Return(path)) => {
+                let response = self.client.post_value(path, &Value::Null).await;
+                let returned = serde_json::from_value::<ReturnedService>(response.map_err(|error| error.chain())?);
+                return returned.map(|service| service.id).map_err(|error| error.to_string());
+            }
+            Some(Write::Nothing) | None => return Err(stored.map(StackService::problem).unwrap_or_default()),
         };
         if write.is_forced
             && let Some(Value::Object(template)) = spec.get_mut("TaskTemplate")
@@ -181,7 +134,7 @@ impl<'a> Deploy<'a> {
                 && let Ok(Ok(log)) = tokio::time::timeout(LOG_TIMEOUT, self.log_tail(container)).await
             {
                 for line in String::from_utf8_lossy(&log).lines() {
-                    eprint_line(&format!("{name}  | {line}"));
+                    eprint_line(&format!("{name}  | {}", printable(&line.replace('\t', " "))));
                 }
             }
             result = Err(Failure {

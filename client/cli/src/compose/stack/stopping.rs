@@ -11,14 +11,16 @@ use berth_wire::binds::{BindUse, PathKind, RecordedBind, SurveyRequest, Surveyed
 use berth_wire::data::Cause;
 use berth_wire::host_paths::docker_data_subpath;
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message::shell_word;
 use serde_json::{Value, json};
 
 use super::changes::stored_spec;
-use super::check_stop_timeout;
+use super::{not_deployed, warn_of_stop_timeout};
 use crate::args::ComposeStopArgs;
 use crate::compose::ProjectContext;
 use crate::compose::operations::container_display_name;
 use crate::compose::state::{confirmed_stack_status, list_containers};
+use crate::documents;
 use crate::exit::{Failure, Outcome};
 use crate::progress::Progress;
 use crate::terminal::print_diagnostic;
@@ -60,7 +62,7 @@ const START: Direction = Direction {
 pub(in crate::compose) async fn stop(context: &ProjectContext, stack: &StackStatus, args: &ComposeStopArgs) -> Outcome {
     let batches = stop_order(stack, &args.services);
     let services = batches.concat();
-    check_stop_timeout(&context.client, &services, args.timeout).await?;
+    warn_of_stop_timeout(&context.client, &services, args.timeout).await?;
     STOP.apply(&context.client, &context.name, &batches).await?;
     for row in list_containers(&context.client, &context.name).await? {
         if has_unknown_state(&row) && services.iter().any(|service| service.wants_task(&row.id)) {
@@ -76,31 +78,30 @@ pub(in crate::compose) async fn stop(context: &ProjectContext, stack: &StackStat
 /// Starts each service once those of its dependencies that are selected too are healthy or have completed.
 pub(in crate::compose) async fn start(context: &ProjectContext, stack: &StackStatus, named: &[String]) -> Outcome {
     if let Some(name) = named.iter().find(|name| stack.service(name).is_none()) {
-        return Err(Failure::usage(format!(
-            "service {name} is not deployed: compose up deploys it"
-        )));
+        return Err(not_deployed(name));
     }
     let mut batches = stop_order(stack, named);
     batches.reverse();
     for service in named.iter().filter_map(|name| stack.service(name)) {
-        let name = service.compose_name();
+        let name = shell_word(service.compose_name());
         if service.has_no_replicas() {
             return Err(Failure::usage(format!(
-                "service {name} is scaled to 0: use up or scale"
+                "service {name} is scaled to 0. Give it a replica: `compose scale {name}=1`"
             )));
         }
         if service.has_run_ended() {
             print_diagnostic(&format!(
-                "note: job {name} has ended: compose restart {name} runs it again"
+                "note: job {name} has ended. To run it again: `compose restart {name}`"
             ));
         }
     }
     for batch in &mut batches {
         batch.retain(|service| !service.has_run_ended());
         for job in batch.extract_if(.., |service| named.is_empty() && service.is_interrupted_job()) {
-            let name = job.compose_name();
+            let name = shell_word(job.compose_name());
             print_diagnostic(&format!(
-                "warning: job {name} stays stopped, since it may have done its work: start {name} or up runs it again"
+                "warning: job {name} stays stopped, since it may have done its work. To run it again: `compose start \
+                 {name}`"
             ));
         }
     }
@@ -171,7 +172,7 @@ pub(super) async fn check_data(
             .collect_map(),
         ..SurveyRequest::default()
     };
-    let hosts: Vec<SurveyedHost> = serde_json::from_value(client.post_value("/berth/surveys", &json!(request)).await?)?;
+    let hosts: Vec<SurveyedHost> = documents::post(client, "/berth/surveys", &request).await?;
     for (id, bind) in written {
         let Some(host) = hosts.iter().find(|host| has_lost(host, bind)) else {
             continue;

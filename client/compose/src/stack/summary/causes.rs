@@ -51,9 +51,9 @@ impl Causes {
                 ObstacleKind::Quorum => causes.add(
                     "the store then has no majority",
                     if summary.host_count < 3 {
-                        "add a third host with berth join"
+                        "add a third host: `berth cluster token`"
                     } else {
-                        "get all members running (berth hosts)"
+                        "get all members running: `berth hosts`"
                     },
                 ),
                 ObstacleKind::Other => causes.add(subject, ""),
@@ -120,7 +120,7 @@ impl Causes {
             let remedy = "choose the hosts that have it in deploy.placement.constraints";
             self.add("a path, device or address of that host", remedy);
         } else if is_on_id && is_tied {
-            self.add(&format!("bind {binds}"), "see compose up --dry-run");
+            self.add(&format!("bind {binds}"), "see what ties it: `compose up --dry-run`");
         } else {
             let files = if binds.is_empty() {
                 binds
@@ -155,7 +155,7 @@ impl Causes {
             self.add(pin, NETWORK_STORAGE);
             self.add(
                 "",
-                "make the project a stack: run compose down, and set deploy.replicas",
+                "make the project a stack, by setting deploy.replicas",
             );
         } else if row.binds.pins.is_empty() {
             self.add(pin, &format!("do without {pin}"));

@@ -1,0 +1,118 @@
+//! What one command does to the services of a stack. `up --dry-run` prints such a plan, and `up`, `rollback`, `scale`
+//! and `restart` apply one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use berth_compose::stack::{DeployAction, StackService, StackStatus, Target};
+use berth_sdk::EngineClient;
+use serde_json::Value;
+
+use super::changes::Change;
+use super::releases::{self, Record, Released};
+use super::removal::remove_services;
+use crate::exit::Failure;
+use crate::terminal::print_diagnostic;
+
+/// The changes that leave a service's placement and availability as they are.
+const ROUTINE_CHANGES: [&str; 5] = ["image", "Env", "Args", "ForceUpdate", "secret or config data"];
+
+/// The changes of one command, in the order of the fields.
+pub(super) struct DeployPlan<'a> {
+    pub(super) client: &'a EngineClient,
+    pub(super) project: &'a str,
+    /// The status from which the plan was made.
+    pub(super) stack: &'a StackStatus,
+    pub(super) record: Record,
+    pub(super) remove_first: Vec<&'a StackService>,
+    /// Dependencies first.
+    pub(super) steps: Vec<Step>,
+    /// The services that cannot change now, each with the cause. With one, the plan fails here.
+    pub(super) postponed: BTreeMap<String, String>,
+    /// The services that the outgoing tasks may still call.
+    pub(super) remove_last: Vec<&'a StackService>,
+}
+
+/// One service's part of a plan.
+pub(super) struct Step {
+    pub(super) target: Target,
+    pub(super) write: Write,
+    /// What the cluster has said about a spec from the files.
+    pub(super) change: Change,
+}
+
+/// What is sent for a service.
+pub(super) enum Write {
+    /// It is only awaited.
+    Nothing,
+    Spec(Value),
+    /// The path of the request that returns it to a release.
+    Return(String),
+}
+
+impl<'a> DeployPlan<'a> {
+    /// A plan that does nothing, and makes no release.
+    pub(super) fn new(client: &'a EngineClient, project: &'a str, stack: &'a StackStatus) -> Self {
+        Self {
+            client,
+            project,
+            stack,
+            record: Record::Nothing,
+            remove_first: Vec::new(),
+            steps: Vec::new(),
+            postponed: BTreeMap::new(),
+            remove_last: Vec::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, target: Target, write: Write) {
+        let change = Change::default();
+        self.steps.push(Step { target, write, change });
+    }
+
+    /// Whether each service has its spec and is well.
+    pub(super) fn changes_nothing(&self) -> bool {
+        let is_done = |Step { target, .. }: &Step| {
+            target.action == DeployAction::None
+                && !target.is_forced
+                && self.stack.service(&target.name).is_some_and(StackService::is_well)
+        };
+        self.remove_first.is_empty() && self.steps.iter().all(is_done)
+    }
+
+    /// The services for which the summary may have new advice.
+    pub(super) fn reshaped_services(&self) -> BTreeSet<String> {
+        let is_reshaped = |step: &&Step| {
+            let mut changes = step.change.changes.iter();
+            step.target.action == DeployAction::Create || changes.any(|one| !ROUTINE_CHANGES.contains(&one.as_str()))
+        };
+        let steps = self.steps.iter().filter(is_reshaped);
+        steps.map(|step| step.target.name.clone()).collect()
+    }
+
+    /// Succeeds once all services are well. Without `timeout`, their own deadlines end the wait.
+    pub(super) async fn apply(self, timeout: Option<Duration>) -> Result<Released, Failure> {
+        let recording = releases::Recording::begin(&self).await?;
+        recording.finish(&self, self.execute(timeout).await).await
+    }
+
+    /// Returns the version that each service should have now, by its name in the cluster.
+    async fn execute(&self, timeout: Option<Duration>) -> Result<BTreeMap<String, u64>, Failure> {
+        remove_services(self.client, self.project, self.remove_first.clone()).await?;
+        let mut versions = self.roll_out(timeout).await?;
+        for (name, cause) in &self.postponed {
+            print_diagnostic(&format!("service {name} has not returned: {cause}"));
+        }
+        if !self.postponed.is_empty() {
+            let message = "the other services have returned: repeat the rollback when the missing host is back";
+            return Err(Failure::usage(message.to_owned()));
+        }
+        remove_services(self.client, self.project, self.remove_last.clone()).await?;
+        if matches!(self.record, Record::Rollback(_)) {
+            for service in self.stack.services() {
+                versions.entry(service.name.clone()).or_insert(service.version);
+            }
+        }
+        Ok(versions)
+    }
+}

@@ -1,0 +1,169 @@
+//! Turns the files of a project into a [`DeployPlan`], for `up` and its dry run alike.
+
+use std::time::{Duration, Instant};
+
+use berth_compose::stack::{DeployAction, StackPlan, StackStatus};
+use berth_compose::{Project, UpOptions};
+use berth_sdk::EngineClient;
+use berth_wire::forecast::ForecastRequest;
+
+use super::changes::{action_of, plan_changes, read_changes};
+use super::feasibility::{Proposal, Verdict};
+use super::plan::{DeployPlan, Step, Write};
+use super::releases::{Record, git_commit};
+use super::{orphans_to_remove, secrets};
+use crate::args::ContainerCreationArgs;
+use crate::compose::binds::{self, Binds};
+use crate::compose::executor::PlanExecutor;
+use crate::compose::images::ImageWork;
+use crate::compose::state::ProjectState;
+use crate::compose::summary::fetch_forecast;
+use crate::exit::Failure;
+use crate::terminal::print_diagnostic;
+
+/// Hosts report a freed port or a removed volume with a short delay, so a shortage counts only if it lasts this long.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What an `up` asks for.
+#[derive(Clone, Copy)]
+pub(in crate::compose) struct Request<'a> {
+    pub(in crate::compose) client: &'a EngineClient,
+    pub(in crate::compose) project: &'a Project,
+    pub(in crate::compose) options: &'a UpOptions,
+    pub(in crate::compose) args: &'a ContainerCreationArgs,
+    /// `--wait-timeout`.
+    pub(in crate::compose) timeout: Option<Duration>,
+    pub(in crate::compose) started: Instant,
+}
+
+/// The specs of a deploy, and what the cluster says of them. Nothing has changed yet.
+pub(super) struct Prepared {
+    pub(super) binds: Binds,
+    pub(super) specs: StackPlan,
+    pub(super) verdict: Verdict,
+    /// How long it has waited for hosts.
+    pub(super) waited: Duration,
+    question: ForecastRequest,
+}
+
+impl<'a> Request<'a> {
+    pub(in crate::compose) fn image_work(&self, state: &ProjectState) -> Result<ImageWork<'a>, Failure> {
+        let (project, options) = (self.project, self.options);
+        let selected = project.with_dependencies(&options.services, options.no_deps)?;
+        ImageWork::for_stack(project, &selected, &state.images, self.args)
+    }
+
+    /// Each of the `pending` builds counts as a new image.
+    pub(super) async fn prepare(
+        &self,
+        state: &ProjectState,
+        pending: Option<&ImageWork<'_>>,
+    ) -> Result<Prepared, Failure> {
+        let prepared = self.translate(state, self.options, pending).await?;
+        let is_unchanged = prepared.verdict.forecast.as_ref().is_some_and(|forecast| {
+            let mut changes = forecast.changes.iter();
+            changes.all(|one| action_of(one) == DeployAction::None)
+        });
+        let is_forced = prepared.question.services.iter().any(|service| service.is_forced);
+        if prepared.binds.reads_other_checkout && (is_forced || !is_unchanged) {
+            let options = &binds::following_checkout(self.options);
+            return self.translate(state, options, pending).await;
+        }
+        Ok(prepared)
+    }
+
+    async fn translate(
+        &self,
+        state: &ProjectState,
+        options: &UpOptions,
+        pending: Option<&ImageWork<'_>>,
+    ) -> Result<Prepared, Failure> {
+        let binds = binds::for_stack(self.client, self.project, state, options, self.args).await?;
+        let project = &binds.project;
+        let specs = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+        project.check_stack_renames(&state.stack, &state.tasks, options)?;
+        let proposal = Proposal::new(project, state, &specs, options, pending);
+        let question = proposal.request();
+        let verdict = proposal.judge(fetch_forecast(self.client, &project.name, &question).await?);
+        if verdict.errors.is_empty() {
+            proposal.check_services(self.client, &verdict).await?;
+        }
+        Ok(Prepared {
+            binds,
+            specs,
+            verdict,
+            waited: Duration::ZERO,
+            question,
+        })
+    }
+
+    /// Like [`Self::prepare`], but fails if the deploy is impossible, whatever images the `pending` work yields. With a
+    /// time limit of the command or the services, it first waits that long for a host.
+    pub(super) async fn prepare_possible(
+        &self,
+        state: &ProjectState,
+        pending: Option<&ImageWork<'_>>,
+    ) -> Result<Prepared, Failure> {
+        let (began, mut prepared) = (Instant::now(), self.prepare(state, pending).await?);
+        let mut is_announced = false;
+        while !prepared.verdict.errors.is_empty() || !prepared.verdict.stuck.is_empty() {
+            tokio::time::sleep(CONFIRM_INTERVAL).await;
+            prepared = self.prepare(state, pending).await?;
+            let limit = [self.timeout, prepared.verdict.deadline].into_iter().flatten().min();
+            let left = limit.unwrap_or_default().saturating_sub(self.started.elapsed());
+            let Some(error) = prepared.verdict.errors.first().filter(|_| !left.is_zero()) else {
+                break;
+            };
+            if !std::mem::replace(&mut is_announced, true) {
+                print_diagnostic(&format!("waiting up to {} s for a host: {error}", left.as_secs() + 1));
+            }
+        }
+        prepared.verdict.refuse_impossible()?;
+        prepared.waited = if is_announced { began.elapsed() } else { Duration::ZERO };
+        Ok(prepared)
+    }
+}
+
+impl Prepared {
+    /// Uploads the copies, and stores the networks, secrets and configs that the specs refer to.
+    pub(super) async fn create_resources(&mut self, client: &EngineClient) -> Result<(), Failure> {
+        let name = &self.binds.project.name;
+        self.binds.upload(client).await?;
+        let networks = std::mem::take(&mut self.specs.networks);
+        PlanExecutor::new(client).execute(networks).await?;
+        self.binds.remember(client).await?;
+        secrets::store(client, name, &self.specs.files).await?;
+        if self.verdict.forecast.is_some() && !self.specs.files.is_empty() {
+            // New data updates the services that mount it.
+            self.verdict.forecast = fetch_forecast(client, name, &self.question).await?;
+        }
+        Ok(())
+    }
+
+    /// The plan for the services that can get their hosts.
+    pub(super) async fn plan<'a>(
+        &mut self,
+        request: &Request<'a>,
+        stack: &'a StackStatus,
+    ) -> Result<DeployPlan<'a>, Failure> {
+        let Request { client, project, .. } = *request;
+        let services = std::mem::take(&mut self.specs.services);
+        let mut plan = DeployPlan::new(client, &project.name, stack);
+        plan.remove_first = orphans_to_remove(project, stack, request.options.remove_orphans);
+        plan.record = Record::Deploy {
+            is_whole: request.options.services.is_empty() && self.verdict.stuck.is_empty(),
+            commit: git_commit(&project.directory).await,
+        };
+        let changes = match &self.verdict.forecast {
+            Some(forecast) => read_changes(client, services, forecast),
+            None => plan_changes(client, stack, services, &plan.remove_first).await?,
+        };
+        for (service, change) in changes {
+            if !change.is_skipped && !self.verdict.stuck.contains_key(&service.target.name) {
+                let (target, write) = (service.target, Write::Spec(service.spec));
+                plan.steps.push(Step { target, write, change });
+            }
+        }
+        Ok(plan)
+    }
+}
