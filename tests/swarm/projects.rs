@@ -13,6 +13,7 @@ mod sockets;
 mod starts;
 mod stopping;
 pub(crate) mod upgrade;
+mod week;
 
 use berth_harness::{CommandOutput, Project};
 use serde_json::json;

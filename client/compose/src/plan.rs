@@ -17,7 +17,7 @@ use berth_wire::hooks::{Hook, Stage};
 pub use engine_state::{ExistingResources, has_unknown_state, replica_number, service_name_of};
 pub(crate) use engine_state::{is_one_off, is_running};
 pub use existing::{ContainerAction, DownOptions, ImageRemoval, is_removed_by_down};
-pub use one_off::OneOffOptions;
+pub use one_off::{DeployedVersion, OneOffOptions};
 pub use up::{RecreatePolicy, UpOptions};
 
 use crate::mounts::FileUpload;

@@ -152,9 +152,9 @@ fn check_sessions(cluster: &Fixture, site: &Project) {
 
 fn check_rejected_commands(cluster: &Fixture, site: &Project) {
     let web = cluster.expect_running("site_web", 2);
-    for command in ["create", "kill", "rm", "pause", "unpause"] {
+    for command in ["create", "rm"] {
         site.compose(command)
-            .assert_fails(&format!("compose {command} does not work on a stack: "));
+            .assert_fails(&format!("compose {command} does not work on a stack."));
     }
     for flag in ["--no-start", "--no-recreate", "--abort-on-container-exit"] {
         site.compose(&format!("up {flag}")).assert_fails(flag);

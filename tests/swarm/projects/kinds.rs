@@ -21,7 +21,7 @@ services:
 const DEPLOY: &str = "    deploy: {replicas: 2, update_config: {monitor: 500ms, parallelism: 0}}\n";
 
 #[test]
-fn plain_project_becomes_a_stack_only_after_down_and_keeps_its_data() {
+fn plain_project_with_anonymous_volumes_becomes_a_stack_only_after_down() {
     let cluster = Fixture::start_berth();
     let project = Project::new(cluster.hosts(), "notes", PLAIN);
     assert_up(
@@ -32,7 +32,7 @@ fn plain_project_becomes_a_stack_only_after_down_and_keeps_its_data() {
     assert!(!assert_up(&project, 0, &[]).stderr.contains("plain containers"));
     project.compose("exec -T store touch /data/note").ok();
     project.write("compose.yaml", &format!("{PLAIN}{DEPLOY}"));
-    assert_up(&project, 0, &["project notes runs as plain containers: "]);
+    assert_up(&project, 0, &["project notes runs as plain containers:", "anonymous volume at /cache"]);
     assert_eq!(cluster.get("/services").json(), json!([]));
     assert_eq!(project.compose("ps -q").ok().lines().count(), 2);
 
@@ -53,6 +53,7 @@ fn plain_project_becomes_a_stack_only_after_down_and_keeps_its_data() {
     assert_nothing_is_deployed(&cluster);
 
     project.compose("up -d --no-stack").ok();
+    assert_up(&project, 0, &["started with --no-stack"]);
     assert_eq!(cluster.get("/services").json(), json!([]));
     assert_eq!(project.compose("exec -T store ls /data").ok(), "note");
     check_stack_on_an_external_network(&cluster);
@@ -82,7 +83,7 @@ fn check_stack_on_an_external_network(cluster: &Fixture) {
 fn assert_no_plain_copy_starts(cluster: &Fixture, project: &Project) {
     let hosts = cluster.hosts();
     let socket = format!("unix://{}", hosts.path(0, "cluster.sock").display());
-    let error = "project notes runs as a stack: use berth -H cluster compose";
+    let error = "project notes runs as a stack";
     let mut stock = Command::new("/usr/bin/docker-compose");
     stock
         .args(["-H", &socket, "up", "-d"])

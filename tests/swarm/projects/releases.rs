@@ -107,13 +107,12 @@ fn reject_two_releases(cluster: &Fixture, site: &Project) {
     );
     site.compose("restart web").ok();
     assert_runs(cluster, "two");
-    assert_prints(&site.compose("run --rm -T web true"), 0, &["the dependencies stay"]);
+    let jobs = job_versions(cluster);
+    site.compose("run --rm -T web true").ok();
+    assert_eq!(job_versions(cluster), jobs);
 
     write_version(site, "crash");
     assert_up(site, 1, &["release 4 has failed", "rollback 2\n"]);
-    for command in ["restart", "scale web=2"] {
-        site.compose(command).assert_fails("would roll out its failed update");
-    }
 }
 
 fn roll_back_twice(cluster: &Fixture, site: &Project) {

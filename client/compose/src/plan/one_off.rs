@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use berth_wire::docker::{CreateRequest, RestartPolicy, Words};
+use berth_wire::docker::service::TaskTemplate;
+use berth_wire::docker::{CreateRequest, Mount, RestartPolicy, Words};
 use berth_wire::ports::Ports;
 
-use super::ExistingResources;
+use super::{EngineCall, ExistingResources, Plan};
 use super::engine_state::container_name_of;
+use crate::definitions::ConfigOrSecretSource;
 use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
+use crate::service::Service;
 
 /// Options for a one-off container, which override the service's configuration.
 #[derive(Debug, Clone, Default)]
@@ -50,9 +53,91 @@ pub struct OneOffOptions {
     pub interactive: bool,
     /// Remove the container when it exits.
     pub remove: bool,
+    /// What to run instead of what the files say.
+    pub deployed: Option<DeployedVersion>,
+    /// A replica's mounts for the [`Service::external_files`], which only the cluster can read.
+    pub borrowed: Vec<Mount>,
+}
+
+/// What the replicas of a stack's service run.
+#[derive(Debug, Clone)]
+pub struct DeployedVersion {
+    template: TaskTemplate,
+}
+
+impl DeployedVersion {
+    /// `template` is that of the service's spec, and `image` the ID that its image's name meant then.
+    #[must_use]
+    pub fn new(mut template: TaskTemplate, image: String) -> Self {
+        let container = &mut template.container_spec;
+        container.map_templates(|_, text| text.replace(r#"{{"{{"}}"#, "{{"));
+        container.image = image;
+        Self { template }
+    }
+
+    fn copy_at(&self, target: &str) -> Option<&Mount> {
+        let mut mounts = self.template.container_spec.mounts.iter();
+        mounts.find(|mount| mount.is_image() && mount.target == target)
+    }
+
+    /// Keeps what belongs to a replica, such as its labels and host name, out of the request.
+    fn apply(&self, request: &mut CreateRequest) {
+        let (container, config) = (&self.template.container_spec, &mut request.config);
+        config.image.clone_from(&container.image);
+        config.labels.insert(names::IMAGE_LABEL.to_owned(), container.image.clone());
+        config.env.retain(|line| line.starts_with("constraint:"));
+        config.env.extend(container.env.iter().cloned());
+        config.entrypoint.clone_from(&container.command);
+        config.cmd.clone_from(&container.args);
+        config.user.clone_from(&container.user);
+        config.working_dir.clone_from(&container.dir);
+        for mount in request.host_config.mounts.iter_mut().flatten() {
+            if let Some(copy) = self.copy_at(&mount.target).filter(|_| mount.is_image()) {
+                *mount = copy.clone();
+            }
+        }
+    }
+}
+
+impl Service {
+    /// The paths of its external secrets and configs.
+    pub fn external_files(&self) -> impl Iterator<Item = &str> {
+        let files = self.mounts.files.iter();
+        let external = files.filter(|file| file.definition.source == ConfigOrSecretSource::External);
+        external.map(|file| file.target.as_str())
+    }
 }
 
 impl Project {
+    /// Names what a one-off container of `service` would have that its replicas do not.
+    #[must_use]
+    pub fn differences(&self, service: &Service, state: &ExistingResources, from: &DeployedVersion) -> Vec<&'static str> {
+        let (request, container) = (self.base_request(service, &|_| Vec::new()), &from.template.container_spec);
+        let mut copies = request.host_config.mounts.iter().flatten().filter(|one| one.is_image());
+        let is_other = |own: &Mount| from.copy_at(&own.target).is_some_and(|copy| copy.source != own.source);
+        let all = [
+            ("image", state.images.get(&service.image) != Some(&container.image)),
+            ("environment", request.config.env != container.env),
+            ("copied files", copies.any(is_other)),
+        ];
+        all.into_iter().filter_map(|(name, differs)| differs.then_some(name)).collect()
+    }
+
+    /// Plans the networks and volumes that a one-off container lacks. Those of a stack must also suit its services.
+    ///
+    /// # Errors
+    /// If an external one is missing, or a network differs from the files.
+    pub fn plan_for_one_off(&self, existing: &ExistingResources, service: &str, is_stack: bool) -> Result<Plan> {
+        let mut plan = self.plan_networks_and_volumes(existing, service)?;
+        for step in plan.steps.iter_mut().filter(|_| is_stack) {
+            if let EngineCall::CreateNetwork(network) = &mut step.call {
+                "overlay".clone_into(&mut network.driver);
+                network.attachable = true;
+            }
+        }
+        Ok(plan)
+    }
+
     /// Builds the name and create request of a one-off container.
     ///
     /// # Errors
@@ -66,7 +151,10 @@ impl Project {
         let Some(service) = self.services.get(&options.service) else {
             return Err(ComposeError::Usage(format!("no such service: {}", options.service)));
         };
-        if let Some(error) = &service.mounts.plain_error {
+        let is_borrowed = |path: &str| options.borrowed.iter().any(|mount| mount.target == path);
+        if let Some(error) = &service.mounts.plain_error
+            && (options.borrowed.is_empty() || !service.external_files().all(is_borrowed))
+        {
             return Err(error.clone());
         }
         let image = state.images.get(&service.image).map(String::as_str);
@@ -88,6 +176,13 @@ impl Project {
             let parts = [self.name.as_str(), &service.name, "run", &options.slug];
             parts.join(separator.to_string().as_str())
         });
+        if let Some(deployed) = &options.deployed {
+            deployed.apply(&mut request);
+        }
+        if !options.borrowed.is_empty() {
+            let mounts = request.host_config.mounts.get_or_insert_default();
+            mounts.extend(options.borrowed.iter().cloned());
+        }
         apply_config_overrides(&mut request, &options);
         apply_host_config_overrides(&mut request, &options)?;
         if !options.aliases {

@@ -71,14 +71,11 @@ impl Project {
         format!("{}_{service}", self.name)
     }
 
-    /// The environment entries that keep a one-off container on the hosts that its service's mounts refer to.
+    /// The environment entries that keep a one-off container on the hosts that its service's replicas may have.
     ///
     /// # Errors
     /// On an invalid `deploy` key.
     pub fn one_off_constraints(&self, service: &Service, status: &StackStatus) -> Result<Vec<String>> {
-        if service.mounts.volumes.is_empty() {
-            return Ok(Vec::new());
-        }
         let warnings = &Warnings::default();
         let read = |service| Deployment::read(self, service, None, warnings);
         let (own, deployments) = (

@@ -1,0 +1,301 @@
+//! `berth compose run`: a one-off container of a service. It deploys nothing that is deployed already.
+
+use std::collections::BTreeSet;
+
+use berth_compose::stack::{ProjectKind, is_task};
+use berth_compose::{
+    ContainerAction, DeployedVersion, OneOffOptions, Plan, Project, RecreatePolicy, Service, UpOptions, names,
+    service_name_of,
+};
+use berth_sdk::{EngineClient, Size};
+use berth_wire::docker::service::ServiceSpec;
+use berth_wire::docker::{CreateRequest, DetachKeys, Mount};
+use berth_wire::forecast::ForecastRequest;
+use berth_wire::maps::CollectMap as _;
+use berth_wire::message::shell_word;
+use serde::Deserialize as _;
+
+use super::executor::PlanExecutor;
+use super::images::ImageWork;
+use super::sessions::{has_terminal, running_container};
+use super::state::ProjectState;
+use super::{binds, print_warnings, stack, summary, up};
+use crate::args::{ComposeRunArgs, ContainerCreationArgs, RunArgs};
+use crate::config_file::read_text_file;
+use crate::docker::containers::run as plain;
+use crate::docker::proxies;
+use crate::docker::run_request::{ClientEnvironment, collect_container_env};
+use crate::exit::{self, Failure, Outcome};
+use crate::terminal::{print_diagnostic, print_line};
+
+/// One `run`, with what it has found of its project.
+struct OneOff<'a> {
+    client: &'a EngineClient,
+    args: &'a ComposeRunArgs,
+    state: ProjectState,
+    is_stack: bool,
+    /// `None` unless the service is deployed in a stack.
+    deployed: Option<DeployedVersion>,
+}
+
+pub(super) async fn run(client: &EngineClient, project: &Project, args: &ComposeRunArgs) -> Outcome {
+    let name = args.service();
+    project.check_names(&[name.to_owned()])?;
+    let mut options = one_off_container_options(args)?;
+    let mut one_off = OneOff::new(client, project, args).await?;
+    one_off.get_image(project).await?;
+    one_off.remove_orphans(project).await?;
+    if !args.no_deps {
+        one_off.provide_dependencies(project).await?;
+    }
+    let (state, is_stack) = (&one_off.state, one_off.is_stack);
+    let volumes = std::mem::take(&mut options.volumes);
+    let project = &binds::for_one_off(client, project, state, is_stack, name, &volumes).await?;
+    let service = &project.services[name];
+    let resources = project.plan_for_one_off(&state.plain, name, is_stack)?;
+    PlanExecutor::new(client).execute(resources).await?;
+    one_off.choose_version(project, service, &mut options);
+    let lender = one_off.borrow_files(service, &mut options)?;
+    let (name, mut request) = project.build_one_off_request(&state.plain, options)?;
+    if state.stack.exists() {
+        // A link needs a container of that name. A stack's services have the links' aliases instead.
+        for settings in request.networking_config.endpoints_config.values_mut().flatten() {
+            settings.links = None;
+        }
+    }
+    let env = &mut request.config.env;
+    env.extend(lender.map(|host| format!("constraint:node=={host}")));
+    // A constraint would make a path on the command line mean another host's.
+    if volumes.is_empty() && is_stack {
+        env.extend(project.one_off_constraints(service, &state.stack)?);
+    }
+    one_off.start(service, &name, request).await
+}
+
+impl<'a> OneOff<'a> {
+    async fn new(client: &'a EngineClient, project: &Project, args: &'a ComposeRunArgs) -> Result<Self, Failure> {
+        let state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+        let is_stack = match project.kind(&state.stack, &state.plain, None) {
+            Err(error) if state.stack.exists() => return Err(error.into()),
+            kind => kind == Ok(ProjectKind::Stack),
+        };
+        print_warnings(project, is_stack);
+        let mut deployed = None;
+        if state.stack.service(args.service()).is_some() {
+            let forecast = summary::fetch_forecast(client, &project.name, &ForecastRequest::default()).await;
+            // Without quorum the checkout's version still runs.
+            let forecast = if args.no_build { forecast? } else { forecast.ok().flatten() };
+            if let Some(service) = forecast.as_ref().and_then(|all| all.service(args.service())) {
+                let template = ServiceSpec::deserialize(&service.spec)?.task_template;
+                deployed = Some(DeployedVersion::new(template, service.image.clone()));
+            }
+        }
+        Ok(Self {
+            client,
+            args,
+            state,
+            is_stack,
+            deployed,
+        })
+    }
+
+    fn creation(&self) -> ContainerCreationArgs {
+        ContainerCreationArgs {
+            no_build: self.args.no_build,
+            pull: self.args.pull.clone(),
+            quiet_pull: self.args.quiet_pull,
+            quiet_build: self.args.quiet_build || self.args.quiet,
+            ..ContainerCreationArgs::default()
+        }
+    }
+
+    async fn get_image(&mut self, project: &Project) -> Result<(), Failure> {
+        if self.args.no_build && self.deployed.is_some() {
+            return Ok(());
+        }
+        let selected = BTreeSet::from([self.args.service().to_owned()]);
+        let creation = &ContainerCreationArgs {
+            build: self.args.build,
+            ..self.creation()
+        };
+        let work = if self.is_stack {
+            ImageWork::for_stack(project, &selected, &self.state.images, creation)?
+        } else {
+            ImageWork::for_containers(project, &selected, &self.state.images, creation)?
+        };
+        work.run(self.client, &mut self.state, creation).await
+    }
+
+    async fn remove_orphans(&self, project: &Project) -> Result<(), Failure> {
+        let names = self.state.plain.containers.iter().map(service_name_of);
+        let orphans = Vec::from_iter(names.filter(|name| !project.defines(name)).map(str::to_owned));
+        if !self.args.remove_orphans || orphans.is_empty() {
+            return Ok(());
+        }
+        let action = ContainerAction::Remove {
+            volumes: false,
+            stop: true,
+        };
+        let plan = Plan::for_existing_containers(&self.state.plain, Some(project), &orphans, action);
+        PlanExecutor::new(self.client).execute(plan).await
+    }
+
+    /// Starts the dependencies that are missing or stopped, and fetches the state after that.
+    async fn provide_dependencies(&mut self, project: &Project) -> Result<(), Failure> {
+        let (client, name) = (self.client, self.args.service());
+        let mut needed = project.with_dependencies(&[name.to_owned()], false)?;
+        needed.remove(name);
+        if needed.is_empty() {
+            return Ok(());
+        }
+        let (state, creation) = (self.state.clone(), &self.creation());
+        if self.is_stack {
+            stack::provide(client, project, state, &needed, creation).await?;
+        } else {
+            let count = |name: &String| {
+                let is_replica = |one: &&berth_wire::docker::ContainerSummary| {
+                    let one_off = one.labels.get(names::ONE_OFF_LABEL);
+                    service_name_of(one) == name && !one_off.is_some_and(|text| text.eq_ignore_ascii_case("true"))
+                };
+                let count = u32::try_from(state.plain.containers.iter().filter(is_replica).count()).ok()?;
+                (count > 0).then(|| (name.clone(), count))
+            };
+            let options = &UpOptions {
+                scale: needed.iter().filter_map(count).collect_map(),
+                services: Vec::from_iter(needed),
+                recreate: RecreatePolicy::Never,
+                ..UpOptions::default()
+            };
+            up::bring_services_up(&PlanExecutor::new(client), client, project, state, options, creation).await?;
+        }
+        self.state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+        Ok(())
+    }
+
+    /// Takes the deployed version for `--no-build`. Otherwise it says so if the checkout's is another.
+    fn choose_version(&self, project: &Project, service: &Service, options: &mut OneOffOptions) {
+        let Some(deployed) = &self.deployed else { return };
+        if self.args.no_build {
+            options.deployed = Some(deployed.clone());
+            return;
+        }
+        let differences = project.differences(service, &self.state.plain, deployed).join(", ");
+        if !differences.is_empty() {
+            let name = shell_word(&service.name);
+            print_diagnostic(&format!(
+                "note: this runs {name} from your checkout, which differs from the release in: {differences}. For the \
+                 release's version, add --no-build"
+            ));
+        }
+    }
+
+    /// Shares a replica's external secrets and configs, which exist only on its host. Returns that host.
+    fn borrow_files(&self, service: &Service, options: &mut OneOffOptions) -> Result<Option<String>, Failure> {
+        let paths = BTreeSet::from_iter(service.external_files());
+        if paths.is_empty() || !self.state.stack.exists() {
+            return Ok(None);
+        }
+        let mut tasks = self.state.containers();
+        tasks.retain(is_task);
+        let task = running_container(&tasks, &service.name, None).map_err(|_| {
+            let name = &service.name;
+            Failure::usage(format!("service {name} has no running replica to share its external secrets or configs"))
+        })?;
+        for mount in task.mounts.iter().filter(|one| paths.contains(one.destination.as_str())) {
+            options.borrowed.push(Mount {
+                kind: "bind".to_owned(),
+                source: mount.source.clone(),
+                target: mount.destination.clone(),
+                read_only: true,
+                ..Mount::default()
+            });
+        }
+        Ok(task.labels.get(names::HOST_LABEL).cloned())
+    }
+
+    async fn start(&self, service: &Service, name: &str, mut request: CreateRequest) -> Outcome {
+        let (client, args) = (self.client, self.args);
+        if let Some(size) = Size::of_stdout().filter(|_| request.config.tty) {
+            request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
+        }
+        let engine_error = |error| Failure::new(exit::ENGINE_ERROR, error);
+        proxies::add_to_environment(client, &mut request.config.env);
+        let created = client.create(Some(name), &request).await.map_err(engine_error)?;
+        for warning in &created.warnings {
+            print_diagnostic(&format!("warning: {name}: {warning}"));
+        }
+        for file in &service.uploads {
+            PlanExecutor::new(client).upload(&created.id, file).await?;
+        }
+        let session = async {
+            if args.detach {
+                client.start(&created.id).await.map_err(exit::start_failure)?;
+                return Ok(print_line(name).map(|()| 0)?);
+            }
+            let mut session = RunArgs::default();
+            session.rm = args.rm;
+            session.interactive = request.config.open_stdin;
+            session.tty = request.config.tty;
+            session.more.sig_proxy = true;
+            plain::run_in_foreground(client, &created.id, &session, DetachKeys::parse("")?).await
+        };
+        let executor = PlanExecutor::new(client);
+        let outcome = executor.with_post_start(&created.id, service, session).await;
+        let mounts = request.host_config.mounts.iter().flatten();
+        let secrets = mounts.filter(|mount| args.rm && !args.detach && mount.is_image() && service.has_secret_at(&mount.target));
+        binds::remove_copies(client, secrets.map(|mount| &mount.source).collect()).await;
+        outcome
+    }
+}
+
+fn one_off_container_options(args: &ComposeRunArgs) -> Result<OneOffOptions, Failure> {
+    let local = ClientEnvironment {
+        variable: &|name| std::env::var(name).ok(),
+        file: &|path| read_text_file(path),
+    };
+    let mut env = collect_container_env(&args.env, &args.env_from_file, &local)?;
+    // A name that this environment lacks leaves the service's value.
+    env.retain(|line| line.contains('='));
+    let label = |text: &String| {
+        let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        (name.to_owned(), value.to_owned())
+    };
+    let entrypoint = args.entrypoint.as_ref().map(|text| {
+        berth_compose::shell_split(text)
+            .ok_or_else(|| Failure::usage(format!("--entrypoint {text:?}: unterminated quote")))
+    });
+    let volume = |text: &String| match text.split_once(':') {
+        Some((source, rest)) if source.starts_with('.') => {
+            let directory = std::path::absolute(source)?;
+            Ok(format!("{}:{rest}", directory.display()))
+        }
+        Some(_) | None => Ok(text.clone()),
+    };
+    Ok(OneOffOptions {
+        service: args.service().to_owned(),
+        slug: random_name_suffix()?,
+        name: args.name.clone(),
+        command: args.command().to_vec(),
+        entrypoint: entrypoint.transpose()?,
+        env,
+        labels: args.label.iter().map(label).collect_map(),
+        volumes: args.volume.iter().map(volume).collect::<std::io::Result<_>>()?,
+        publish: args.publish.clone(),
+        service_ports: args.service_ports,
+        aliases: args.use_aliases,
+        user: args.user.clone(),
+        workdir: args.workdir.clone(),
+        cap_add: args.cap_add.clone(),
+        cap_drop: args.cap_drop.clone(),
+        tty: args.terminal.allows_tty() && !args.detach && has_terminal(),
+        interactive: args.terminal.reads_input() && !args.detach,
+        remove: args.rm,
+        ..OneOffOptions::default()
+    })
+}
+
+/// Twelve random hex digits that make a one-off container's name unique.
+fn random_name_suffix() -> std::io::Result<String> {
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
+    Ok(id.chars().filter(char::is_ascii_hexdigit).take(12).collect())
+}

@@ -1,0 +1,142 @@
+//! A team's ordinary week: one-off commands, typos, and the scripts that retry or wait.
+
+use std::process::Command;
+
+use berth_harness::{Process, run};
+
+use super::*;
+
+const SHOP: &str = r#"
+x-quick: &quick {update_config: {monitor: 500ms}}
+volumes: {data: }
+networks: {default: {driver: bridge}}
+secrets: {token: {external: true}}
+services:
+  migrate: {build: app, command: "sh -c 'cp /version /data/table'", volumes: ["data:/data"]}
+  cache: {image: app, command: sleep 10000, stop_signal: SIGKILL, profiles: [later], deploy: *quick}
+  web:
+    build: app
+    command: "sh -c 'trap \"echo reloaded\" HUP; httpd -f -h $$ROOT & while kill -0 $$!; do wait; done; exit 3'"
+    stop_signal: SIGKILL
+    env_file: web.env
+    secrets: [token]
+    ports: ["8080:80"]
+    depends_on:
+      migrate: {condition: service_completed_successfully}
+      cache: {condition: service_started, required: false}
+    deploy: *quick
+"#;
+
+fn deploy_shop(cluster: &Fixture) -> Project {
+    cluster.create_data("secret", "token", "sesame").ok();
+    let shop = Project::new(cluster.hosts(), "shop", SHOP);
+    shop.write("app/Dockerfile", "FROM app\nCOPY version /");
+    shop.write("app/version", "released");
+    shop.write("web.env", "ROOT=/www");
+    let commit = "git init -q; git add .; git -c user.name=a -c user.email=a@a commit -qm one";
+    run(Command::new("sh").args(["-ec", commit]).current_dir(shop.path("")), TIMEOUT).ok();
+    assert_up(&shop, 0, &["Service shop_web Running 1/1"]);
+    shop
+}
+
+#[test]
+fn one_off_commands_deploy_nothing_else() {
+    let cluster = Fixture::start_berth();
+    let shop = deploy_shop(&cluster);
+    let web = cluster.expect_running("shop_web", 1);
+    let same = shop.compose("run --rm -it web cat /run/secrets/token");
+    assert_eq!((same.ok(), same.stderr.contains("checkout")), ("sesame", false));
+
+    shop.write("app/version", "unfinished");
+    shop.write("web.env", "ROOT=/new");
+    let own = shop.compose("--profile later run --rm web cat /version");
+    assert_eq!(own.ok().lines().last(), Some("unfinished"));
+    assert_prints(&own, 0, &["from your checkout", "image, environment", "shop_cache Running"]);
+    assert_eq!(shop.compose("run --rm --no-build web cat /version").ok(), "released");
+    assert_prints(&shop.compose("run --rm --no-build web env"), 0, &["ROOT=/www"]);
+    assert_eq!(shop.compose("run --rm --no-build migrate cat /data/table").ok(), "released");
+    assert_eq!(cluster.expect_running("shop_web", 1), web);
+
+    let releases = shop.compose("releases");
+    let commits = Vec::from_iter(releases.ok().lines().filter_map(|line| line.split(' ').next_back()));
+    assert_eq!(commits, ["COMMIT", commits[1], &format!("{}-dirty", commits[1])]);
+
+    std::fs::remove_file(shop.path("web.env")).unwrap();
+    assert_eq!(shop.compose("exec -it web cat /version").ok(), "released");
+    assert_eq!(shop.compose("volumes -q").ok(), "shop_data");
+    assert_prints(&shop.compose("stats"), 0, &["HOST", "shop-web-1"]);
+    shop.compose("kill -s HUP web").ok();
+    expect_that(|| shop.compose("logs --index 1 web").stdout, |log| log.contains("reloaded"));
+    shop.compose("down").assert_fails("web.env");
+}
+
+#[test]
+fn a_typo_leaves_the_service_serving() {
+    let cluster = Fixture::start_berth();
+    let shop = deploy_shop(&cluster);
+    let page = cluster.fetch(0, 8080);
+    shop.write("web.env", "ROOT=/wwww");
+    assert_up(&shop, 1, &["update rolled back", "web  | httpd: ", "release 2 has failed"]);
+    cluster.expect_page(8080, &page);
+
+    // The file's own choice stands, and a script's retry then uses the spec that worked.
+    shop.write("compose.yaml", &SHOP.replace("500ms}", "500ms, failure_action: pause}"));
+    for (retry, replicas) in [("restart web", 1), ("scale web=2", 2)] {
+        assert!(!assert_up(&shop, 1, &[]).stderr.contains("rolled back"));
+        assert_prints(&shop.compose(retry), 0, &["the version before it"]);
+        cluster.expect_running("shop_web", replicas);
+        cluster.expect_page(8080, &page);
+    }
+    assert_prints(&shop.compose("down --timeout 60"), 0, &["--timeout does not apply"]);
+}
+
+#[test]
+fn a_service_that_writes_data_does_not_return_by_itself() {
+    let cluster = Fixture::start_berth();
+    let file = "volumes: {data: }\nservices: {db: {image: app, command: sleep 10000, stop_signal: SIGKILL, \
+                volumes: ['data:/data'], deploy: {update_config: {monitor: 500ms}}}}";
+    let shop = Project::new(cluster.hosts(), "shop", file);
+    assert_up(&shop, 0, &["to free it"]);
+    shop.write("compose.yaml", &file.replace("10000", "10001"));
+    assert!(!assert_up(&shop, 0, &["stops if"]).stderr.contains("to free it"));
+    shop.write("compose.yaml", &file.replace("10000", "typo"));
+    assert_up(&shop, 1, &["compose rollback 2\n"]);
+    cluster.expect_update_state("shop_db", "paused");
+}
+
+#[test]
+fn up_with_a_time_limit_waits_for_a_host() {
+    let cluster = Fixture::start_berth();
+    let file = "services: {web: {image: app, command: sleep 10000, stop_signal: SIGKILL, deploy: \
+                {update_config: {monitor: 500ms}, placement: {constraints: [node.labels.zone==new]}}}}";
+    let shop = Project::new(cluster.hosts(), "shop", file);
+    shop.compose("up -d --wait-timeout 2").assert_fails("no service was changed");
+    let mut up = Process::start(&mut shop.command("up -d --wait-timeout 100"), &shop.path("up.out"));
+    expect_that(|| up.output(), |output| output.contains("for a host"));
+    cluster.docker("node update --label-add zone=new host1").ok();
+    assert!(up.wait(TIMEOUT).success(), "{}", up.output());
+}
+
+#[test]
+fn adding_deploy_makes_a_plain_project_a_stack() {
+    let cluster = Fixture::start_berth();
+    let plain = "volumes: {data: }\nnetworks: {default: {driver: bridge}}\nservices:\n  web:\n    image: app\n    \
+                 command: httpd -f -h /data\n    stop_signal: SIGKILL\n    ports: ['8080:80']\n    \
+                 volumes: ['data:/data']\n";
+    let shop = Project::new(cluster.hosts(), "shop", plain);
+    assert_up(&shop, 0, &["runs as plain containers"]);
+    shop.write("index.html", "kept");
+    shop.compose("cp index.html web:/data/").ok();
+
+    let impossible = "    deploy: {placement: {constraints: [node.labels.zone==none]}}\n";
+    shop.write("compose.yaml", &format!("{plain}{impossible}"));
+    assert_up(&shop, 1, &["its containers return"]);
+    assert_eq!(shop.compose("exec web cat /data/index.html").ok(), "kept");
+
+    let deploy = "    deploy: {replicas: 2, update_config: {monitor: 500ms}}\n";
+    shop.write("compose.yaml", &format!("{plain}{deploy}"));
+    assert_prints(&shop.compose("up --dry-run"), 0, &["create shop_web"]);
+    assert_up(&shop, 0, &["becomes a stack", "Service shop_web Running 2/2"]);
+    cluster.expect_page(8080, "kept");
+    assert!(!assert_up(&shop, 0, &["Unchanged"]).stderr.contains("warning"));
+}
