@@ -22,6 +22,15 @@ impl Project {
         Json::Object(top)
     }
 
+    /// The profiles of all services, also the inactive ones.
+    #[must_use]
+    pub fn profiles(&self) -> std::collections::BTreeSet<String> {
+        let top = map_to_json(&self.top);
+        let services = top.get("services").and_then(Json::as_object).into_iter().flatten();
+        let lists = services.filter_map(|(_, service)| service.get("profiles")?.as_array());
+        lists.flatten().filter_map(Json::as_str).map(str::to_owned).collect()
+    }
+
     /// The merged Compose files as YAML.
     #[must_use]
     pub fn to_yaml(&self) -> String {

@@ -1,21 +1,21 @@
 //! `berth compose up`, `create` and `scale`.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use berth_compose::stack::ProjectKind;
-use berth_compose::{ContainerAction, Plan, Project, RecreatePolicy, UpOptions};
+use berth_compose::{ContainerAction, Plan, Project, RecreatePolicy, UpOptions, service_name_of};
 use berth_sdk::{EngineClient, LogsOptions};
 
 use super::executor::PlanExecutor;
 use super::images::ImageWork;
 use super::logs::{LogFollower, LogStyle, ServiceExit, follow_stack};
 use super::state::ProjectState;
-use super::{binds, plain_forecast, print_warnings, stack, summary};
+use super::{binds, conversion, plain_forecast, print_warnings, stack, summary};
 use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
 use crate::docker::containers::now_unix_seconds;
 use crate::exit::{self, Failure, Outcome};
-use crate::terminal::{StopSignals, eprint_line, print_diagnostic, print_line};
+use crate::terminal::{StopSignals, eprint_line, eprint_message, print_diagnostic, print_line};
 
 /// `berth compose up`.
 pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) -> Outcome {
@@ -34,10 +34,20 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     if let Some(name) = &args.exit_code_from {
         project.check_names(std::slice::from_ref(name))?;
     }
+    project.check_names(&[args.attach.as_slice(), &args.no_attach].concat())?;
     let mut state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+    let request = &stack::Request {
+        client,
+        project,
+        options: &options,
+        args: &args.making,
+        timeout: args.wait_timeout.filter(|seconds| *seconds > 0).map(Duration::from_secs),
+        started: Instant::now(),
+    };
     match (choose_kind(project, &mut state, args)?, args.dry_run) {
-        (ProjectKind::Stack, true) => stack::dry_run(client, project, &state, &options, &args.making).await,
-        (ProjectKind::Stack, false) => up_stack(client, project, state, &options, args).await,
+        (ProjectKind::Stack, true) => stack::dry_run(request, &state).await,
+        (ProjectKind::BecomingStack, true) => conversion::print(request, &state),
+        (kind @ (ProjectKind::Stack | ProjectKind::BecomingStack), false) => up_stack(request, state, &kind, args).await,
         (ProjectKind::Plain(_), true) => print_plan(client, project, state, &options, &args.making).await,
         (ProjectKind::Plain(_), false) => up_containers(client, project, state, &options, args).await,
     }
@@ -45,21 +55,15 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
 
 /// Decides how the project runs, and prints the warnings for that kind.
 fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Result<ProjectKind, Failure> {
-    let for_exit_code = "use run SERVICE, or up -d and then wait SERVICE";
+    let for_exit_code = "For an exit code: `compose run --rm SERVICE`";
+    let making = &args.making;
     let plain_flags = [
-        (args.no_stack, "up --no-stack", "run down first"),
-        (args.no_start, "up --no-start", "use up --dry-run, or build and pull"),
-        (args.making.no_recreate, "up --no-recreate", "use up --no-deps SERVICE"),
-        (
-            args.making.renew_anon_volumes,
-            "up --renew-anon-volumes",
-            "use down -v SERVICE instead of -V",
-        ),
-        (
-            args.abort_on_container_exit,
-            "up --abort-on-container-exit",
-            for_exit_code,
-        ),
+        (making.no_stack, "up --no-stack", "Remove the stack first: `compose down`"),
+        (args.no_start, "up --no-start", "To prepare the images: `compose build` `compose pull`"),
+        (making.no_recreate, "up --no-recreate", "To deploy one service alone: `compose up -d --no-deps SERVICE`"),
+        (making.renew_anon_volumes, "up --renew-anon-volumes", "To delete a service's volumes: `compose down -v SERVICE`"),
+        (args.abort_on_container_exit, "up --abort-on-container-exit", for_exit_code),
+        (args.abort_on_container_failure, "up --abort-on-container-failure", for_exit_code),
         (args.exit_code_from.is_some(), "up --exit-code-from", for_exit_code),
     ];
     let plain_flag = plain_flags.into_iter().find(|(is_set, ..)| *is_set);
@@ -69,22 +73,26 @@ fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Re
         && project.asks_for_stack()
         && !state.plain.has_service_containers()
     {
-        // The first `up` fixes the kind, which must not depend on a passing fault.
+        // The kind must not depend on a passing fault.
         return Err(error.into());
     }
-    let kind = if args.no_stack {
+    let mut kind = if making.no_stack {
         ProjectKind::Plain(None)
     } else {
         project.kind(&state.stack, &state.plain, plain_flag.map(|(_, flag, _)| flag))?
     };
-    print_warnings(project, kind == ProjectKind::Stack);
+    if kind == ProjectKind::BecomingStack && !args.services.is_empty() && state.plain.has_service_containers() {
+        let reason = "only an up of all services makes it a stack: `compose up -d`";
+        kind = ProjectKind::Plain(Some(reason.to_owned()));
+    }
+    print_warnings(project, !matches!(kind, ProjectKind::Plain(_)));
     if let ProjectKind::Plain(Some(reason)) = &kind {
         print_diagnostic(&format!(
             "warning: project {} runs as plain containers: {reason}",
             project.name
         ));
     }
-    // The first `up` fixes the kind, so later ones need no note.
+    // Later deploys need no note.
     let is_first = state.stack.is_cluster_socket && !state.plain.has_service_containers();
     if kind == ProjectKind::Plain(None) && is_first && plain_flag.is_none() {
         let reason = if project.asks_for_stack() {
@@ -100,13 +108,8 @@ fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Re
     Ok(kind)
 }
 
-async fn up_stack(
-    client: &EngineClient,
-    project: &Project,
-    state: ProjectState,
-    options: &UpOptions,
-    args: &UpArgs,
-) -> Outcome {
+async fn up_stack(request: &stack::Request<'_>, state: ProjectState, kind: &ProjectKind, args: &UpArgs) -> Outcome {
+    let (client, project, options) = (request.client, request.project, request.options);
     let logs = LogsOptions {
         follow: true,
         timestamps: args.timestamps,
@@ -120,21 +123,21 @@ async fn up_stack(
         .services()
         .filter(|service| may_stop(service.compose_name()))
         .collect();
-    stack::check_stop_timeout(client, &affected, args.timeout).await?;
-    let timeout = args
-        .wait_timeout
-        .filter(|seconds| *seconds > 0)
-        .map(Duration::from_secs);
-    stack::up(client, project, state, options, &args.making, timeout, true).await?;
-    let services = attached_services(project, options)?;
+    stack::warn_of_stop_timeout(client, &affected, args.timeout).await?;
+    if *kind == ProjectKind::BecomingStack {
+        conversion::convert(request, state, args.timeout).await?;
+    } else {
+        stack::up(request, state, true).await?;
+    }
+    let services = attached_services(project, options, args)?;
     if args.detach || args.wait || services.is_empty() {
         return Ok(0);
     }
     let mut signals = StopSignals::new()?;
     tokio::select! {
-        outcome = follow_stack(client, &project.name, &services, logs, !args.no_log_prefix) => outcome,
+        outcome = follow_stack(client, &project.name, (&services, None), logs, !args.no_log_prefix) => outcome,
         _ = signals.next() => {
-            eprint_line("The stack keeps running; compose down removes it");
+            eprint_message("The stack keeps running. To remove it: `compose down`");
             Ok(exit::INTERRUPTED)
         }
     }
@@ -180,6 +183,10 @@ async fn up_containers(
     let started_at = now_unix_seconds();
     let executor = PlanExecutor::new(client).with_stop_timeout(args.timeout);
     let is_in_cluster = state.stack.is_cluster_socket;
+    let mut news = BTreeSet::from_iter(project.services.keys().cloned());
+    for container in &state.plain.containers {
+        news.remove(service_name_of(container));
+    }
     let converging = bring_services_up(&executor, client, project, state, options, &args.making);
     let deployed = match args.wait_timeout {
         None => converging.await?,
@@ -189,7 +196,7 @@ async fn up_containers(
         }
     };
     if is_in_cluster && !args.no_start {
-        summary::print_containers(client, &deployed).await;
+        summary::print_containers(client, &deployed, &news).await;
     }
     if args.detach || args.no_start || args.wait {
         return Ok(0);
@@ -204,7 +211,7 @@ pub(super) async fn create(client: &EngineClient, project: &Project, args: &Crea
         ..build_up_options(&args.services, &args.making)?
     };
     let state = ProjectState::fetch(client, &project.name, Some(project)).await?;
-    state.refuse_on_stack("create", "use up")?;
+    state.refuse_on_stack("create", "To deploy it: `compose up -d`")?;
     print_warnings(project, false);
     bring_services_up(
         &PlanExecutor::new(client),
@@ -284,10 +291,13 @@ pub(super) async fn bring_services_up(
         // A refused bind should not wait for a build.
         binds::for_containers(client, project, &state, options, args).await?;
     }
-    work.run(client, &mut state, args.quiet_pull).await?;
+    work.run(client, &mut state, args).await?;
     let binds = binds::for_containers(client, project, &state, options, args).await?;
     binds.print_warnings();
-    let plan = binds.project.plan_up(&state.plain, options)?;
+    let mut plan = binds.project.plan_up(&state.plain, options)?;
+    if args.no_stack {
+        plan.mark_as_plain();
+    }
     // Containers that stay as they are need no quorum, and show their binds themselves.
     let creates = binds::creates_containers(&plan);
     if creates && state.stack.is_cluster_socket {
@@ -304,9 +314,12 @@ pub(super) async fn bring_services_up(
 }
 
 /// The selected services whose output `up` shows.
-fn attached_services(project: &Project, options: &UpOptions) -> Result<Vec<String>, Failure> {
+fn attached_services(project: &Project, options: &UpOptions, args: &UpArgs) -> Result<Vec<String>, Failure> {
     let mut selected = project.with_dependencies(&options.services, options.no_deps)?;
-    selected.retain(|name| project.services.get(name).is_some_and(|service| service.attach));
+    selected.retain(|name| {
+        let is_default = args.attach.is_empty() && project.services.get(name).is_some_and(|service| service.attach);
+        (is_default || args.attach.contains(name)) && !args.no_attach.contains(name)
+    });
     Ok(Vec::from_iter(selected))
 }
 
@@ -329,7 +342,7 @@ async fn run_attached(
     started_at: i64,
 ) -> Outcome {
     let resources = ProjectState::fetch(client, &project.name, None).await?.plain;
-    let services = attached_services(project, options)?;
+    let services = attached_services(project, options, args)?;
     let style = LogStyle {
         timestamps: args.timestamps,
         prefix: !args.no_log_prefix,
@@ -347,6 +360,7 @@ async fn run_attached(
             exited = follow.next() => match exited? {
                 None => return Ok(code),
                 Some(exited) => {
+                    let abort_on_exit = abort_on_exit || args.abort_on_container_failure && exited.code != 0;
                     if args.exit_code_from.as_ref().is_none_or(|name| *name == exited.service) && abort_on_exit {
                         code = exit::from_container_code(exited.code);
                     }

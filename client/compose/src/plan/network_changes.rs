@@ -88,7 +88,9 @@ impl Comparison<'_> {
 
     fn other_keys(&self) -> Vec<&'static str> {
         let Self { wanted, known, .. } = *self;
-        let has_driver = ["", "default", known.driver.as_str()].contains(&wanted.driver.as_str());
+        // A stack takes `bridge` for the default.
+        let has_driver = ["", "default", known.driver.as_str()].contains(&wanted.driver.as_str())
+            || (wanted.driver == "bridge" && known.driver == "overlay");
         let differences = [
             (!has_driver).then_some("driver"),
             self.differs(&wanted.options, &known.options).then_some("driver_opts"),

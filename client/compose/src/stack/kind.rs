@@ -1,14 +1,15 @@
 //! Decides whether `up` runs a project as plain containers or as a stack.
 
-use berth_wire::docker::EndpointSettings;
+use berth_wire::docker::{ContainerSummary, EndpointSettings, NetworkResource};
 use berth_wire::docker::service::{MAX_NAME_BYTES, is_service_name};
 use berth_wire::labels::{CRON_LABEL, SWARM_EXPRESSION_KINDS};
+use berth_wire::message::shell_word;
 
 use super::status::StackStatus;
 use crate::definitions::Network;
 use crate::error::{ComposeError, Result};
 use crate::names;
-use crate::plan::ExistingResources;
+use crate::plan::{EngineCall, ExistingResources, Plan, service_name_of};
 use crate::project::Project;
 use crate::service::{ContainerRef, Service};
 use crate::tree::Value;
@@ -23,16 +24,32 @@ const STACK_KEYS: [&str; 6] = [
     "endpoint_mode",
 ];
 
-const HAS_CONTAINERS: &str = "it already has containers; down and then up makes it a stack, which keeps its named \
-                              volumes and leaves anonymous volumes behind";
+/// Marks the containers of `up --no-stack`, which a later `up` does not replace by a stack.
+const PLAIN_LABEL: &str = "berth.no-stack";
+
+/// How the user makes a stack of a project that `up` leaves as it is.
+const BY_HAND: &str = "`compose down` `compose up -d`";
 
 /// How a project runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProjectKind {
     /// As plain containers, with the reason if it asks for a stack and the cluster could run one.
     Plain(Option<String>),
+    /// As plain containers, which an `up` of the whole project replaces by a stack.
+    BecomingStack,
     /// As services of the cluster.
     Stack,
+}
+
+impl Plan {
+    /// Keeps a later `up` from replacing the new containers by a stack.
+    pub fn mark_as_plain(&mut self) {
+        for step in &mut self.steps {
+            if let EngineCall::CreateContainer { request, .. } = &mut step.call {
+                request.config.labels.insert(PLAIN_LABEL.to_owned(), "true".to_owned());
+            }
+        }
+    }
 }
 
 impl StackStatus {
@@ -43,9 +60,10 @@ impl StackStatus {
     pub fn refuse_docker_stack(&self, name: &str) -> Result<()> {
         if let Some(other) = self.services.iter().find(|service| !service.is_from_compose()) {
             return Err(ComposeError::Usage(format!(
-                "project {name}: docker stack deploy has made the service {}: remove it with docker stack rm {name}, \
-                 or choose another project name",
-                other.name
+                "project {name}: docker stack deploy has made the service {}. Choose another project name, or remove \
+                 that stack: `docker stack rm {}`",
+                other.name,
+                shell_word(name)
             )));
         }
         Ok(())
@@ -69,8 +87,8 @@ impl Project {
             .any(|node| node.value != Value::Null)
     }
 
-    /// How `up` runs the project. `plain_flag` is a flag of the command that a stack cannot obey. A project keeps its
-    /// kind while it has containers or services.
+    /// How `up` runs the project. `plain_flag` is a flag of the command that a stack cannot obey. A stack stays one
+    /// until `down`.
     ///
     /// # Errors
     /// If its stack exists and cannot do what it needs, another stack has its name, or a host is too old.
@@ -85,27 +103,60 @@ impl Project {
         if !status.is_cluster_socket {
             return Ok(ProjectKind::Plain(None));
         }
-        if !status.exists() && existing.has_service_containers() {
-            // `down` removes the project's own networks, so their drivers do not count.
+        let is_own = |network: &NetworkResource| network.labels.get(names::PROJECT_LABEL) == Some(name);
+        let has_bridge = existing.networks.iter().any(|one| is_own(one) && one.driver == "bridge");
+        if !status.exists() && (existing.has_service_containers() || has_bridge && is_wanted) {
+            if !is_wanted || plain_flag.is_some() {
+                return Ok(ProjectKind::Plain(None));
+            }
+            // The project's own networks are created again, so their drivers do not count.
             let mut kept = existing.clone();
-            kept.networks
-                .retain(|network| network.labels.get(names::PROJECT_LABEL) != Some(name));
-            let reason = || self.obstacle(&kept).unwrap_or_else(|| HAS_CONTAINERS.to_owned());
-            return Ok(ProjectKind::Plain(is_wanted.then(reason)));
+            kept.networks.retain(|network| !is_own(network));
+            let unsupported = Some(status.unsupported.clone()).filter(|text| !text.is_empty());
+            let reason = self.obstacle(&kept).or(unsupported);
+            return Ok(match reason.or_else(|| existing.containers.iter().find_map(|one| self.keeps_plain(one))) {
+                Some(reason) => ProjectKind::Plain(Some(reason)),
+                None => status.refuse_docker_stack(name).map(|()| ProjectKind::BecomingStack)?,
+            });
         }
         status.refuse_docker_stack(name)?;
         let flag = plain_flag.map(|flag| format!("{flag} does not work on a stack"));
         match flag.or_else(|| self.obstacle(existing)) {
             _ if !is_wanted => Ok(ProjectKind::Plain(None)),
             Some(reason) if status.exists() => Err(ComposeError::Usage(format!(
-                "project {name} runs as a stack, but {reason}: after down, it can run as plain containers"
+                "project {name} runs as a stack, but {reason}. It can run as plain containers after: `compose down`"
             ))),
             Some(reason) => Ok(ProjectKind::Plain(Some(reason))),
             None if status.unsupported.is_empty() => Ok(ProjectKind::Stack),
             None => Err(ComposeError::Usage(format!(
-                "{}; up --no-stack runs the project as plain containers",
+                "{}. To run the project as plain containers: `compose up -d --no-stack`",
                 status.unsupported
             ))),
+        }
+    }
+
+    /// What a stack could not take over from a container.
+    fn keeps_plain(&self, container: &ContainerSummary) -> Option<String> {
+        let name = service_name_of(container);
+        let is_one_off = container.labels.get(names::ONE_OFF_LABEL);
+        let is_declared = |volume: &str| self.volumes.values().any(|known| known.create.name == volume);
+        let mut volumes = container.mounts.iter().filter(|mount| mount.kind == "volume");
+        if container.labels.contains_key(PLAIN_LABEL) {
+            Some(format!("it was started with --no-stack. To make it a stack: {BY_HAND}"))
+        } else if is_one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            let id = &container.id;
+            Some(format!("it has a container of compose run. Remove that first: `berth -H cluster rm {id:.12}`"))
+        } else if !self.services.contains_key(name) {
+            Some(format!(
+                "service {name} has a container, but the active files lack it. Remove that first: `compose down {}`",
+                shell_word(name)
+            ))
+        } else {
+            let path = &volumes.find(|mount| !is_declared(&mount.name))?.destination;
+            Some(format!(
+                "service {name} has an anonymous volume at {path}, which a stack would leave behind. If you do not need \
+                 its data: {BY_HAND}"
+            ))
         }
     }
 
@@ -124,13 +175,8 @@ impl Project {
             }
             let mut networks = service.networks.iter().filter_map(|(key, _)| self.networks.get(key));
             let network = &networks.find(|network| !is_for_services(network, existing))?.create;
-            let advice = if network.driver == "bridge" {
-                " (remove its driver: bridge)"
-            } else {
-                ""
-            };
             Some(format!(
-                "service {name} uses the network {}, which is not an overlay{advice}",
+                "service {name} uses the network {}, which is not an overlay and cannot be one",
                 network.name
             ))
         })
@@ -192,7 +238,7 @@ fn plain_only_key(service: &Service) -> Option<String> {
     used.map(|(_, key)| (*key).to_owned())
 }
 
-/// Whether a network is an overlay or the host's, or the cluster socket would create it as an overlay.
+/// Whether a network is an overlay or the host's, or can be an overlay. `driver: bridge` alone only names the default.
 fn is_for_services(network: &Network, existing: &ExistingResources) -> bool {
     let create = &network.create;
     let known = existing
@@ -203,7 +249,7 @@ fn is_for_services(network: &Network, existing: &ExistingResources) -> bool {
     if !drivers.is_empty() {
         return drivers.contains(&"overlay") || drivers.contains(&"host");
     }
-    let is_open = create.driver.is_empty()
+    let is_open = ["", "bridge"].contains(&create.driver.as_str())
         && create.ipam.as_ref().is_none_or(|ipam| ipam.config.is_empty())
         && create.enable_ipv6 != Some(true)
         && !create
