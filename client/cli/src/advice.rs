@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 /// The commands that act on the machine where they run, or that advice means for a particular one.
-const LOCAL_COMMANDS: [&str; 11] = [
+const LOCAL_COMMANDS: [&str; 12] = [
     "-H",
     "cluster init",
     "cluster restore-quorum",
@@ -15,6 +15,7 @@ const LOCAL_COMMANDS: [&str; 11] = [
     "store",
     "volume create",
     "volume promote",
+    "volume rm",
 ];
 
 /// `berth` with the flags that name the engine, unless that is this host's own.

@@ -125,7 +125,7 @@ pub(crate) struct ExportContainerArgs {
     #[arg(short = 'o', long = "output", visible_alias = "file", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
-    _output: OutputFlagOverride,
+    pub(crate) _output: OutputFlagOverride,
 }
 
 /// Create an image from a container and print its ID

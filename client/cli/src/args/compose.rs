@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgAction, Args, Subcommand};
 
 use super::compose_more::{
-    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, ScaleArgs,
+    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeVolumesArgs, ComposeWaitArgs, ScaleArgs,
 };
-use super::compose_run::{ComposeExecArgs, ComposeRunArgs};
+use super::compose_run::{ComposeAttachArgs, ComposeCommitArgs, ComposeExecArgs, ComposeExportArgs, ComposeRunArgs};
+use super::output_flag::OutputFlagOverride;
 
 const DESCRIPTION: &str = "\
 Run the services of a compose file, on one host or across the cluster.
@@ -53,8 +54,11 @@ pub(crate) struct ComposeArgs {
     #[arg(long, hide = true)]
     pub(crate) no_ansi: bool,
     /// How to show progress: auto, tty, plain or quiet
-    #[arg(long, value_name = "HOW", value_parser = ["auto", "tty", "plain", "quiet"])]
+    #[arg(long, global = true, value_name = "HOW", value_parser = ["auto", "tty", "plain", "quiet"])]
     pub(crate) progress: Option<String>,
+    /// Most pulls or container calls at a time; -1 for the default
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pub(crate) parallel: Option<i64>,
     /// Name containers as docker-compose in Python did: project_service_1
     #[arg(long)]
     pub(crate) compatibility: bool,
@@ -69,24 +73,39 @@ pub(crate) struct ComposeArgs {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ComposeCommand {
     Up(Box<UpArgs>),
+    Run(Box<ComposeRunArgs>),
+    #[command(flatten)]
+    OnContainers(ContainersCommand),
+    Scale(ScaleArgs),
+    /// List the last releases of a stack
+    Releases,
+    Rollback(RollbackArgs),
+    Build(ComposeBuildArgs),
+    Pull(ComposePullArgs),
+    Push(ComposePushArgs),
+    #[command(visible_alias = "convert")]
+    Config(ConfigArgs),
+    Create(CreateArgs),
+    /// List all projects on the engine
+    Ls(ProjectsArgs),
+    Version(ComposeVersionArgs),
+}
+
+/// The subcommands that act on what a project already has, and need little more than its name.
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum ContainersCommand {
     Down(DownArgs),
     Ps(ComposePsArgs),
     Logs(ComposeLogsArgs),
     Exec(ComposeExecArgs),
-    Run(Box<ComposeRunArgs>),
-    Build(ComposeBuildArgs),
-    Pull(ComposePullArgs),
-    Push(ComposePushArgs),
-    Images(ComposeImagesArgs),
-    #[command(visible_alias = "convert")]
-    Config(ConfigArgs),
-    Create(CreateArgs),
+    Attach(ComposeAttachArgs),
+    Stats(ComposeStatsArgs),
     /// Start services that were stopped
-    Start(ServicesArgs),
+    Start(ComposeStartArgs),
     /// Stop services
     Stop(ComposeStopArgs),
     /// Restart services
-    Restart(ComposeStopArgs),
+    Restart(ComposeRestartArgs),
     Kill(ComposeKillArgs),
     Rm(ComposeRmArgs),
     /// Pause services
@@ -94,19 +113,15 @@ pub(crate) enum ComposeCommand {
     /// Resume paused services
     Unpause(ServicesArgs),
     Wait(ComposeWaitArgs),
-    Scale(ScaleArgs),
-    /// List the last releases of a stack
-    Releases,
-    Rollback(RollbackArgs),
     Cp(ComposeCpArgs),
-    Stats(ComposeStatsArgs),
+    Commit(ComposeCommitArgs),
+    Export(ComposeExportArgs),
+    Images(ComposeImagesArgs),
+    Volumes(ComposeVolumesArgs),
     /// Print the processes of services
     Top(ServicesArgs),
     Port(ComposePortArgs),
     Events(ComposeEventsArgs),
-    /// List all projects on the engine
-    Ls(ProjectsArgs),
-    Version(ComposeVersionArgs),
 }
 
 /// Return all services of a stack to an earlier release.
@@ -153,9 +168,6 @@ pub(crate) struct UpArgs {
     /// Print what would change and on which hosts, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// In a cluster, run plain containers even if the project has deploy keys
-    #[arg(long)]
-    pub(crate) no_stack: bool,
     /// Create the containers without starting them
     #[arg(long, conflicts_with = "detach")]
     pub(crate) no_start: bool,
@@ -168,6 +180,24 @@ pub(crate) struct UpArgs {
     /// Stop all containers when one exits
     #[arg(long, conflicts_with = "detach")]
     pub(crate) abort_on_container_exit: bool,
+    /// Stop all containers when one exits with another code than 0
+    #[arg(long, conflicts_with_all = ["detach", "abort_on_container_exit"])]
+    pub(crate) abort_on_container_failure: bool,
+    /// Show the output of only this service
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) attach: Vec<String>,
+    /// Do not show the output of this service
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) no_attach: Vec<String>,
+    /// Accepted for docker-compose compatibility: the output of dependencies is shown anyway
+    #[arg(long, hide = true)]
+    attach_dependencies: bool,
+    /// Accepted for docker-compose compatibility: there is no menu
+    #[arg(long, hide = true, value_name = "YES", action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    menu: Option<bool>,
+    /// Print no colours
+    #[arg(long)]
+    pub(crate) no_color: bool,
     /// Like --abort-on-container-exit, and exit with this service's exit code
     #[arg(long, value_name = "SERVICE", conflicts_with = "detach")]
     pub(crate) exit_code_from: Option<String>,
@@ -192,11 +222,20 @@ pub(crate) struct ContainerCreationArgs {
     #[arg(long, conflicts_with = "build")]
     pub(crate) no_build: bool,
     /// When to pull images: always, missing or never; defaults to the compose file's policy
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
+    #[arg(long, value_name = "WHEN", value_parser = PULL_POLICIES)]
     pub(crate) pull: Option<String>,
     /// Pull without showing progress
     #[arg(long)]
     pub(crate) quiet_pull: bool,
+    /// Build without showing the output
+    #[arg(long)]
+    pub(crate) quiet_build: bool,
+    /// In a cluster, run plain containers even if the project has deploy keys
+    #[arg(long)]
+    pub(crate) no_stack: bool,
+    /// Accepted for docker-compose compatibility: nothing prompts
+    #[arg(short = 'y', long = "yes", hide = true)]
+    pub(crate) assumes_yes: bool,
     /// Recreate all containers
     #[arg(long)]
     pub(crate) force_recreate: bool,
@@ -225,6 +264,9 @@ pub(crate) struct ContainerCreationArgs {
     #[arg(long, value_name = "PATH")]
     pub(crate) forget_bind: Vec<String>,
 }
+
+/// The values of `--pull`. `policy` stands for that of the files.
+pub(super) const PULL_POLICIES: [&str; 5] = ["always", "missing", "never", "build", "policy"];
 
 /// Create the containers without starting them.
 #[derive(Debug, Clone, Default, Args)]
@@ -286,9 +328,9 @@ pub(crate) struct ComposePsArgs {
     /// Do not truncate IDs and commands
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Accepted for docker-compose compatibility: containers of removed services are always shown
-    #[arg(long, hide = true)]
-    pub(crate) orphans: bool,
+    /// Include containers of services that the files do not define; the default is true
+    #[arg(long, value_name = "YES", action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    pub(crate) orphans: Option<bool>,
 }
 
 /// The states that a container can be in.
@@ -326,9 +368,12 @@ pub(crate) struct ComposeLogsArgs {
     /// Do not prefix log lines with container names
     #[arg(long)]
     pub(crate) no_log_prefix: bool,
-    /// Accepted for docker-compose compatibility: names are coloured only on terminals
-    #[arg(long, hide = true)]
+    /// Print no colours
+    #[arg(long)]
     pub(crate) no_color: bool,
+    /// Show only the container with this index
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) index: Option<u32>,
 }
 
 /// Build the images of services.
@@ -349,6 +394,18 @@ pub(crate) struct ComposeBuildArgs {
     /// Print no build output
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    /// Include dependencies
+    #[arg(long)]
+    pub(crate) with_dependencies: bool,
+    /// Push the images afterwards
+    #[arg(long)]
+    pub(crate) push: bool,
+    /// Accepted for docker-compose compatibility, which also ignores it
+    #[arg(short, long, hide = true, value_name = "BYTES")]
+    pub(crate) memory: Option<String>,
+    /// Accepted for docker-compose compatibility, which also ignores them
+    #[arg(long = "parallel", hide = true, aliases = ["compress", "force-rm", "no-rm"], action = ArgAction::Count)]
+    pub(crate) obsolete: u8,
 }
 
 /// Pull the images of services.
@@ -363,14 +420,31 @@ pub(crate) struct ComposePullArgs {
     /// Continue if an image cannot be pulled
     #[arg(long)]
     pub(crate) ignore_pull_failures: bool,
+    /// Pull always, or only missing images
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing"])]
+    pub(crate) policy: Option<String>,
+    /// Accepted for docker-compose compatibility: images that can be built are never pulled
+    #[arg(long, hide = true)]
+    ignore_buildable: bool,
     /// Print no progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
 /// Print the merged compose files with variables interpolated, or report errors.
-#[derive(Debug, Clone, Default, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct ConfigArgs {
+    /// Services, with their dependencies; defaults to all
+    #[arg(value_name = "SERVICE")]
+    pub(crate) selected: Vec<String>,
+    /// Write to this file; json, text and extended name the output format, as elsewhere
+    #[arg(short = 'o', long = "output", value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    _output: OutputFlagOverride,
+    /// Print only profile names
+    #[arg(long)]
+    pub(crate) profiles: bool,
     /// Only validate the files
     #[arg(short, long)]
     pub(crate) quiet: bool,
@@ -389,6 +463,30 @@ pub(crate) struct ConfigArgs {
     /// Output format: yaml or json
     #[arg(long = "format", value_name = "FORMAT", value_parser = ["yaml", "json"])]
     pub(crate) shape: Option<String>,
+}
+
+/// Flags of `berth compose start`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ComposeStartArgs {
+    /// Compose services to act on; defaults to all
+    #[arg(value_name = "SERVICE")]
+    pub(crate) services: Vec<String>,
+    /// Wait until they are running, and healthy if they have a health check; a stack always does
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Timeout for the services to be ready, in seconds
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) wait_timeout: Option<u64>,
+}
+
+/// Flags of `berth compose restart`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ComposeRestartArgs {
+    #[command(flatten)]
+    pub(crate) stop: ComposeStopArgs,
+    /// Accepted for docker-compose compatibility: only the named services restart
+    #[arg(long, hide = true)]
+    no_deps: bool,
 }
 
 /// Stop or restart services.
@@ -411,6 +509,9 @@ pub(crate) struct ComposeKillArgs {
     /// Signal name or number; defaults to SIGKILL
     #[arg(short, long, value_name = "SIGNAL")]
     pub(crate) signal: Option<String>,
+    /// Accepted for docker-compose compatibility: without a service, all containers get the signal
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
 }
 
 /// Remove stopped containers.
@@ -454,6 +555,12 @@ pub(crate) struct ComposeEventsArgs {
     /// Print one JSON document per line
     #[arg(long)]
     pub(crate) json: bool,
+    /// Show events since this time: a date, Unix seconds, or an age such as 10m
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Option<String>,
+    /// End at this time
+    #[arg(long, value_name = "TIME")]
+    pub(crate) until: Option<String>,
 }
 
 /// Flags of `berth compose ls`, which lists projects.
@@ -462,6 +569,12 @@ pub(crate) struct ProjectsArgs {
     /// Include projects without running containers
     #[arg(short, long)]
     pub(crate) all: bool,
+    /// Only projects whose name contains this text
+    #[arg(long, value_name = "name=TEXT")]
+    pub(crate) filter: Vec<String>,
+    /// Output format: table or json
+    #[arg(long = "format", value_name = "FORMAT", value_parser = ["table", "json"])]
+    pub(crate) shape: Option<String>,
     /// Print only project names
     #[arg(short, long)]
     pub(crate) quiet: bool,

@@ -1,4 +1,4 @@
-//! Flags of the auxiliary `berth compose` commands: push, images, wait, scale, cp, stats and version.
+//! Flags of the auxiliary `berth compose` commands: push, images, volumes, wait, scale, cp, stats and version.
 
 use clap::Args;
 
@@ -35,11 +35,25 @@ pub(crate) struct ComposeImagesArgs {
     pub(crate) shape: Option<String>,
 }
 
+/// List the volumes of a project.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ComposeVolumesArgs {
+    /// Only the volumes that these services mount
+    #[arg(value_name = "SERVICE")]
+    pub(crate) services: Vec<String>,
+    /// Print only names
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Output format: table, json (one document per line), or a Go template
+    #[arg(long = "format", value_name = "FORMAT")]
+    pub(crate) template: Option<String>,
+}
+
 /// Wait until a container of these services exits, and return its exit code.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposeWaitArgs {
-    /// Compose services to wait for
-    #[arg(required = true, value_name = "SERVICE")]
+    /// Compose services to wait for; defaults to all
+    #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Stop and remove the project afterwards
     #[arg(long)]
@@ -85,14 +99,22 @@ pub(crate) struct ComposeCpArgs {
 }
 
 /// Show how much CPU and memory the containers of a project use.
+///
+/// On a terminal it follows the replicas on all hosts until Ctrl-C.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeStatsArgs {
     /// Service; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Accepted for docker-compose compatibility: statistics are always printed once
+    /// Print once, as without a terminal
     #[arg(long)]
     pub(crate) no_stream: bool,
+    /// Include containers that are not running
+    #[arg(short, long)]
+    pub(crate) all: bool,
+    /// Do not truncate IDs
+    #[arg(long)]
+    pub(crate) no_trunc: bool,
     /// Format the output with a Go template, as in docker
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,

@@ -9,12 +9,13 @@ use berth_sdk::EngineClient;
 use berth_wire::causes::{describe, exit_suffix};
 use berth_wire::docker::{ContainerState, ContainerSummary};
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message::{printable, shell_word};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::state::list_containers;
 use crate::docker::containers::now_unix_seconds;
-use crate::terminal::{escape_as_single_line, print_diagnostic};
+use crate::terminal::print_diagnostic;
 
 /// After this time, a container is shown without a cause.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +57,7 @@ pub(super) async fn find(
     causes.extend(calls.join_all().await.into_iter().flatten());
     let escaped = causes
         .into_iter()
-        .map(|(id, cause)| (id, escape_as_single_line(&cause).trim_end().to_owned()));
+        .map(|(id, cause)| (id, printable(&cause)));
     escaped.collect_map()
 }
 
@@ -78,9 +79,9 @@ pub(super) fn report_services(stack: &StackStatus, named: &[String]) {
             continue;
         }
         if service.is_stopped {
-            print_diagnostic(&format!("service {name} is stopped: compose start starts it"));
+            print_diagnostic(&format!("service {name} is stopped. To start it: `compose start {}`", shell_word(name)));
         } else if let Some(problem) = service.unlisted_problem(now_unix_seconds()) {
-            print_diagnostic(escape_as_single_line(&format!("service {name}: {problem}")).trim_end());
+            print_diagnostic(&format!("service {name}: {}", printable(&problem)));
         }
     }
 }

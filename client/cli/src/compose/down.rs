@@ -106,7 +106,7 @@ async fn report_remaining_keys(context: &ProjectContext) {
     for (found, keyspace, flags) in [(count.directories, "v2", "-r"), (count.v3, "v3", "--v3 -r")] {
         if found > 0 {
             print_diagnostic(&format!(
-                "warning: the project's {keyspace} keys stay: berth rm {flags} {directory} deletes them"
+                "warning: the project's {keyspace} keys stay. To delete them: `berth rm {flags} {directory}`"
             ));
         }
     }
@@ -151,7 +151,7 @@ async fn report_remaining_volumes(
         match context.client.inspect_volume(name).await {
             Err(error) if error.engine_status() != Some(404) => return Err(error.into()),
             Ok(volume) if state.stack.is_cluster_socket && is_own(&volume) => print_diagnostic(&format!(
-                "warning: volume {name} still exists: run berth volume rm {name} on each host that has it"
+                "warning: volume {name} still exists. Remove it on each host that has it: `berth volume rm {name}`"
             )),
             // The cluster remembers a lost volume until it is removed.
             Err(_) if state.stack.is_cluster_socket => match context.client.remove_volume(name, false).await {

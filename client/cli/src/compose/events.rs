@@ -1,11 +1,12 @@
 //! `berth compose events`: streams the events of a project's containers.
 
 use berth_compose::names;
+use berth_sdk::EventsOptions;
 use berth_wire::docker::EventMessage;
 
 use super::ProjectContext;
 use crate::args::{ComposeEventsArgs, GlobalFlags, Output};
-use crate::docker::containers::operations::format_event;
+use crate::docker::containers::operations::{format_event, parse_time_flag};
 use crate::exit::Outcome;
 use crate::terminal::print_line;
 
@@ -14,7 +15,12 @@ pub(super) async fn events(global: &GlobalFlags, context: &ProjectContext, args:
         ("type".to_owned(), "container".to_owned()),
         ("label".to_owned(), format!("{}={}", names::PROJECT_LABEL, context.name)),
     ];
-    let mut events = context.client.events(&filters).await?;
+    let options = EventsOptions {
+        filters: filters.into(),
+        since: parse_time_flag("--since", args.since.as_deref())?,
+        until: parse_time_flag("--until", args.until.as_deref())?,
+    };
+    let mut events = context.client.events_of(&options).await?;
     while let Some(line) = events.next_line().await? {
         let mut message: EventMessage = berth_wire::json::from_str(&line)?;
         let service = message.actor.attributes.get(names::SERVICE_LABEL);

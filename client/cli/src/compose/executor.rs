@@ -120,7 +120,7 @@ impl PlanExecutor {
         let mut failure = None;
         let started_at = Instant::now();
         loop {
-            while failure.is_none() && in_flight < MAX_CONCURRENT_CALLS {
+            while failure.is_none() && in_flight < super::parallelism(MAX_CONCURRENT_CALLS) {
                 let Some(index) = graph.ready.pop_front() else {
                     break;
                 };

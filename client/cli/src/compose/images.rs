@@ -15,7 +15,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::state::{Images, ProjectState};
+use super::state::{Images, ProjectState, inspect_all};
 use crate::args::{
     BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, ContainerCreationArgs, GlobalFlags, PushArgs,
 };
@@ -43,7 +43,7 @@ pub(super) async fn build(
     args: &ComposeBuildArgs,
     is_stack: bool,
 ) -> Outcome {
-    let selected = project.with_dependencies(&args.services, true)?;
+    let selected = project.with_dependencies(&args.services, !args.with_dependencies)?;
     let services = build_order(project, selected.iter().filter_map(|name| project.services.get(name)));
     let digests = if is_stack {
         build_digests(project, &services, DigestForm::Portable)?
@@ -215,8 +215,12 @@ pub(super) async fn pull(client: &EngineClient, project: &Project, args: &Compos
     let selected = project.with_dependencies(&args.services, !args.include_deps)?;
     let services = selected.iter().filter_map(|name| project.services.get(name));
     // Skip services with a `build` section: their images are not in a registry.
-    let services = services.filter(|service| service.build.is_none());
-    match pull_all(client, services.collect(), args.quiet).await {
+    let mut services = Vec::from_iter(services.filter(|service| service.build.is_none()));
+    if args.policy.as_deref() == Some("missing") {
+        let present = inspect_all(client, services.iter().map(|one| one.image.clone()).collect()).await?;
+        services.retain(|service| !present.contains_key(&service.image));
+    }
+    match pull_all(client, services, args.quiet).await {
         Err(failure) if args.ignore_pull_failures => {
             print_diagnostic(&failure.error.map(|error| format!("{error:#}")).unwrap_or_default());
             Ok(0)
@@ -249,6 +253,7 @@ impl<'a> ImageWork<'a> {
                 Some("always") => PullPolicy::Always,
                 Some("never") => PullPolicy::Never,
                 Some("missing") => PullPolicy::Missing,
+                Some("build") => PullPolicy::Build,
                 Some(_) | None => service.pull,
             };
             if service.build.is_none() {
@@ -297,7 +302,7 @@ impl<'a> ImageWork<'a> {
             work.digests = build_digests(project, &builds, DigestForm::Portable)?;
             let outdated = outdated_builds(project, &builds, images, &work.digests)?;
             builds.retain(|service| {
-                let is_asked_for = args.build || service.pull == PullPolicy::Build;
+                let is_asked_for = args.build || args.pull.as_deref() == Some("build") || service.pull == PullPolicy::Build;
                 is_asked_for || !images.contains_key(&service.image) || outdated.contains(&service.name)
             });
             work.builds = builds;
@@ -341,21 +346,18 @@ impl<'a> ImageWork<'a> {
         self,
         client: &EngineClient,
         state: &mut ProjectState,
-        quiet_pull: bool,
+        args: &ContainerCreationArgs,
     ) -> Result<(), Failure> {
         if self.is_empty() {
             return Ok(());
         }
-        pull_all(client, self.pulls, quiet_pull).await?;
+        pull_all(client, self.pulls, args.quiet_pull).await?;
+        let overrides = ComposeBuildArgs {
+            quiet: args.quiet_build,
+            ..ComposeBuildArgs::default()
+        };
         for service in self.builds {
-            build_one(
-                client,
-                self.project,
-                service,
-                &ComposeBuildArgs::default(),
-                &self.digests,
-            )
-            .await?;
+            build_one(client, self.project, service, &overrides, &self.digests).await?;
         }
         state.refresh_images(client, self.project).await
     }
@@ -416,7 +418,7 @@ async fn pull_all(client: &EngineClient, services: Vec<&Service>, quiet: bool) -
     let mut pulling: JoinSet<Result<(), Failure>> = JoinSet::new();
     let mut failure = None;
     loop {
-        while pulling.len() < MAX_CONCURRENT_PULLS && failure.is_none() {
+        while pulling.len() < super::parallelism(MAX_CONCURRENT_PULLS) && failure.is_none() {
             let Some((image, platform)) = remaining.next() else {
                 break;
             };

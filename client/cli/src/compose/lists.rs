@@ -1,4 +1,4 @@
-//! The read-only Compose commands: `ps`, `images`, `port`, `top`, `ls` and `config`.
+//! The read-only Compose commands: `ps`, `images`, `volumes`, `port`, `top`, `ls` and `config`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,13 +7,14 @@ use berth_compose::{Project, has_unknown_state, names, replica_number, service_n
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::maps::CollectMap as _;
+use clap::ValueEnum as _;
 
 use super::ProjectContext;
 use super::causes::{self, parse_health_and_exit_code};
-use super::operations::container_display_name;
+use super::operations::{container_display_name, service_containers};
 use super::sessions::running_container;
 use super::state::ProjectState;
-use crate::args::{ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, GlobalFlags, Output, ProjectsArgs};
+use crate::args::{ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ComposeVolumesArgs, ConfigArgs, Format, GlobalFlags, Output, ProjectsArgs};
 use crate::docker::containers::{column_width_mode, now_unix_seconds};
 use crate::docker::output::{self, ColumnWidth};
 use crate::exit::{Failure, Outcome};
@@ -32,7 +33,9 @@ const PS_COLUMNS: [(&str, &str); 7] = [
 ];
 
 /// `berth compose config`.
-pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs) -> Outcome {
+pub(super) fn config(global: &GlobalFlags, mut project: Project, args: &ConfigArgs) -> Outcome {
+    let selected = project.with_dependencies(&args.selected, false)?;
+    project.services.retain(|name, _| selected.contains(name));
     let mut lines: Vec<String> = Vec::new();
     if args.services {
         lines.extend(project.services.keys().cloned());
@@ -47,17 +50,28 @@ pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs)
         let images: BTreeSet<String> = project.services.values().map(|service| service.image.clone()).collect();
         lines.extend(images);
     }
-    let names_only = args.services || args.volumes || args.networks || args.images;
+    if args.profiles {
+        lines.extend(project.profiles());
+    }
+    let names_only = args.services || args.volumes || args.networks || args.images || args.profiles;
     if args.quiet {
         return Ok(0);
     }
-    if names_only {
-        let text: String = lines.into_iter().map(|line| line + "\n").collect();
-        print(&text)?;
-    } else if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json) {
-        print_line(&serde_json::to_string_pretty(&project.to_json())?)?;
+    let format = args.file.as_ref().and_then(|file| Format::from_str(file.to_str()?, false).ok());
+    let output = format.map_or(global.output, Format::text_or_json);
+    let text = if names_only {
+        lines.into_iter().map(|line| line + "\n").collect()
+    } else if args.shape.as_deref() == Some("json") || (args.shape.is_none() && output == Output::Json) {
+        serde_json::to_string_pretty(&project.to_json())? + "\n"
     } else {
-        print(&project.to_yaml())?;
+        project.to_yaml()
+    };
+    match args.file.as_ref().filter(|_| format.is_none()) {
+        Some(file) => {
+            let failed = |error| Failure::usage(format!("cannot write {}: {error}", file.display()));
+            std::fs::write(file, text).map_err(failed)?;
+        }
+        None => print(&text)?,
     }
     Ok(0)
 }
@@ -99,7 +113,8 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
         } else {
             states.contains(&container.state)
         };
-        named && shown
+        let is_defined = context.project.as_ref().is_none_or(|files| files.defines(service_name_of(container)));
+        named && shown && (is_defined || args.orphans != Some(false))
     };
     let mut rows: Vec<&ContainerSummary> = containers.iter().filter(is_selected).collect();
     rows.sort_by_key(|row| (service_name_of(row), replica_number(row)));
@@ -226,6 +241,33 @@ pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args:
     Ok(0)
 }
 
+/// `berth compose volumes`.
+pub(super) async fn volumes(global: &GlobalFlags, context: &ProjectContext, args: &ComposeVolumesArgs) -> Outcome {
+    let state = context.state(&args.services).await?;
+    let containers = [state.plain.containers, state.tasks].concat();
+    let users = service_containers(&containers, &args.services);
+    let mounted = BTreeSet::from_iter(users.iter().flat_map(|one| &one.mounts).map(|mount| &mount.name));
+    let mut volumes = state.plain.volumes;
+    volumes.retain(|volume| {
+        let owner = volume.labels.as_ref().and_then(|labels| labels.get(names::PROJECT_LABEL));
+        owner == Some(&context.name) && (args.services.is_empty() || mounted.contains(&volume.name))
+    });
+    volumes.sort_by(|one, other| one.name.cmp(&other.name));
+    let columns = [("Driver", "DRIVER"), ("Name", "VOLUME NAME")];
+    let cells = volumes.iter().map(|one| [one.driver.clone(), one.name.clone()]);
+    match args.template.as_deref() {
+        _ if args.quiet => print(&volumes.iter().map(|one| one.name.clone() + "\n").collect::<String>())?,
+        Some("json") => volumes.iter().try_for_each(|one| print_line(&serde_json::json!(one).to_string()))?,
+        None if global.output == Output::Json => print_line(&serde_json::to_string(&volumes)?)?,
+        Some(format) if format != "table" => {
+            let rows = cells.map(|[driver, name]| vec![("Driver", driver), ("Name", name)]);
+            OutputTemplate::new(format)?.print(&columns, rows.collect())?;
+        }
+        Some(_) | None => print(&output::format_table(&columns.map(|(_, title)| title), cells.map(Vec::from)))?,
+    }
+    Ok(0)
+}
+
 /// `berth compose top`.
 pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcome {
     let containers = context.state(services).await?.containers();
@@ -278,6 +320,9 @@ pub(super) async fn print_published_port(context: &ProjectContext, args: &Compos
     Ok(0)
 }
 
+/// By name, how many containers have each state, and the Compose files.
+type Projects = BTreeMap<String, (BTreeMap<String, usize>, String)>;
+
 /// `berth compose ls`.
 pub(super) async fn list_projects(global: &GlobalFlags, client: &EngineClient, args: &ProjectsArgs) -> Outcome {
     let options = ListOptions {
@@ -285,7 +330,7 @@ pub(super) async fn list_projects(global: &GlobalFlags, client: &EngineClient, a
         filters: vec![("label".to_owned(), names::PROJECT_LABEL.to_owned())],
         ..ListOptions::default()
     };
-    let mut projects: BTreeMap<String, (BTreeMap<String, usize>, String)> = BTreeMap::new();
+    let mut projects = Projects::new();
     let (tasks, mut rows): (Vec<_>, Vec<_>) = client.list(&options).await?.into_iter().partition(is_task);
     let stacks = match client.get_value("/berth/stacks").await {
         Err(_) if tasks.is_empty() => StackStatus::default(),
@@ -312,6 +357,22 @@ pub(super) async fn list_projects(global: &GlobalFlags, client: &EngineClient, a
             }
         }
     }
+    for filter in &args.filter {
+        let text = filter.strip_prefix("name=");
+        let text = text.ok_or_else(|| Failure::usage(format!("--filter {filter:?}: it must be name=TEXT")))?;
+        // Docker Compose takes a regular expression, which scripts use to anchor the name.
+        let wanted = text.trim_start_matches('^').trim_end_matches('$');
+        projects.retain(|name, _| {
+            name.contains(wanted)
+                && (!text.starts_with('^') || name.starts_with(wanted))
+                && (!text.ends_with('$') || name.ends_with(wanted))
+                && (text.len() < wanted.len() + 2 || name == wanted)
+        });
+    }
+    print_projects(global, args, projects)
+}
+
+fn print_projects(global: &GlobalFlags, args: &ProjectsArgs, projects: Projects) -> Outcome {
     let status = |states: &BTreeMap<String, usize>| {
         let states: Vec<String> = states
             .iter()
@@ -322,7 +383,7 @@ pub(super) async fn list_projects(global: &GlobalFlags, client: &EngineClient, a
     if args.quiet {
         let names: String = projects.keys().map(|name| format!("{name}\n")).collect();
         print(&names)?;
-    } else if global.output == Output::Json {
+    } else if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json) {
         let rows = projects.iter().map(|(name, (states, files))| {
             serde_json::json!({ "Name": name, "Status": status(states), "ConfigFiles": files })
         });

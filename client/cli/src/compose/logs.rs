@@ -93,9 +93,10 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
     };
     let prefix = !args.no_log_prefix;
     if state.stack.exists() && args.follow && args.until.is_none() {
-        return follow_stack(&context.client, &context.name, &args.services, options, prefix).await;
+        return follow_stack(&context.client, &context.name, (&args.services, args.index), options, prefix).await;
     }
-    let containers = [state.plain.containers, state.tasks].concat();
+    let mut containers = [state.plain.containers, state.tasks].concat();
+    containers.retain(|container| args.index.is_none_or(|index| replica_number(container) == index));
     let mut sources = log_sources(&context.client, &containers, &args.services, prefix);
     sources.sort_by_key(|source| source.created);
     for group in sources.chunks(if args.follow { usize::MAX } else { MAX_MERGED_LOGS }) {
@@ -137,7 +138,7 @@ fn read_merged(
 pub(super) async fn follow_stack(
     client: &EngineClient,
     project: &str,
-    services: &[String],
+    (services, index): (&[String], Option<u32>),
     mut options: LogsOptions,
     prefix: bool,
 ) -> Outcome {
@@ -148,6 +149,7 @@ pub(super) async fn follow_stack(
             let mut containers = list_containers(client, project).await?;
             // The log of a container that has not started would end at once.
             containers.retain(|container| container.state != "created" && !has_unknown_state(container));
+            containers.retain(|container| index.is_none_or(|index| replica_number(container) == index));
             let mut sources = log_sources(client, &containers, services, prefix);
             sources.retain(|source| followed.insert(source.id.clone()));
             read_merged(sources, &options, sender.clone(), &mut readers);

@@ -1,4 +1,4 @@
-//! Compose commands on running services (`pause`, `wait`, `cp`, `stats`), and `version`.
+//! Compose commands on running services (`pause`, `wait`, `cp`), and `version`.
 
 use std::time::Duration;
 
@@ -6,14 +6,13 @@ use berth_compose::stack::{StackService, StackStatus, is_task};
 use berth_compose::{has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::WaitCondition;
 use berth_wire::docker::ContainerSummary;
-use berth_wire::maps::CollectMap as _;
 use tokio::task::JoinSet;
 
 use super::ProjectContext;
 use super::down::down;
 use super::state::confirmed_stack_status;
 use crate::args::{
-    ComposeCpArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, DownArgs, GlobalFlags, StatsArgs,
+    ComposeCpArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, DownArgs, GlobalFlags,
 };
 use crate::docker::containers::files;
 use crate::exit::{self, Failure, Outcome};
@@ -40,7 +39,7 @@ pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
 }
 
 /// The containers of these services (all if empty), sorted by service and replica number.
-fn service_containers<'a>(containers: &'a [ContainerSummary], services: &[String]) -> Vec<&'a ContainerSummary> {
+pub(super) fn service_containers<'a>(containers: &'a [ContainerSummary], services: &[String]) -> Vec<&'a ContainerSummary> {
     let is_selected = |container: &&ContainerSummary| {
         services.is_empty() || services.iter().any(|name| name == service_name_of(container))
     };
@@ -58,11 +57,6 @@ pub(super) fn container_display_name(container: &ContainerSummary) -> &str {
 /// `berth compose pause` and `unpause`.
 pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses: bool) -> Outcome {
     let project = context.state(services).await?;
-    if pauses {
-        project.refuse_on_stack("pause", "use stop")?;
-    } else {
-        project.refuse_on_stack("unpause", "use start")?;
-    }
     let containers = project.containers();
     let state = if pauses { "running" } else { "paused" };
     for container in service_containers(&containers, services)
@@ -82,12 +76,8 @@ pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses:
 
 /// The containers for `wait`, once the deploys of `services` have started one each.
 async fn started_containers(context: &ProjectContext, services: &[String]) -> Result<Vec<ContainerSummary>, Failure> {
-    let is_starting = |stack: &StackStatus| {
-        services
-            .iter()
-            .filter_map(|name| stack.service(name))
-            .any(StackService::is_starting)
-    };
+    let is_named = |one: &&StackService| services.is_empty() || services.iter().any(|name| name == one.compose_name());
+    let is_starting = |stack: &StackStatus| stack.services().filter(is_named).any(StackService::is_starting);
     let mut state = context.state(services).await?;
     if is_starting(&state.stack) {
         while is_starting(&confirmed_stack_status(&context.client, &context.name).await?) {
@@ -118,7 +108,8 @@ pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Ou
         });
     }
     let Some(first) = waiting.join_next().await else {
-        let services = args.services.join(", ");
+        let services = Some(args.services.join(", ")).filter(|names| !names.is_empty());
+        let services = services.unwrap_or_else(|| context.name.clone());
         return Err(Failure::usage(format!("{services}: there is no container to wait for")));
     };
     let (name, code) = first??;
@@ -171,23 +162,3 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
     Ok(0)
 }
 
-/// `berth compose stats`.
-pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: ComposeStatsArgs) -> Outcome {
-    let containers = context.state(&args.services).await?.containers();
-    let tasks = containers.iter().filter(|container| is_task(container));
-    let aliases = tasks
-        .map(|task| (task.id.as_str(), container_display_name(task)))
-        .collect_map();
-    let running = service_containers(&containers, &args.services).into_iter();
-    let running = running.filter(|container| container.state == "running");
-    let containers: Vec<String> = running.map(|container| container.id.clone()).collect();
-    if containers.is_empty() {
-        return Err(Failure::usage("no service is running".to_owned()));
-    }
-    let args = StatsArgs {
-        containers,
-        no_stream: args.no_stream,
-        template: args.template,
-    };
-    crate::docker::stats::stats_with_aliases(global, args, &aliases).await
-}

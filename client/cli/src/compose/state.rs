@@ -1,6 +1,7 @@
 //! Reads what a project has in the engine and, as a stack, in the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use berth_compose::stack::{StackStatus, is_task};
 use berth_compose::{ExistingResources, Project, names};
@@ -17,6 +18,7 @@ use crate::exit::Failure;
 pub(super) type Images = BTreeMap<String, ImageInspect>;
 
 /// What exists of a project.
+#[derive(Clone)]
 pub(super) struct ProjectState {
     /// The input of plans for plain containers. It never has a task.
     pub(super) plain: ExistingResources,
@@ -26,7 +28,7 @@ pub(super) struct ProjectState {
     /// Empty except at the cluster socket.
     pub(super) stack: StackStatus,
     /// Why the cluster did not report on the stack. A plain project works without it.
-    pub(super) stack_error: Option<SdkError>,
+    pub(super) stack_error: Option<Arc<SdkError>>,
 }
 
 impl ProjectState {
@@ -50,13 +52,13 @@ impl ProjectState {
         let (mut stack, stack_error) = match stack {
             Ok(document) => (serde_json::from_value::<StackStatus>(document)?, None),
             Err(error) if lacks_route(&error) => (StackStatus::default(), None),
-            Err(error) if tasks.is_empty() => (StackStatus::default(), Some(error)),
+            Err(error) if tasks.is_empty() => (StackStatus::default(), Some(Arc::new(error))),
             Err(error) => return Err(error.into()),
         };
         if stack.exists() && !stack.is_cluster_socket {
             if !plain.has_service_containers() {
                 return Err(Failure::usage(format!(
-                    "project {name} runs as a stack: use berth -H cluster compose"
+                    "project {name} runs as a stack: repeat the command with -H cluster"
                 )));
             }
             // This host has a project of its own with that name.
@@ -89,7 +91,7 @@ impl ProjectState {
     pub(super) fn refuse_on_stack(&self, command: &str, alternative: &str) -> Result<(), Failure> {
         if self.stack.exists() {
             return Err(Failure::usage(format!(
-                "compose {command} does not work on a stack: {alternative}"
+                "compose {command} does not work on a stack. {alternative}"
             )));
         }
         Ok(())
@@ -113,7 +115,7 @@ pub(super) async fn stack_status(client: &EngineClient, name: &str) -> Result<St
 /// The status for a command that waits. Fails without quorum, since then no deadline passes.
 pub(super) async fn confirmed_stack_status(client: &EngineClient, name: &str) -> Result<StackStatus, Failure> {
     let path = format!("/berth/stacks/{}?quorum=1", percent_encode(name));
-    Ok(serde_json::from_value(client.get_value(&path).await?)?)
+    crate::documents::get(client, &path).await
 }
 
 async fn stack_document(client: &EngineClient, name: &str) -> Result<Value, SdkError> {

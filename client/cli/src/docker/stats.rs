@@ -1,6 +1,5 @@
 //! The commands pause, unpause, top and stats.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_sdk::{EngineClient, ListOptions};
@@ -13,7 +12,7 @@ use crate::format::{OutputTemplate, Row};
 use crate::terminal::{print, print_line};
 
 /// Interval between the two samples used to compute CPU usage.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Spaces between columns.
 const COLUMN_GAP: usize = 3;
@@ -40,16 +39,22 @@ pub(crate) async fn top(global: &GlobalFlags, args: TopArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
-    stats_with_aliases(global, args, &BTreeMap::new()).await
+/// A container's figures over an interval.
+pub(crate) struct Sampled {
+    pub(crate) stats: ContainerStats,
+    /// Its host in a cluster.
+    pub(crate) host: Option<String>,
 }
 
-/// Like [`stats`], with other names to show for some container IDs.
-pub(crate) async fn stats_with_aliases(
-    global: &GlobalFlags,
-    args: StatsArgs,
-    aliases: &BTreeMap<&str, &str>,
-) -> Outcome {
+impl Sampled {
+    pub(crate) fn new(mut stats: ContainerStats, before: &ContainerStats) -> Self {
+        stats.preread.clone_from(&before.read);
+        stats.precpu_stats = before.cpu_stats.clone();
+        Self { stats, host: None }
+    }
+}
+
+pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
     let client = engine_client(global)?;
     let names = if args.containers.is_empty() {
         let running = client.list(&ListOptions::default()).await?;
@@ -61,29 +66,32 @@ pub(crate) async fn stats_with_aliases(
     if !names.is_empty() {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
-    let mut now = fetch_container_stats(&client, &names).await?;
-    for (now, before) in now.iter_mut().zip(before) {
-        now.preread = before.read;
-        now.precpu_stats = before.cpu_stats;
-        if let Some(alias) = aliases.get(now.id.as_str()) {
-            now.name = format!("/{alias}");
-        }
+    let now = fetch_container_stats(&client, &names).await?.into_iter();
+    let rows = Vec::from_iter(now.zip(&before).map(|(now, before)| Sampled::new(now, before)));
+    print_stats(global, args.template.as_deref(), &rows, false).map(|()| 0)
+}
+
+pub(crate) fn print_stats(
+    global: &GlobalFlags,
+    template: Option<&str>,
+    rows: &[Sampled],
+    has_full_ids: bool,
+) -> Result<(), Failure> {
+    if let Some(format) = template {
+        let rows = rows.iter().map(|row| template_row(&row.stats, has_full_ids));
+        OutputTemplate::new(format)?.print(&STATS_COLUMN_HEADERS, rows.collect())?;
+    } else if global.output == Output::Json {
+        print_line(&serde_json::to_string(&Vec::from_iter(rows.iter().map(|row| &row.stats)))?)?;
+    } else {
+        let titles = [
+            "NAME", "CPU %", "MEMORY", "LIMIT", "NET IN", "NET OUT", "READ", "WRITTEN", "PIDS",
+        ];
+        let host = rows.iter().any(|row| row.host.is_some()).then_some("HOST");
+        let titles = Vec::from_iter(titles.into_iter().chain(host).map(str::to_owned));
+        let cells = |row: &Sampled| Vec::from_iter(format_stats_row(&row.stats).into_iter().chain(row.host.clone()));
+        print(&format_table(&titles, &Vec::from_iter(rows.iter().map(cells))))?;
     }
-    if let Some(format) = &args.template {
-        OutputTemplate::new(format)?.print(&STATS_COLUMN_HEADERS, now.iter().map(template_row).collect())?;
-        return Ok(0);
-    }
-    match global.output {
-        Output::Json => print_line(&serde_json::to_string(&now)?)?,
-        Output::Text => {
-            let titles = [
-                "NAME", "CPU %", "MEMORY", "LIMIT", "NET IN", "NET OUT", "READ", "WRITTEN", "PIDS",
-            ];
-            let rows: Vec<Vec<String>> = now.iter().map(|stats| format_stats_row(stats).to_vec()).collect();
-            print(&format_table(&titles.map(ToOwned::to_owned), &rows))?;
-        }
-    }
-    Ok(0)
+    Ok(())
 }
 
 async fn fetch_container_stats(client: &EngineClient, names: &[String]) -> Result<Vec<ContainerStats>, Failure> {
@@ -140,10 +148,10 @@ const STATS_COLUMN_HEADERS: [(&str, &str); 9] = [
 ];
 
 /// A container's statistics as template fields, named as in docker.
-fn template_row(stats: &ContainerStats) -> Row {
+fn template_row(stats: &ContainerStats, has_full_id: bool) -> Row {
     const SHORT_ID_LEN: usize = 12;
     let [name, load, used, limit, received, sent, read, written, processes] = format_stats_row(stats);
-    let short: String = stats.id.chars().take(SHORT_ID_LEN).collect();
+    let short: String = stats.id.chars().take(if has_full_id { usize::MAX } else { SHORT_ID_LEN }).collect();
     let memory = &stats.memory_stats;
     let share = u128::from(memory.usage) * 10_000;
     let share = share.checked_div(u128::from(memory.limit)).unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Suggestions for invalid command lines that clap's own tips do not cover.
 
+mod compose;
 mod other_tools;
 
 use std::ffi::OsString;
@@ -15,6 +16,10 @@ const MAX_EXAMPLES: usize = 3;
 
 /// A hint to print instead of clap's error message.
 pub(crate) fn usage_error_hint(error: &Error, args: &[OsString]) -> Option<String> {
+    let unknown = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
+    if let Some(reason) = unknown.and_then(|name| compose::explain(&subcommand_path(error), &name.to_string())) {
+        return Some(reason);
+    }
     if error.kind() != ErrorKind::InvalidSubcommand {
         return misplaced_flag_hint(error, args);
     }

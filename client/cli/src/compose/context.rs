@@ -1,0 +1,183 @@
+//! The project of a command on existing containers, and the commands that start, stop and remove those.
+
+use std::time::Duration;
+
+use berth_compose::stack::is_task;
+use berth_compose::{ComposeError, ContainerAction, EngineCall, LoadOptions, Plan, Project, service_name_of};
+use berth_sdk::EngineClient;
+use berth_wire::message::shell_line;
+
+use super::executor::PlanExecutor;
+use super::files::LocalEnvironment;
+use super::operations::{container_display_name, service_containers};
+use super::state::ProjectState;
+use super::{project_name, remember_flags, stack};
+use crate::args::{ComposeKillArgs, ComposeRmArgs, ComposeStartArgs, ComposeStopArgs};
+use crate::exit::{Failure, Outcome};
+use crate::progress::Progress;
+use crate::terminal::{confirm_removal, print_diagnostic};
+
+/// The project that a command operates on, with its engine client.
+pub(super) struct ProjectContext {
+    pub(super) client: EngineClient,
+    pub(super) name: String,
+    /// The parsed compose files; without them, container labels are enough for most commands.
+    pub(super) project: Option<Project>,
+    /// Why the files could not be loaded, as in a checkout without its secrets. It matters only if nothing is deployed.
+    load_error: Option<ComposeError>,
+}
+
+impl ProjectContext {
+    pub(super) fn new(client: EngineClient, load_options: &LoadOptions, needs_files: bool) -> Result<Self, Failure> {
+        // Enable all profiles, to cover running containers regardless of the profile that started them.
+        let all = LoadOptions {
+            profiles: vec!["*".to_owned()],
+            ..load_options.clone()
+        };
+        let (name, project, load_error) = match Project::load(&all, &LocalEnvironment) {
+            Ok(project) => {
+                remember_flags(load_options, &project.name);
+                (project.name.clone(), Some(project), None)
+            }
+            Err(ComposeError::NoFile(_)) => (project_name(load_options)?, None, None),
+            Err(error) if needs_files => return Err(error.into()),
+            Err(error) => (project_name(load_options).or(Err(error.clone()))?, None, Some(error)),
+        };
+        Ok(Self {
+            client,
+            name,
+            project,
+            load_error,
+        })
+    }
+
+    /// Fetches the project's state, and checks the names of `services`.
+    pub(super) async fn state(&self, services: &[String]) -> Result<ProjectState, Failure> {
+        let state = ProjectState::fetch(&self.client, &self.name, None).await?;
+        self.check_services(services, &state)?;
+        Ok(state)
+    }
+
+    /// Rejects service names that match neither the compose files nor anything that is deployed.
+    pub(super) fn check_services(&self, services: &[String], state: &ProjectState) -> Result<(), Failure> {
+        if let Some(error) = &state.stack_error
+            && !state.plain.has_service_containers()
+        {
+            // The project may be a stack on other hosts, which must not look empty.
+            return Err(Failure::usage(error.chain()));
+        }
+        if state.stack.is_cluster_socket && !state.stack.exists() && !state.plain.has_service_containers() {
+            state.stack.refuse_docker_stack(&self.name)?;
+        }
+        if let Some(error) = &self.load_error
+            && !state.stack.exists()
+            && state.plain.containers.is_empty()
+        {
+            return Err(error.clone().into());
+        }
+        let is_known = |name: &String| {
+            self.project.as_ref().is_some_and(|project| project.defines(name))
+                || state.stack.service(name).is_some()
+                || state.plain.containers.iter().any(|row| service_name_of(row) == name)
+        };
+        match services.iter().find(|name| !is_known(name)) {
+            Some(name) => Err(Failure::usage(format!("no such service: {name}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn apply(
+        &self,
+        executor: &PlanExecutor,
+        state: &ProjectState,
+        services: &[String],
+        action: ContainerAction,
+    ) -> Outcome {
+        let plan = Plan::for_existing_containers(&state.plain, self.project.as_ref(), services, action);
+        executor.execute(plan).await.map(|()| 0)
+    }
+
+    pub(super) async fn start(&self, args: &ComposeStartArgs) -> Outcome {
+        let state = self.state(&args.services).await?;
+        let start = async {
+            if state.stack.exists() {
+                return stack::start(self, &state.stack, &args.services).await;
+            }
+            let (project, executor) = (self.project.as_ref(), PlanExecutor::new(&self.client));
+            let mut plan = Plan::for_existing_containers(&state.plain, project, &args.services, ContainerAction::Start);
+            for index in (0..plan.steps.len()).filter(|_| args.wait) {
+                if let EngineCall::Start(container) = &plan.steps[index].call {
+                    let mut wait = plan.steps[index].clone();
+                    (wait.call, wait.after) = (EngineCall::AwaitRunning(container.clone()), vec![index]);
+                    plan.steps.push(wait);
+                }
+            }
+            executor.execute(plan).await.map(|()| 0)
+        };
+        let seconds = args.wait_timeout.filter(|seconds| *seconds > 0).unwrap_or(u64::MAX);
+        let result = tokio::time::timeout(Duration::from_secs(seconds), start).await;
+        result.map_err(|_| Failure::usage(format!("not all services are ready after {seconds} s")))?
+    }
+
+    pub(super) async fn stop(&self, args: &ComposeStopArgs) -> Outcome {
+        let state = self.state(&args.services).await?;
+        if state.stack.exists() {
+            return stack::stop(self, &state.stack, args).await;
+        }
+        let executor = PlanExecutor::new(&self.client).with_stop_timeout(args.timeout);
+        self.apply(&executor, &state, &args.services, ContainerAction::Stop).await
+    }
+
+    /// A replica that the signal ends is restarted like any other.
+    pub(super) async fn kill(&self, args: &ComposeKillArgs) -> Outcome {
+        let (state, signal) = (self.state(&args.services).await?, args.signal.as_deref());
+        let (containers, mut progress) = (state.containers(), Progress::new(false));
+        let mut tasks = service_containers(&containers, &args.services);
+        tasks.retain(|one| is_task(one) && !["created", "exited"].contains(&one.state.as_str()));
+        let mut result = Ok(());
+        for task in &tasks {
+            let sent = self.client.kill(&task.id, signal).await;
+            let status = if sent.is_ok() { "Killed" } else { "Error" };
+            progress.set_status(&format!("Container {}", container_display_name(task)), status);
+            result = result.and(sent);
+        }
+        progress.finish();
+        let executor = PlanExecutor::new(&self.client).with_kill_signal(signal);
+        self.apply(&executor, &state, &args.services, ContainerAction::Kill).await?;
+        if signal.is_none() && !tasks.is_empty() {
+            let words = ["compose", "stop"].into_iter().chain(args.services.iter().map(String::as_str));
+            let stop = shell_line(&Vec::from_iter(words));
+            print_diagnostic(&format!("note: a stack restarts killed replicas. To keep them down: `{stop}`"));
+        }
+        Ok(result.map(|()| 0)?)
+    }
+
+    pub(super) async fn restart(&self, args: &ComposeStopArgs) -> Outcome {
+        let state = self.state(&args.services).await?;
+        if state.stack.exists() {
+            return stack::restart(&self.client, &self.name, &state.stack, &args.services, args.timeout).await;
+        }
+        let executor = PlanExecutor::new(&self.client).with_stop_timeout(args.timeout);
+        self.apply(&executor, &state, &args.services, ContainerAction::Restart)
+            .await
+    }
+
+    pub(super) async fn remove(&self, args: &ComposeRmArgs) -> Outcome {
+        let mut state = self.state(&args.services).await?;
+        state.refuse_on_stack("rm", "To remove a service: `compose down SERVICE`")?;
+        if !args.force {
+            let (which, name) = (if args.stop { "all" } else { "stopped" }, &self.name);
+            if !confirm_removal(&format!("WARNING! This will remove {which} containers of {name}\n"))? {
+                return Ok(0);
+            }
+            // A container may have started during the prompt.
+            state = self.state(&args.services).await?;
+        }
+        let action = ContainerAction::Remove {
+            volumes: args.volumes,
+            stop: args.stop,
+        };
+        self.apply(&PlanExecutor::new(&self.client), &state, &args.services, action)
+            .await
+    }
+}
