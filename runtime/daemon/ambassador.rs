@@ -1,41 +1,45 @@
 //! `berth ambassador`: binds the configured ports and forwards their traffic to service instances.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
-use anyhow::Context;
-use berth_discovery::ambassador::{Ambassador, PortRule, Route, TargetService};
+use anyhow::{Context, bail};
+use berth_cli::terminal::print_diagnostic;
+use berth_discovery::ambassador::{Ambassador, PortRule, Route, TargetService, Tunnel};
 use berth_discovery::announce::services_directory;
-use berth_discovery::services::SharedServiceCache;
+use berth_discovery::services::{SharedServiceCache, load_instances_once};
 use berth_dns::UdpResponder;
 use berth_relay::{Port, RelaySlots};
 use berth_sdk::EtcdClient;
+use berth_wire::message::shell_word;
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::config;
-use crate::settings::AmbassadorSettings;
+use crate::settings::{AmbassadorSettings, ForwardedService};
 
 /// Binds the ports and starts forwarding traffic.
 pub(crate) async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> anyhow::Result<Ambassador> {
     let services = SharedServiceCache::new(&services_directory(&settings.prefix));
+    if settings.remote.is_some() {
+        let loaded = load_instances_once(&store, &services).await;
+        // With its listen addresses, an ambassador can wait for the store.
+        if settings.services.iter().any(|wanted| wanted.listen.is_none()) {
+            loaded?;
+        }
+    }
     let slots = RelaySlots::from_rlimit();
     let tcp = slots.tcp.with_limit(settings.max_connections);
     let mut ports = Vec::new();
     for wanted in &settings.services {
-        for address in config::resolve_addresses("--listen", &wanted.listen)? {
-            let (port, address) = bind(address, wanted.protocol).await?;
-            let target = TargetService {
-                service: wanted.name.clone(),
-                port: wanted
-                    .port
-                    .map_or(PortRule::Preferred(address.port()), PortRule::Exactly),
-                protocol: wanted.protocol,
-                container: None,
+        for (port, address, rule) in listen(wanted, &services).await? {
+            let (slots, engine) = match &port {
+                Port::Tcp(_) => (tcp.for_port(), settings.remote.clone()),
+                Port::Udp(_) => (slots.udp.for_port(), None),
             };
-            let slots = match &port {
-                Port::Tcp(_) => tcp.for_port(),
-                Port::Udp(_) => slots.udp.for_port(),
-            };
-            let route = Route::new(services.clone(), target, address.to_string(), settings.timeouts, slots);
+            let target = target_of(wanted, rule);
+            let mut route = Route::new(services.clone(), target, address.to_string(), settings.timeouts, slots);
+            if let Some(engine) = engine {
+                route = route.through(Tunnel::new(engine, address.port(), print_diagnostic));
+            }
             tracing::info!(service = wanted.name, listen = %address, "ambassador ready");
             ports.push((port, route));
         }
@@ -50,6 +54,61 @@ pub(crate) async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> a
         }
     }
     Ok(Ambassador::start(store, services, ports, metrics)?)
+}
+
+fn target_of(wanted: &ForwardedService, port: PortRule) -> TargetService {
+    TargetService {
+        service: wanted.name.clone(),
+        port,
+        protocol: wanted.protocol,
+        container: None,
+    }
+}
+
+/// Binds a service's listen addresses, or else its own port on loopback. `services` is empty unless they are remote.
+async fn listen(
+    wanted: &ForwardedService,
+    services: &SharedServiceCache,
+) -> anyhow::Result<Vec<(Port, SocketAddr, PortRule)>> {
+    let name = wanted.name.as_str();
+    let (lowest, projects) = target_of(wanted, PortRule::Preferred(0)).lowest_port_and_projects(services);
+    let ambiguity = projects.first().filter(|_| projects.len() > 1).map(|first| {
+        format!(
+            "{name} is a service of {} projects: {projects:?}. Name one of them: `berth ambassador {}`",
+            projects.len(),
+            shell_word(&format!("{first}_{name}"))
+        )
+    });
+    if let Some(text) = &wanted.listen {
+        if let Some(ambiguity) = ambiguity {
+            print_diagnostic(&format!("warning: {ambiguity}"));
+        }
+        let mut bound = Vec::new();
+        for address in config::resolve_addresses("--listen", text)? {
+            let (port, address) = bind(address, wanted.protocol).await?;
+            let rule = wanted
+                .port
+                .map_or(PortRule::Preferred(address.port()), PortRule::Exactly);
+            bound.push((port, address, rule));
+        }
+        return Ok(bound);
+    }
+    if let Some(ambiguity) = ambiguity {
+        bail!("{ambiguity}");
+    }
+    let Some(own) = wanted.port.or(lowest) else {
+        bail!(
+            "{name} has no healthy instance with an exposed port. See why: `berth why {}`",
+            shell_word(name)
+        );
+    };
+    // A laptop may run a database of its own, and its user cannot bind a low port.
+    let (port, address) = match bind((Ipv4Addr::LOCALHOST, own).into(), wanted.protocol).await {
+        Ok(bound) => bound,
+        Err(_) => bind((Ipv4Addr::LOCALHOST, 0).into(), wanted.protocol).await?,
+    };
+    print_diagnostic(&format!("port {own} of {name} is at {address} until you press Ctrl-C"));
+    Ok(vec![(port, address, PortRule::Exactly(own))])
 }
 
 async fn bind(address: SocketAddr, protocol: &str) -> anyhow::Result<(Port, SocketAddr)> {

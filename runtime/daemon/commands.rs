@@ -4,7 +4,7 @@ use anyhow::{Context, bail};
 use berth_cli::args::{AmbassadorArgs, EngineArgs, GlobalFlags, ProxyArgs, ServeArgs, StoreArgs};
 use berth_cli::exit::{FAILED, Failure};
 use berth_cli::{CommandFuture, DaemonCommand, log};
-use berth_sdk::EtcdClient;
+use berth_sdk::{EngineClient, EtcdClient};
 
 use crate::cleanup::cleanup_only_start_gate;
 use crate::config::{self, FlagStyle, proxy, tls};
@@ -23,7 +23,9 @@ pub(crate) fn run(global: &GlobalFlags, command: DaemonCommand) -> CommandFuture
             DaemonCommand::Store(args) => run_store(*args).await,
             DaemonCommand::Engine(args) => run_engine(global, *args).await,
             DaemonCommand::Proxy(args) => run_proxy(global, &args).await,
-            DaemonCommand::Ambassador(store, args) => run_ambassador(store, &args).await,
+            DaemonCommand::Ambassador(store, remote, args) => {
+                run_ambassador(store, remote.map(|engine| *engine), &args).await
+            }
         };
         served.map(|()| 0).map_err(|error| Failure::new(FAILED, error))
     })
@@ -109,9 +111,9 @@ async fn run_proxy(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<()>
 }
 
 /// Runs `berth ambassador`, which forwards connections to service instances.
-async fn run_ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<()> {
+async fn run_ambassador(store: EtcdClient, remote: Option<EngineClient>, args: &AmbassadorArgs) -> anyhow::Result<()> {
     let shutdown = init_logging_and_shutdown(false)?;
-    serve::run_ambassador(shutdown, store, config::ambassador_settings(args)?).await
+    serve::run_ambassador(shutdown, store, config::ambassador_settings(args, remote)?).await
 }
 
 fn init_logging_and_shutdown(until_stdin_ends: bool) -> anyhow::Result<ShutdownListener> {

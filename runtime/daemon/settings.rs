@@ -96,6 +96,8 @@ pub(crate) struct AmbassadorSettings {
     /// The key under which containers are registered.
     pub(crate) prefix: String,
     pub(crate) services: Vec<ForwardedService>,
+    /// The engine that opens tunnels to containers, if the store is reached through ssh or a grant.
+    pub(crate) remote: Option<berth_sdk::EngineClient>,
     pub(crate) timeouts: RouteTimeouts,
     pub(crate) max_connections: usize,
     /// `HOST:PORT`.
@@ -110,6 +112,6 @@ pub(crate) struct ForwardedService {
     pub(crate) port: Option<u16>,
     /// `tcp` or `udp`.
     pub(crate) protocol: &'static str,
-    /// `HOST:PORT`.
-    pub(crate) listen: String,
+    /// `HOST:PORT`; `None` for the instances' port on loopback.
+    pub(crate) listen: Option<String>,
 }

@@ -66,6 +66,7 @@ fn help_lists_every_command() {
         "watch",
         "lookup",
         "ambassador",
+        "ui",
         "why",
         "mk",
         "tree",

@@ -2,6 +2,7 @@
 
 mod connections;
 mod deploys;
+mod tunnels;
 
 use std::path::PathBuf;
 use std::process::Command;

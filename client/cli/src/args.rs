@@ -52,14 +52,16 @@ pub(crate) use changes::{
     UpdateContainerArgs,
 };
 pub(crate) use compose::{
+    ComposeKillArgs, ComposeStartArgs, ContainersCommand,
     ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs, ComposePsArgs,
     ComposePullArgs, ComposeRmArgs, ComposeStopArgs, ConfigArgs, ContainerCreationArgs, CreateArgs, DownArgs,
     ProjectsArgs, UpArgs,
 };
 pub(crate) use compose_more::{
+    ComposeVolumesArgs,
     ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, ScaleArgs,
 };
-pub(crate) use compose_run::{ComposeExecArgs, ComposeRunArgs};
+pub(crate) use compose_run::{ComposeAttachArgs, ComposeCommitArgs, ComposeExecArgs, ComposeExportArgs, ComposeRunArgs, ServiceContainer};
 pub(crate) use container_access::ContainerAccessArgs;
 pub(crate) use containers::{
     ImagesArgs, ImportArgs, InspectArgs, KillArgs, PsArgs, RestartArgs, RmiArgs, RunArgs, StopArgs,
@@ -233,6 +235,14 @@ pub(crate) enum Command {
     Engine(Box<EngineArgs>),
     Proxy(Box<ProxyArgs>),
     Ambassador(Box<AmbassadorArgs>),
+    /// Open the cluster's web UI to a browser on this machine
+    ///
+    /// Prints an address on 127.0.0.1, and serves the UI there until you press Ctrl-C. The page has your rights:
+    /// those of this host's sockets, of the ssh login or of the grant. The address contains a random token, so
+    /// keep it to yourself.
+    ///
+    /// berth -H ssh://root@host ui
+    Ui,
 
     #[command(flatten)]
     Cluster(ClusterCommand),

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::pin::Pin;
 
-use berth_sdk::EtcdClient;
+use berth_sdk::{EngineClient, EtcdClient};
 use clap::CommandFactory;
 use tokio::runtime::Builder;
 
@@ -14,7 +14,7 @@ use crate::args::{
 use crate::config_file::{self, ConfigError};
 use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
 use crate::in_container::own_endpoint;
-use crate::{cert, child, complete, compose, discover, docker, help, hosts, keys, remote, services, terminal};
+use crate::{cert, child, complete, compose, discover, docker, help, hosts, keys, remote, services, terminal, ui};
 
 /// Exit code for a usage error, unless docker or etcdctl use a different one.
 const USAGE_EXIT_CODE: u8 = 2;
@@ -32,8 +32,8 @@ pub enum DaemonCommand {
     Engine(Box<EngineArgs>),
     /// `berth proxy`.
     Proxy(Box<ProxyArgs>),
-    /// `berth ambassador`, with the store that the global flags name.
-    Ambassador(EtcdClient, Box<AmbassadorArgs>),
+    /// `berth ambassador`, with the store that the global flags name, and its engine if that is behind ssh or a grant.
+    Ambassador(EtcdClient, Option<Box<EngineClient>>, Box<AmbassadorArgs>),
     /// `berth backup`, with the store that the global flags name.
     Backup(EtcdClient, BackupArgs),
     /// `berth restore`.
@@ -181,7 +181,8 @@ async fn dispatch(
         Command::Store(args) => daemon(global, DaemonCommand::Store(args)).await,
         Command::Engine(args) => daemon(global, DaemonCommand::Engine(args)).await,
         Command::Proxy(args) => daemon(global, DaemonCommand::Proxy(args)).await,
-        Command::Ambassador(args) => daemon(global, DaemonCommand::Ambassador(store()?, args)).await,
+        Command::Ambassador(args) => daemon(global, ambassador(global, store()?, args)).await,
+        Command::Ui => ui::run(global, store()?).await,
         Command::Cluster(command) => hosts::run(global, command).await,
         Command::Run(args) => docker::containers::run::run(global, *args).await,
         Command::Compose(args) => compose::run(global, *args).await,
@@ -235,6 +236,11 @@ async fn dispatch(
             Ok(0)
         }
     }
+}
+
+fn ambassador(global: &GlobalFlags, store: EtcdClient, args: Box<AmbassadorArgs>) -> DaemonCommand {
+    let engine = remote::engine_beside(global, &store);
+    DaemonCommand::Ambassador(store, engine.map(Box::new), args)
 }
 
 /// Removes containers, or keys if the names start with a slash.

@@ -35,6 +35,7 @@ const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
             "join",
             "leave",
             "hosts",
+            "ui",
             "access",
             "machine",
             "drain",

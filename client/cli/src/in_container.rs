@@ -13,7 +13,7 @@ pub(crate) fn own_endpoint(command: &Command) -> Option<&'static str> {
     use Command as C;
     let is_about_store = matches!(
         command,
-        C::Backup(_) | C::Member(_) | C::User(_) | C::Role(_) | C::Auth(_) | C::ClusterHealth(_) | C::Export(_)
+        C::Backup(_) | C::Member(_) | C::User(_) | C::Role(_) | C::Auth(_) | C::ClusterHealth(_) | C::Export(_) | C::Ui
     );
     let uses_keys = matches!(command, C::Rm(_)) || Subject::of(command) == Subject::Store && !is_about_store;
     (uses_keys && is_in_container() && TcpStream::connect((Ipv4Addr::LOCALHOST, KEYS_PORT)).is_err())

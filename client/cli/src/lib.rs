@@ -31,6 +31,7 @@ mod remote;
 mod services;
 mod shell;
 pub mod terminal;
+mod ui;
 pub mod version;
 
 pub use cert::ensure_self_signed;

@@ -138,6 +138,27 @@ pub(crate) fn store_client(global: &GlobalFlags) -> Result<Option<EtcdClient>, F
     }))
 }
 
+/// The engine that the same ssh login or grant reaches as `store`; `None` if the store is reached in another way.
+pub(crate) fn engine_beside(global: &GlobalFlags, store: &EtcdClient) -> Option<EngineClient> {
+    let engine = engine_client(global).ok()?;
+    let is_beside = store.endpoints().any(|member| match (engine.endpoint(), member) {
+        (
+            Endpoint::Tcp {
+                host,
+                port: DOCKER_PORT,
+                ..
+            },
+            Endpoint::Tcp {
+                host: other,
+                port: KEYS_PORT,
+                ..
+            },
+        ) => host == other,
+        _ => member.is_behind_ssh(),
+    });
+    is_beside.then_some(engine)
+}
+
 /// Whether the engine is behind ssh, or at an address that this machine does not have.
 pub(crate) fn is_remote(client: &EngineClient) -> bool {
     let Endpoint::Tcp { host, .. } = client.endpoint() else {
@@ -171,6 +192,7 @@ impl Subject {
             C::Demo(_) | C::Serve(_) | C::Store(_) | C::Engine(_) | C::Proxy(_) => Self::Server,
             C::Restore(_) => Self::DataDirectory,
             C::Ambassador(_)
+            | C::Ui
             | C::Set(_)
             | C::Get(_)
             | C::Ls(_)

@@ -7,6 +7,7 @@ mod metrics;
 mod route;
 mod stats;
 mod streams;
+mod tunnel;
 
 use std::io;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 use crate::services::{SharedServiceCache, sync_service_cache};
 pub use balancer::{BackendAddress, PortRule, TargetService};
 pub use route::{Route, RouteTimeouts};
+pub use tunnel::Tunnel;
 
 /// Grace period for open connections at shutdown, after which they are closed.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ mod own_state;
 
 pub use cache::{Endpoint, Host, RoundRobinCounters, Service, Services, SharedServiceCache, is_service_name};
 pub use claims::LocalContainers;
-pub use follow::{check_quorum, load_earlier_deletions, load_services_once, sync_service_cache};
+pub use follow::{check_quorum, load_earlier_deletions, load_instances_once, load_services_once, sync_service_cache};
 pub use instances::InstanceInfo;
 pub use journal::{Deletion, Journal, LastWrite};
 pub use listing::is_registration;

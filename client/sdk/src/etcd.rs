@@ -3,6 +3,7 @@
 mod auth;
 mod backup;
 mod call;
+mod forward;
 mod members;
 mod stream;
 mod transaction;

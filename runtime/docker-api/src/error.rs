@@ -124,6 +124,14 @@ pub(crate) enum Failure {
     StartWithBody,
     #[error("attach to stdin needs a connection upgrade")]
     NoUpgrade,
+    #[error("a tunnel needs a connection upgrade")]
+    TunnelWithoutUpgrade,
+    #[error("container {container:?}: cannot connect to port {port}: {cause}")]
+    Tunnel {
+        container: String,
+        port: u16,
+        cause: String,
+    },
     #[error(transparent)]
     BadDetachKeys(#[from] DetachKeysError),
     #[error("too many attached clients, the limit is {0}")]

@@ -72,6 +72,7 @@ mod stats;
 mod system;
 mod top;
 mod transfer;
+mod tunnel;
 mod update;
 mod upgrade;
 mod volumes;
@@ -221,6 +222,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["containers", id, "wait"]) => wait::wait(&api, id, &params).await,
         ("POST", ["containers", id, "attach"]) => attach::attach(&api, id, &params, request).await,
         ("GET", ["containers", id, "attach", "ws"]) => websocket::attach(&api, id, &params, request).await,
+        ("POST", ["containers", id, "tunnel", port]) => tunnel::open(&api, id, port, request).await,
         ("POST", ["containers", id, "resize"]) => resize::resize(&api, id, &params).await,
         ("DELETE", ["containers", id]) => lifecycle::remove(&api, id, &params).await,
 

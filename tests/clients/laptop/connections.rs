@@ -5,7 +5,7 @@ use berth_harness::until;
 use super::{Site, TIMEOUT};
 
 /// Shell functions: `eventually CONDITION`, and `follow HOST`, which starts a command and waits for twelve logs.
-const FUNCTIONS: &str = r#"
+pub(super) const FUNCTIONS: &str = r#"
     eventually() {
         until eval "$1"; do ((SECONDS < 200)) || { echo "not reached: $1"; cat log; exit 1; }; sleep 0.1; done
     }
@@ -61,7 +61,24 @@ fn commands_act_on_the_named_cluster_or_refuse() {
     }
     check_errors(&site);
     check_many_streams(&site);
+    check_shared_connections(&site);
     check_interruptions(&site);
+}
+
+/// Berth's ssh does not become the master of the user's sessions. It uses one that runs, and leaves it running.
+fn check_shared_connections(site: &Site) {
+    let logins = || site.sshds[0].output().matches("Accepted publickey").count();
+    let before = logins();
+    site.shell(&format!(
+        "{FUNCTIONS} printf '%s\\n' 'Host shared' 'HostName 192.0.2.1' 'User ops' 'IdentityFile /srv/shell' \\
+             'ControlMaster auto' 'ControlPath /srv/master' >> config
+         : > log; berth -H ssh://shared exec web sh -c 'echo ready; sleep 9999' >> log &
+         eventually 'grep -q ready log'; test ! -e master
+         ssh -T -N shared & eventually 'test -S master'
+         berth -H ssh://shared ps; ssh -O check shared"
+    ))
+    .ok();
+    assert_eq!(logins(), before + 2);
 }
 
 fn check_errors(site: &Site) {

@@ -15,6 +15,11 @@ use berth_discovery::announce::key_segment_error;
 /// berth ambassador redis --listen 127.0.0.1:6379
 ///
 /// berth ambassador redis=:6379 web:80=127.0.0.1:8000 dns:53/udp=127.0.0.1:53
+///
+/// Through ssh or an admin's grant, it also reaches the TCP ports that containers do not publish. Without a listen
+/// address, it then takes the service's port on 127.0.0.1, or a free one:
+///
+/// berth -H ssh://root@host ambassador db
 #[derive(Debug, Clone, Args)]
 pub struct AmbassadorArgs {
     /// Services to forward to, each with its container port (PORT) and local listen address (LISTEN); PORT

@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::tunnel::ContainerPort;
 use crate::catalog::{Entry, Hidden, Reader, Who};
-use crate::services::{Host, SharedServiceCache};
+use crate::services::{Endpoint, Host, SharedServiceCache};
 
 /// How long an instance is deprioritized after a failed connection attempt.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
@@ -42,6 +43,8 @@ pub enum PortRule {
 pub struct BackendAddress {
     pub(super) host: Host,
     pub(super) port: u16,
+    /// Set if connections go through a tunnel.
+    pub(super) container: Option<ContainerPort>,
 }
 
 /// A load balancer for one service port: tracks the service's instances and their open connections.
@@ -49,6 +52,8 @@ pub struct BackendAddress {
 pub(super) struct Balancer {
     target: TargetService,
     services: SharedServiceCache,
+    /// Whether containers are reached through their hosts, and so need no route from here.
+    pub(super) has_tunnel: bool,
     state: Mutex<BalancerState>,
 }
 
@@ -84,23 +89,37 @@ pub struct ConnectionGuard(Arc<Instance>);
 
 impl TargetService {
     /// Runs `read` on the service's entries; `None` until the cache is loaded.
-    fn with_entries<T>(&self, cache: &SharedServiceCache, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T> {
+    fn with_entries<T>(
+        &self,
+        cache: &SharedServiceCache,
+        has_tunnel: bool,
+        read: impl FnOnce(&[Entry<'_>]) -> T,
+    ) -> Option<T> {
         let both = self.container.as_ref().zip(cache.local_containers());
         let container = both.and_then(|(id, local)| local.engine.describe(id));
         let caller = cache.caller(container.as_deref().map_or(Who::Host, Who::Container), Reader::Link);
         let name = self.service.to_ascii_lowercase();
         cache.with_cached_services(|services| {
-            let entries = services?.catalog(&caller, &name, &|endpoint| endpoint.protocol == self.protocol);
-            Some(read(&entries))
+            let services = services?;
+            // Only its document shows whether a key is a container's, whose address means something else here.
+            let is_known = |endpoint: &Endpoint| {
+                !has_tunnel || endpoint.instance.is_some() || services.document_deadline(endpoint).is_none()
+            };
+            let is_wanted = |endpoint: &Endpoint| endpoint.protocol == self.protocol && is_known(endpoint);
+            Some(read(&services.catalog(&caller, &name, &is_wanted)))
         })
     }
 
     /// The addresses that new connections go to.
     pub fn addresses(&self, cache: &SharedServiceCache) -> BTreeSet<BackendAddress> {
+        self.backends(cache, false)
+    }
+
+    fn backends(&self, cache: &SharedServiceCache, has_tunnel: bool) -> BTreeSet<BackendAddress> {
         let choose = |entries: &[Entry<'_>]| {
             let visible = entries
                 .iter()
-                .filter_map(|entry| Some((entry.endpoint.port, entry.address()?)));
+                .filter_map(|entry| Some((entry.endpoint.port, BackendAddress::of(entry, has_tunnel)?)));
             let port = match self.port {
                 PortRule::Exactly(port) => Some(port),
                 PortRule::Preferred(port) => {
@@ -110,21 +129,45 @@ impl TargetService {
                 }
             };
             let chosen = visible.filter(|(own, _)| Some(*own) == port);
-            let addresses = chosen.map(|(_, address)| BackendAddress {
-                host: address.host.clone(),
-                port: address.port,
-            });
-            addresses.collect()
+            chosen.map(|(_, address)| address).collect()
         };
-        self.with_entries(cache, choose).unwrap_or_default()
+        self.with_entries(cache, has_tunnel, choose).unwrap_or_default()
+    }
+
+    /// The lowest port of the service's instances, and their projects.
+    pub fn lowest_port_and_projects(&self, cache: &SharedServiceCache) -> (Option<u16>, BTreeSet<String>) {
+        let read = |entries: &[Entry<'_>]| {
+            let projects = entries.iter().filter_map(|entry| entry.instance()?.project.clone());
+            let lowest = entries.iter().map(|entry| entry.endpoint.port).min();
+            (lowest, projects.collect::<BTreeSet<String>>())
+        };
+        self.with_entries(cache, false, read).unwrap_or_default()
+    }
+}
+
+impl BackendAddress {
+    fn of(entry: &Entry<'_>, has_tunnel: bool) -> Option<Self> {
+        let container = has_tunnel.then(|| ContainerPort::of(entry)).flatten();
+        let (host, port) = match entry.address() {
+            Some(address) => (&address.host, address.port),
+            None if container.is_some() => (&entry.endpoint.host, entry.endpoint.host_port),
+            None => return None,
+        };
+        Some(Self {
+            host: host.clone(),
+            port,
+            container,
+        })
     }
 }
 
 impl fmt::Display for BackendAddress {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.host {
-            Host::Address(address) => std::net::SocketAddr::new(*address, self.port).fmt(formatter),
-            Host::Name(name) => write!(formatter, "{name}:{}", self.port),
+        match (&self.container, &self.host) {
+            // Containers on different hosts can have the same address.
+            (Some(container), _) => write!(formatter, "{}:{}", container.id, container.port),
+            (None, Host::Address(address)) => std::net::SocketAddr::new(*address, self.port).fmt(formatter),
+            (None, Host::Name(name)) => write!(formatter, "{name}:{}", self.port),
         }
     }
 }
@@ -134,6 +177,7 @@ impl Balancer {
         Self {
             target,
             services,
+            has_tunnel: false,
             state: Mutex::default(),
         }
     }
@@ -149,13 +193,15 @@ impl Balancer {
     }
 
     fn registered_backends(&self) -> BTreeSet<BackendAddress> {
-        self.target.addresses(&self.services)
+        self.target.backends(&self.services, self.has_tunnel)
     }
 
     /// If any registered instance is unreachable from this host, returns the reason.
     pub(super) fn unreachable_reason(&self) -> Option<String> {
-        self.target.with_entries(&self.services, |entries| {
-            let entry = entries.iter().find(|entry| entry.verdict == Err(Hidden::OutOfReach))?;
+        self.target.with_entries(&self.services, self.has_tunnel, |entries| {
+            let entry = entries.iter().find(|entry| {
+                entry.verdict == Err(Hidden::OutOfReach) && BackendAddress::of(entry, self.has_tunnel).is_none()
+            })?;
             entry.endpoint.unreachable_reason().map(|(why, _)| why)
         })?
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use berth_sdk::Attached;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::balancer::{BackendAddress, ConnectionGuard};
 use super::route::Route;
 use super::stats::increment;
+use super::tunnel::{ContainerPort, TunnelError};
 use crate::services::Host;
 
 /// Connect timeout per instance, after which the next is tried. A dead host never responds.
@@ -20,6 +22,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before trying a service's instances again after all have failed. It ends early if the registered
 /// instances change.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The same with a tunnel, where each attempt is a request that the host may audit.
+const TUNNEL_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A connection to an instance.
+pub(super) enum Upstream {
+    Direct(TcpStream),
+    Tunnel(Box<Attached>),
+}
 
 /// Tracks the attempts to connect one proxied client to a service instance.
 #[derive(Debug)]
@@ -30,6 +41,8 @@ pub(super) struct BackendConnector<'a> {
     tried: BTreeSet<BackendAddress>,
     /// An instance accepted the connection and closed it without sending data.
     hung_up: bool,
+    /// Why no tunnel has opened since the instances were last tried anew.
+    tunnel_errors: Vec<(ContainerPort, TunnelError)>,
 }
 
 impl<'a> BackendConnector<'a> {
@@ -39,16 +52,18 @@ impl<'a> BackendConnector<'a> {
             started: Instant::now(),
             tried: BTreeSet::new(),
             hung_up: false,
+            tunnel_errors: Vec::new(),
             route,
         }
     }
 
     /// Connects to the next available instance. Returns `None` on timeout, or if all instances hung up or are
     /// unroutable.
-    pub(super) async fn next(&mut self) -> Option<(TcpStream, ConnectionGuard)> {
+    pub(super) async fn next(&mut self) -> Option<(Upstream, ConnectionGuard)> {
         loop {
             while let Some(lease) = self.route.balancer.pick(&self.tried) {
-                match dial(lease.address()).await {
+                let connected = self.connect(lease.address()).await;
+                match connected {
                     Ok(stream) => {
                         self.route.balancer.record_result(lease.address(), true);
                         self.route.record_backend_connected();
@@ -61,23 +76,69 @@ impl<'a> BackendConnector<'a> {
             if self.hung_up {
                 return None;
             }
-            // Give up at once if the service's instances are not routable from this host, since waiting would not help.
-            if self.tried.is_empty() && self.route.balancer.unreachable_reason().is_some() {
-                self.route.record_no_backend();
+            // Give up at once if the instances are not routable from this host, or if no tunnel is allowed, since
+            // waiting would not help.
+            let lasting = self
+                .tunnel_errors
+                .iter()
+                .filter(|(_, error)| error.is_lasting())
+                .count();
+            let is_hopeless = match self.tried.len() {
+                0 => self.route.balancer.unreachable_reason().is_some(),
+                tried => tried == lasting,
+            };
+            if is_hopeless {
+                self.give_up().await;
                 return None;
             }
+            let delay = if self.tunnel_errors.is_empty() {
+                RETRY_DELAY
+            } else {
+                TUNNEL_RETRY_DELAY
+            };
             let change = async {
                 tokio::select! {
                     _ = self.changes.changed() => {}
-                    () = sleep(RETRY_DELAY) => {}
+                    () = sleep(delay) => {}
                 }
             };
             let deadline = self.started + self.route.timeouts.connect;
-            if timeout_at(deadline, change).await.is_err() {
-                self.route.record_no_backend();
+            let has_timed_out = timeout_at(deadline, change).await.is_err();
+            if has_timed_out {
+                self.give_up().await;
                 return None;
             }
             self.tried.clear();
+            self.tunnel_errors.clear();
+        }
+    }
+
+    /// A published port needs no tunnel, so it is the second choice.
+    async fn connect(&mut self, backend: &BackendAddress) -> io::Result<Upstream> {
+        let route = self.route;
+        let Some((tunnel, container)) = route.tunnel.as_ref().zip(backend.container.as_ref()) else {
+            return dial(backend).await.map(Upstream::Direct);
+        };
+        let error = match tunnel.open(container).await {
+            Ok(attached) => return Ok(Upstream::Tunnel(Box::new(attached))),
+            Err(error) => error,
+        };
+        let may_dial = container.is_routed && !matches!(error, TunnelError::Instance(_));
+        self.tunnel_errors.push((container.clone(), error));
+        if may_dial {
+            dial(backend).await.map(Upstream::Direct)
+        } else {
+            Err(io::ErrorKind::HostUnreachable.into())
+        }
+    }
+
+    async fn give_up(&self) {
+        match self.route.tunnel.as_ref().zip(self.tunnel_errors.first()) {
+            Some((tunnel, (container, error))) => {
+                increment(&self.route.stats.unserved);
+                tunnel.report(&self.route.service, container, error).await;
+            }
+            None => self.route.record_no_backend(),
         }
     }
 

@@ -7,6 +7,7 @@ use berth_relay::SlotPool;
 
 use super::balancer::{Balancer, TargetService};
 use super::stats::{RouteStats, increment};
+use super::tunnel::Tunnel;
 use crate::services::SharedServiceCache;
 
 /// Connect and drain timeouts for one proxied port.
@@ -29,6 +30,7 @@ pub struct Route {
     pub(super) service: String,
     /// The listen address, for logs and metrics.
     pub(super) listen: String,
+    pub(super) tunnel: Option<Tunnel>,
     /// Whether the service is considered down, because no instance accepted the most recent client connection.
     is_down: AtomicBool,
 }
@@ -51,8 +53,17 @@ impl Route {
             timeouts,
             slots,
             listen,
+            tunnel: None,
             is_down: AtomicBool::new(false),
         }
+    }
+
+    /// Reaches containers through their hosts. Only for a TCP port.
+    #[must_use]
+    pub fn through(mut self, tunnel: Tunnel) -> Self {
+        self.balancer.has_tunnel = true;
+        self.tunnel = Some(tunnel);
+        self
     }
 
     /// Records that an instance accepted a connection.

@@ -10,9 +10,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::balancer::ConnectionGuard;
-use super::connector::BackendConnector;
+use super::connector::{BackendConnector, Upstream};
 use super::route::Route;
 use super::stats::increment;
+use super::tunnel;
 
 /// Accepts connections until `stopped` is set, then waits for the last one to close.
 pub(super) async fn serve(listener: TcpListener, route: Arc<Route>, mut stopped: watch::Receiver<bool>) {
@@ -44,13 +45,15 @@ async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
     increment(&stats.connections);
     set_nodelay_and_keepalive(&client)?;
     let mut connector = BackendConnector::new(route);
-    let (mut service, lease) = loop {
-        let Some((service, lease)) = connector.next().await else {
-            return Ok(());
+    let (service, lease) = loop {
+        let (service, lease) = match connector.next().await {
+            Some((Upstream::Direct(service), lease)) => (service, lease),
+            Some(tunnelled) => break tunnelled,
+            None => return Ok(()),
         };
         set_nodelay_and_keepalive(&service)?;
         match wait_for_first_event(&client, &service, &lease).await {
-            FirstEvent::Data => break (service, lease),
+            FirstEvent::Data => break (Upstream::Direct(service), lease),
             FirstEvent::HungUp => connector.record_hangup(&lease),
             FirstEvent::Failed(error) => connector.record_failure(&lease, &error),
             FirstEvent::Deregistered => connector = BackendConnector::new(route),
@@ -67,8 +70,16 @@ async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
         }
         add(&stats.bytes_to_clients, length);
     };
+    let relaying = async {
+        match service {
+            Upstream::Direct(mut service) => {
+                relay_bidirectional(&mut client, &mut service, on_client_bytes, on_service_bytes).await
+            }
+            Upstream::Tunnel(service) => tunnel::relay(&mut client, *service, on_client_bytes, on_service_bytes).await,
+        }
+    };
     tokio::select! {
-        passed = relay_bidirectional(&mut client, &mut service, on_client_bytes, on_service_bytes) => passed,
+        passed = relaying => passed,
         () = lease.wait_for_drain_timeout() => {
             increment(&stats.cut);
             Ok(())

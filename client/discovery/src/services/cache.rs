@@ -13,7 +13,7 @@ use hickory_resolver::proto::rr::Name;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
+use super::claims::{AddressClaim, AddressOwner, LocalContainers, container_id_in_key};
 use super::instances::{InstanceInfo, Instances, ReachabilityMap, parse_instances};
 use super::journal::{Deletion, Journal, LastWrite};
 use super::own_state::OwnState;
@@ -540,6 +540,12 @@ impl Endpoint {
     pub fn is_at_own_address(&self) -> bool {
         let own = self.target.as_ref().map(|target| Host::Address(target.address.into()));
         own.as_ref() == Some(&self.host)
+    }
+
+    /// Its instance, if that is a container.
+    pub(crate) fn container(&self) -> Option<&InstanceInfo> {
+        let is_container = matches!(self.claim.owner, AddressOwner::Containers(_));
+        self.instance.as_deref().filter(|_| is_container)
     }
 
     /// Whether it is known to have no document, as a key that was written by hand.

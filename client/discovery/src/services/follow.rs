@@ -96,6 +96,17 @@ pub async fn load_services_once(store: &EtcdClient, services: &SharedServiceCach
     }
 }
 
+/// Loads the services and their instance documents once.
+///
+/// # Errors
+/// If the store does not respond, or denies the reads.
+pub async fn load_instances_once(store: &EtcdClient, services: &SharedServiceCache) -> Result<(), SdkError> {
+    for part in [WatchedDirectory::Services, WatchedDirectory::Instances] {
+        list(part, store, services).await.map_err(Failures::into_error)?;
+    }
+    Ok(())
+}
+
 /// Extends the journal back to the index `from`, as far as the store's history allows, so that watchers resume across
 /// a restart of this process. Takes up to a second; on etcd, which reports no progress, the caller must time it out.
 pub async fn load_earlier_deletions(store: &EtcdClient, services: &SharedServiceCache, from: u64) -> Option<()> {

@@ -1,4 +1,4 @@
-//! Exec sessions and terminal resizing.
+//! Exec sessions, tunnels and terminal resizing.
 
 use berth_wire::docker::{ExecConfig, ExecInspect, ExecStart, IdResponse};
 use http::Method;
@@ -32,6 +32,19 @@ impl EngineClient {
             format!("{API_PREFIX}/exec/{}/start", percent_encode_name(id)),
         );
         self.upgrade(call.body("application/json", to_json(start)?)).await
+    }
+
+    /// Connects to a TCP port of a container, through its host. The frames are the bytes as they arrive.
+    ///
+    /// # Errors
+    /// Connection or API errors; 409 if the container does not accept the connection, and 404 from an older engine.
+    #[doc(hidden)]
+    pub async fn tunnel(&self, container: &str, port: u16) -> Result<Attached, SdkError> {
+        let path = format!(
+            "{API_PREFIX}/containers/{}/tunnel/{port}",
+            percent_encode_name(container)
+        );
+        Ok(self.upgrade(Call::new(Method::POST, path)).await?.raw(true))
     }
 
     /// Starts an exec instance in detached mode.

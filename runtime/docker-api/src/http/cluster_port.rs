@@ -8,13 +8,12 @@ use axum::body::Body;
 use berth_wire::failure::chain;
 use http::{Request, StatusCode, Version, header};
 use hyper::client::conn::http1;
-use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncWriteExt as _, copy, split};
 use tokio::net::UnixStream;
 
 use super::attach::acquire_attach_permit;
-use super::upgrade::Upgrade;
+use super::upgrade::{Duplex, Upgrade};
 use super::{Api, ApiResult};
 use crate::error::Failure;
 
@@ -47,7 +46,7 @@ pub(super) async fn proxy(api: &Arc<Api>, mut request: Request<Body>) -> ApiResu
     if let Some((client, permit)) = upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
         let cluster = hyper::upgrade::on(&mut response).await.map_err(failed)?;
         berth_tasks::spawn(async move {
-            if let Err(error) = proxy_upgraded(client, cluster).await {
+            if let Err(error) = proxy_upgraded(client, Box::new(TokioIo::new(cluster))).await {
                 tracing::debug!(%error, "an upgraded connection to the cluster ended");
             }
             drop(permit);
@@ -60,18 +59,18 @@ pub(super) async fn proxy(api: &Arc<Api>, mut request: Request<Body>) -> ApiResu
 }
 
 /// Copies both ways until the output ends or the client disconnects. EOF from the client only ends the input.
-async fn proxy_upgraded(client: Upgrade, cluster: Upgraded) -> io::Result<()> {
+pub(super) async fn proxy_upgraded(client: Upgrade, server: Box<dyn Duplex>) -> io::Result<()> {
     let socket = client.client_socket();
     let (mut from_client, mut to_client) = split(client.connection().await?);
-    let (mut from_cluster, mut to_cluster) = split(TokioIo::new(cluster));
+    let (mut from_server, mut to_server) = split(server);
     let input = async {
         // A process may exit without reading its input, and its output must still arrive.
-        drop(copy(&mut from_client, &mut to_cluster).await);
-        drop(to_cluster.shutdown().await);
+        drop(copy(&mut from_client, &mut to_server).await);
+        drop(to_server.shutdown().await);
         std::future::pending().await
     };
     let output = async {
-        let copied = copy(&mut from_cluster, &mut to_client).await;
+        let copied = copy(&mut from_server, &mut to_client).await;
         copied.and(to_client.shutdown().await)
     };
     tokio::select! {

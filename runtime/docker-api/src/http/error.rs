@@ -56,9 +56,10 @@ fn error_status(failure: &Failure) -> StatusCode {
         | Failure::SearchScheme(_)
         | Failure::StartWithBody
         | Failure::NoUpgrade
+        | Failure::TunnelWithoutUpgrade
         | Failure::BadDetachKeys(_) => StatusCode::BAD_REQUEST,
         Failure::Denied(_) => StatusCode::FORBIDDEN,
-        Failure::Task(_) => StatusCode::CONFLICT,
+        Failure::Task(_) | Failure::Tunnel { .. } => StatusCode::CONFLICT,
         Failure::ClusterSocket(_) => StatusCode::BAD_GATEWAY,
         Failure::BodyTooLong(_) => StatusCode::PAYLOAD_TOO_LARGE,
         Failure::Unsupported(_) | Failure::LogsUnsupported => StatusCode::NOT_IMPLEMENTED,
