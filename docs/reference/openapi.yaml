@@ -817,6 +817,7 @@ paths:
               type: object
               properties:
                 who: {type: string, description: The name of a grant replaces it.}
+                commit: {type: string, description: The git commit of the project's directory.}
                 restores: {type: [integer, 'null'], description: The target of a rollback.}
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/ReleaseNumber'}}}}
@@ -1814,7 +1815,7 @@ components:
         host: {type: string, description: The host's ID.}
         container: {type: string, description: The container's ID.}
         service: {type: string, description: The service's name.}
-        stack: {type: string, description: The stack whose release has failed.}
+        stack: {type: string, description: 'That of the service or release, or empty.'}
         is_down: {type: boolean, description: As in Service.}
     StackOverview:
       type: object
@@ -2026,6 +2027,7 @@ components:
               who: {type: string}
               outcome: {type: string, enum: [unfinished, succeeded, failed, partial, found]}
               restores: {type: [integer, 'null'], description: The target of a rollback.}
+              commit: {type: string, description: Missing if the client has reported none.}
               is_current: {type: boolean}
               images: {type: object, additionalProperties: {type: string}, description: IDs by service.}
               changes: {type: array, items: {type: string}}

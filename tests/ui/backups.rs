@@ -55,7 +55,7 @@ fn the_page_shows_failed_backups_and_only_root_sees_details() {
 
         add_users(KEYS_PORT);
         sign_in(&browser, "root");
-        for selector in [".backups small", ".exclusions bdi", "#banner bdi"] {
+        for selector in [".backups .message", ".exclusions bdi", "#banner bdi"] {
             browser.wait_text(selector, MARKUP);
         }
         browser.emulate_screen(390, 844, "dark");

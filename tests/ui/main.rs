@@ -8,6 +8,7 @@ mod hosts;
 mod keys;
 mod members;
 mod network;
+mod overview;
 mod people;
 mod projects;
 mod rendering;

@@ -40,12 +40,14 @@ fn each_service_of_each_project_is_shown_once_with_its_own_state() {
     let scratch = Scratch::new();
     let browser = hosts.lan.on_host(0, || {
         let browser = Browser::start(&scratch);
-        browser.emulate_screen(960, 492, "light");
+        browser.emulate_screen(960, 760, "light");
         browser.open(&format!("http://{KEYS_PORT}/ui"));
-        stacks_are_listed_once(&browser);
+        wait_list(&browser, ".stack h3", "blog, shop");
         if std::env::var_os("RECORD").is_some() {
             save_picture(&browser);
         }
+        browser.navigate_to("services");
+        stacks_are_listed_once(&browser);
         tasks_have_short_names(&browser, &hosts);
         plain_projects_stay_apart(&browser, &hosts);
         browser

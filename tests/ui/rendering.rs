@@ -50,6 +50,7 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
     let hosts = ("hosts", ".group h2", "h2");
     let members = ("members", ".member .badge", "leader");
     for (width, height, theme, (view, css, text)) in [
+        (390, 844, "light", ("overview", ".overview .reason", "the check failed")),
         (390, 844, "dark", services),
         (390, 844, "light", key),
         (390, 844, "light", hosts),

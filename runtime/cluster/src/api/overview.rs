@@ -1,21 +1,24 @@
 //! The state of hosts, containers and services, as metrics and the web UI show it. It has no commands, variables
 //! or labels of containers and services, which may contain secrets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::report::backups::{backup_report, with_excluded};
+use berth_scheduler::report::backups::{backup_report, data_of_services, with_excluded};
 use berth_scheduler::report::stacks::summaries;
+use berth_scheduler::services::releases;
 use berth_scheduler::{Container, ContainerState, StoredStatus};
-use berth_wire::backups::report::{BackupReport, ProblemKind};
+use berth_wire::backups::report::{BackupReport, BackupRow, ProblemKind};
 use berth_wire::causes::exit_suffix;
 use berth_wire::cluster::{HostDetails, HostRow, ServiceState};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use berth_wire::network::{Mode, NetworkReport};
 use berth_wire::reasons::NetworkProblem;
-use serde::{Deserialize, Serialize};
+use berth_wire::releases::{ReleaseList, ReleaseOutcome, ReleaseRow};
+use berth_wire::stacks::StackService;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -51,6 +54,19 @@ pub(super) struct ContainerOverview<'a> {
     is_unhealthy: bool,
     created: i64,
     ports: Value,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct StackOverview {
+    name: String,
+    /// Has only the release that runs, and the last one.
+    releases: ReleaseList,
+    /// The volumes that hold its data.
+    volumes: Vec<String>,
+    /// The state of each saved copy of those.
+    backups: Vec<BackupRow>,
+    /// The number of hosts' paths that it writes, which no backup has.
+    binds: usize,
 }
 
 #[derive(Debug)]
@@ -224,19 +240,73 @@ impl Overview {
     }
 
     /// The summaries of Docker's services, whether in a stack or not.
-    pub(super) fn stacks(&self) -> Vec<Value> {
-        let redact = |text: &mut Value| *text = self.redact(text.as_str().unwrap_or_default()).into();
+    pub(super) fn stacks(&self) -> Vec<StackService> {
         let mut services = summaries(&self.view, None);
         for service in &mut services {
-            if let Some(fields) = service.as_object_mut() {
-                fields.remove("labels");
-            }
-            redact(&mut service["message"]);
-            for task in service["tasks"].as_array_mut().into_iter().flatten() {
-                redact(&mut task["error"]);
+            service.labels.clear();
+            service.message = self.redact(&service.message);
+            for task in &mut service.tasks {
+                task.error = self.redact(&task.error);
             }
         }
         services
+    }
+
+    /// The releases of a stack. Who has deployed is a detail.
+    pub(super) fn releases(&self, stack: &str) -> ReleaseList {
+        let mut list = releases::list(&self.view, stack);
+        if !self.shows_details {
+            for release in &mut list.releases {
+                release.who.clear();
+            }
+        }
+        list
+    }
+
+    /// Each stack with its releases and backups.
+    pub(super) fn stack_overviews(&self) -> Vec<StackOverview> {
+        let report = self.redact_backups(backup_report(&self.view, now(), self.is_current));
+        let services = self.stacks();
+        let overviews = by_stack(&services).into_iter().map(|(name, services)| {
+            let ids: Vec<&str> = services.iter().map(|service| service.id.as_str()).collect();
+            let (volumes, binds) = data_of_services(&self.view, &ids);
+            let rows = report.rows.iter().filter(|row| volumes.contains(&row.name));
+            let backups: Vec<BackupRow> = rows.cloned().collect();
+            let mut releases = self.releases(name);
+            let last = releases.releases.last().map(|release| release.number);
+            let is_shown = |release: &ReleaseRow| release.is_current || Some(release.number) == last;
+            releases.releases.retain(is_shown);
+            StackOverview {
+                name: name.to_owned(),
+                releases,
+                volumes,
+                backups,
+                binds,
+            }
+        });
+        overviews.collect()
+    }
+
+    /// The services that are not well, and each failed release that is deployed although no service has failed.
+    fn deploy_problems(&self) -> Vec<Value> {
+        let services = self.stacks();
+        let mut problems: Vec<Value> = services.iter().filter_map(service_problem).collect();
+        for (stack, services) in by_stack(&services) {
+            if services.iter().all(|service| service.is_stopped)
+                || services.iter().any(|service| service.state == ServiceState::Failed)
+            {
+                continue;
+            }
+            let list = self.releases(stack);
+            if let Some(last) = list.releases.last()
+                && last.outcome == ReleaseOutcome::Failed
+                && last.is_current
+            {
+                let text = format!("Release {} of {stack} has failed.", last.number);
+                problems.push(json!({ "kind": "deploy_failed", "text": text, "stack": stack }));
+            }
+        }
+        problems
     }
 
     /// The services that should have an instance, once for each container that provides one.
@@ -355,7 +425,7 @@ impl Overview {
                     && expiry.is_some_and(|expiry| expiry < now().unsigned_abs() + MIN_CERTIFICATE_SECONDS)
             },
         );
-        problems.extend(self.stacks().iter().filter_map(service_problem));
+        problems.extend(self.deploy_problems());
         problems.extend(self.backup_problems());
         problems.extend(self.failing_containers());
         problems.extend(self.view.containers.iter().filter_map(|(id, container)| {
@@ -385,23 +455,19 @@ impl Overview {
     }
 }
 
-/// The fields of a service's summary that say whether it is well.
-#[derive(Debug, Deserialize)]
-struct ServiceHealth {
-    name: String,
-    state: ServiceState,
-    is_down: bool,
-    is_stopped: bool,
-    message: String,
-    up_to_date: usize,
-    desired: usize,
+fn by_stack(services: &[StackService]) -> BTreeMap<&str, Vec<&StackService>> {
+    let mut stacks: BTreeMap<&str, Vec<&StackService>> = BTreeMap::new();
+    for service in services.iter().filter(|service| !service.stack.is_empty()) {
+        stacks.entry(service.stack.as_str()).or_default().push(service);
+    }
+    stacks
 }
 
-/// What is wrong with a service, given its summary.
-fn service_problem(summary: &Value) -> Option<Value> {
-    let health = ServiceHealth::deserialize(summary)
-        .ok()
-        .filter(|health| !health.is_stopped)?;
+/// What is wrong with a service.
+fn service_problem(health: &StackService) -> Option<Value> {
+    if health.is_stopped {
+        return None;
+    }
     let (name, message) = (health.name.as_str(), health.message.as_str());
     let (kind, text) = match (health.state, message) {
         (ServiceState::Failed, _) => ("deploy_failed", format!("{name}: {message}")),
@@ -416,7 +482,8 @@ fn service_problem(summary: &Value) -> Option<Value> {
         }
         _ => return None,
     };
-    Some(json!({ "kind": kind, "text": text, "service": name, "is_down": health.is_down }))
+    let (stack, is_down) = (&health.stack, health.is_down);
+    Some(json!({ "kind": kind, "text": text, "service": name, "stack": stack, "is_down": is_down }))
 }
 
 /// Whether this is just the end of `non-zero exit (1)`, which reveals nothing.

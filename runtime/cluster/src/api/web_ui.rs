@@ -1,18 +1,30 @@
-//! Routes under `/berth/hosts` on the store's client port: host data for the web UI, and member health.
+//! Routes under `/berth/hosts` on the store's client port: host data for the web UI, and member health. The engine's
+//! sockets serve the same data to `berth ui`.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::routing::get;
 use berth_scheduler::Container;
 use berth_scheduler::report::explain_placement;
-use berth_wire::docker::{ContainerInspect, FrameDecoder};
+use berth_tasks::boxed;
+use berth_wire::docker::{ContainerInspect, ContainerStats, FrameDecoder};
 use http::Request;
 use http_body_util::Full;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::overview::{ContainerOverview, Overview};
+use super::{ApiResult, json_response};
 use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
 use crate::state::view::host_port;
+use crate::transport::engines::Engines;
 use crate::transport::http::{send, url_encode};
 use crate::transport::tls::{PeerService, peer_has_host_id};
 
@@ -27,6 +39,45 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a member's health check, which itself takes up to a second.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this time, a host's further replicas are shown without their usage.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A page of the UI's table. Further replicas are shown without their usage.
+const MAX_MEASURED_TASKS: usize = 100;
+
+/// One sample of a task's resources. Two of them give its share of a CPU.
+#[derive(Debug, Serialize)]
+struct Usage {
+    id: String,
+    /// By its host's clock, as in RFC 3339.
+    time: String,
+    cpu_nanoseconds: u64,
+    /// In bytes and without inactive page cache, as in `docker stats`.
+    memory: u64,
+    memory_limit: u64,
+}
+
+#[derive(Debug, Deserialize)]
+struct DataQuery {
+    #[serde(default)]
+    path: String,
+}
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new().route("/berth/ui", get(data_with_details))
+}
+
+/// Whoever reaches this route can read any log anyway. A log is returned as a JSON string.
+async fn data_with_details(State(cluster): State<Arc<Cluster>>, Query(query): Query<DataQuery>) -> ApiResult {
+    let found = boxed(cluster.web_ui_data(&query.path, true)).await;
+    let missing = || ClusterError::NotFound(format!("the web UI has no data at {:?}", query.path));
+    let (kind, body) = found.ok_or_else(missing)?;
+    let text = String::from_utf8_lossy(&body).into_owned();
+    if kind == JSON_CONTENT_TYPE {
+        Ok(text)
+    } else {
+        json_response(&text)
+    }
+}
 
 impl Cluster {
     /// Serves web UI data.
@@ -37,6 +88,9 @@ impl Cluster {
     /// | `summary` | problems, hosts, expected services and the network |
     /// | `containers`, `containers/ID` | all containers; one, with its placement and moves |
     /// | `stacks` | all services and jobs, with their tasks |
+    /// | `overview` | each stack's release and backups |
+    /// | `stacks/NAME/releases` | all releases of a stack |
+    /// | `services/NAME/usage` | the CPU time and memory of a service's running tasks |
     /// | `backups` | the state of the backups |
     /// | `HOST/logs/ID`, `HOST/logs/ID/SINCE` | the end of a container's log |
     /// | `NAME/health` | that member's `/health` result, or `unknown` |
@@ -64,6 +118,8 @@ impl Cluster {
                 let rows: Vec<Value> = rows.collect();
                 json_body(&json!({ "hosts": rows, "logs": may_see_secrets }))
             }
+            ["stacks", name, "releases"] => json_body(&overview().await?.releases(name)),
+            ["services", name, "usage"] => json_body(&measure(&joined, &overview().await?, name).await?),
             [host, "logs", container] if may_see_secrets => read_log(&joined, host, container, "0").await,
             [host, "logs", container, since] if may_see_secrets => read_log(&joined, host, container, since).await,
             [name, "health"] => {
@@ -87,7 +143,8 @@ impl Cluster {
                 json_body(&summary)
             }
             ["backups"] => json_body(&overview().await?.backups()),
-            ["stacks"] => json_body(&overview().await?.stacks()),
+            ["overview"] => json_body(&overview().await?.stack_overviews()),
+            ["stacks"] => json_body(&without_labels(json!(overview().await?.stacks()))),
             ["containers"] => json_body(&overview().await?.containers()),
             ["containers", id] => json_body(&container_details(&joined, &overview().await?, id).await?),
             _ => None,
@@ -97,6 +154,76 @@ impl Cluster {
 
 fn json_body(document: &impl serde::Serialize) -> Option<(&'static str, Vec<u8>)> {
     Some((JSON_CONTENT_TYPE, serde_json::to_vec(document).ok()?))
+}
+
+fn without_labels(mut services: Value) -> Value {
+    for service in services.as_array_mut().into_iter().flatten() {
+        if let Some(fields) = service.as_object_mut() {
+            fields.remove("labels");
+        }
+    }
+    services
+}
+
+/// Asks all hosts at once.
+async fn measure(joined: &JoinedHost, overview: &Overview, service: &str) -> Option<Vec<Usage>> {
+    let mut requests = JoinSet::new();
+    for (host, ids) in running_tasks_by_host(overview, service)? {
+        requests.spawn(boxed(measure_on_host(Arc::clone(&joined.engines), host, ids)));
+    }
+    let mut all = Vec::new();
+    while let Some(samples) = requests.join_next().await {
+        all.extend(samples.unwrap_or_default());
+    }
+    Some(all)
+}
+
+fn running_tasks_by_host(overview: &Overview, service: &str) -> Option<BTreeMap<String, Vec<String>>> {
+    let service = overview.stacks().into_iter().find(|one| one.name == service)?;
+    let tasks = service.tasks.into_iter().filter(|task| {
+        matches!(task.state.as_str(), "starting" | "running") && overview.view.is_host_ready(&task.host_id)
+    });
+    let mut by_host: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for task in tasks.take(MAX_MEASURED_TASKS) {
+        by_host.entry(task.host_id).or_default().push(task.id);
+    }
+    Some(by_host)
+}
+
+/// One request after the other, so that they share the pooled connection.
+async fn measure_on_host(engines: Arc<Engines>, host: String, ids: Vec<String>) -> Vec<Usage> {
+    let mut samples = Vec::new();
+    let measuring = async {
+        for id in ids {
+            let target = format!("/containers/{id}/stats?stream=0&one-shot=1");
+            let Ok(response) = engines.get(&host, &target, USAGE_TIMEOUT).await else {
+                return;
+            };
+            let stats = response
+                .error_for_status()
+                .ok()
+                .and_then(|ok| ok.json::<ContainerStats>().ok());
+            samples.extend(stats.and_then(usage_of));
+        }
+    };
+    timeout(USAGE_TIMEOUT, measuring).await.unwrap_or_default();
+    samples
+}
+
+/// `None` for a container that does not run.
+fn usage_of(stats: ContainerStats) -> Option<Usage> {
+    let memory = stats.memory_stats;
+    let inactive = memory
+        .stats
+        .get("total_inactive_file")
+        .or(memory.stats.get("inactive_file"));
+    (memory.limit > 0).then_some(Usage {
+        id: stats.id,
+        time: stats.read,
+        cpu_nanoseconds: stats.cpu_stats.cpu_usage.total_usage,
+        memory: memory.usage.saturating_sub(inactive.copied().unwrap_or_default()),
+        memory_limit: memory.limit,
+    })
 }
 
 async fn container_details(joined: &JoinedHost, overview: &Overview, id: &str) -> Option<Value> {

@@ -60,11 +60,14 @@ const STATIC_ASSETS: &[StaticAsset] = &files! {
     "log.js" JS_CONTENT_TYPE,
     "main.js" JS_CONTENT_TYPE,
     "members.js" JS_CONTENT_TYPE,
+    "message.js" JS_CONTENT_TYPE,
     "monitor.js" JS_CONTENT_TYPE,
     "names.js" JS_CONTENT_TYPE,
     "network.js" JS_CONTENT_TYPE,
     "new-key.js" JS_CONTENT_TYPE,
+    "overview.js" JS_CONTENT_TYPE,
     "panel.js" JS_CONTENT_TYPE,
+    "releases.js" JS_CONTENT_TYPE,
     "route.js" JS_CONTENT_TYPE,
     "stacks.js" JS_CONTENT_TYPE,
     "store-status.js" JS_CONTENT_TYPE,
@@ -73,6 +76,7 @@ const STATIC_ASSETS: &[StaticAsset] = &files! {
     "tree.js" JS_CONTENT_TYPE,
     "trouble.js" JS_CONTENT_TYPE,
     "unchanged.js" JS_CONTENT_TYPE,
+    "usage.js" JS_CONTENT_TYPE,
     "v3-api.js" JS_CONTENT_TYPE,
     "v3-editor.js" JS_CONTENT_TYPE,
     "v3-keys.js" JS_CONTENT_TYPE,
@@ -189,6 +193,12 @@ mod tests {
                 assert!(!file.text.contains(api), "{}: {api}", file.name);
             }
         }
+    }
+
+    #[test]
+    fn the_page_knows_the_programs_that_messages_advise() {
+        let programs = berth_wire::message::PROGRAMS.map(str::trim_end).join("|");
+        assert!(include_str!("ui/message.js").contains(&format!("(?:{programs})")));
     }
 
     #[test]

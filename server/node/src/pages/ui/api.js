@@ -1,6 +1,10 @@
 // The store client. Authenticates with the browser's client certificate or as the signed-in user.
 
 const API = new URL('../v2/', import.meta.url);
+/** Whether `berth ui` serves the page, whose path then has a secret token. */
+export const IS_RELAYED = API.pathname.startsWith('/token-');
+/** Commands must not show that token, so they name the store as it is on a host. */
+const SHOWN_API = IS_RELAYED ? 'http://127.0.0.1:2379/v2/' : API;
 /** Default request timeout. */
 const REQUEST_TIMEOUT_MS = 30_000;
 /** A status request that takes longer counts as no response. */
@@ -73,7 +77,7 @@ export function encoded(key) {
 }
 
 /** The URL of a key, for other programs. */
-export const address = (key) => new URL(`keys${encoded(key) || '/'}`, API).href;
+export const address = (key) => new URL(`keys${encoded(key) || '/'}`, SHOWN_API).href;
 
 /** Encodes a form, escaping only special characters so that a large value does not triple in size. */
 function form(fields) {

@@ -3,12 +3,13 @@
 import { age, clusterTabs } from './containers.js';
 import { el, showOnly, untrusted, update } from './dom.js';
 import { duration } from './format.js';
+import { message } from './message.js';
 import { Polled, readCluster } from './monitor.js';
 import { Table, badge, card, detail } from './table.js';
 import { errorNotice } from './trouble.js';
 
 /** The CSS class for each state, least urgent first. */
-const STATES = { ok: 'good', pending: 'new', off: 'dim', unknown: 'mild', failed: 'bad', overdue: 'bad' };
+export const STATES = { ok: 'good', pending: 'new', off: 'dim', unknown: 'mild', failed: 'bad', overdue: 'bad' };
 const KINDS = { bind: 'bind', anonymous: 'anonymous volume', volume: 'volume', container: 'container' };
 
 /** @type {import('./table.js').Column[]} */
@@ -16,7 +17,7 @@ const COLUMNS = [
   {
     title: 'Volume',
     order: ({ name }) => name,
-    cell: ({ name, error }) => [untrusted(name), error && el('small', { class: 'mild' }, untrusted(error))],
+    cell: ({ name, error }) => [untrusted(name), error && message(error, { tone: 'mild' })],
   },
   {
     title: 'State',
@@ -41,7 +42,7 @@ const EXCLUDED_COLUMNS = [
   {
     title: 'Not backed up',
     order: ({ kind, name }) => `${kind} ${name}`,
-    cell: ({ kind, name, reason }) => [`${KINDS[kind]} `, untrusted(name), el('small', {}, untrusted(reason))],
+    cell: ({ kind, name, reason }) => [`${KINDS[kind]} `, untrusted(name), message(reason, { tone: 'dim' })],
   },
   { title: 'Belongs to', order: ({ owner }) => owner, cell: ({ owner }) => untrusted(owner) },
 ];
@@ -53,7 +54,7 @@ const searchable = (rows) => rows.map((row, key) => ({ ...row, key, text: Object
 function overview({ repository, keep, problems }) {
   const general = problems.filter(({ kind }) => !['overdue', 'failed', 'unknown'].includes(kind));
   const entries = [
-    general.map(({ text, cause }) => detail('Problem', untrusted(cause ? `${text}: ${cause}` : text, 'mild'))),
+    general.map(({ text, cause }) => detail('Problem', message(cause ? `${text}: ${cause}` : text, { tone: 'mild' }))),
     repository && detail('Repository', untrusted(repository, 'mono')),
     keep && [detail('Keeps', untrusted(keep)), detail('History', el('code', {}, 'berth volume snapshots VOLUME'))],
   ];

@@ -2,6 +2,7 @@
 
 import { el, icon, sync, untrusted, update } from './dom.js';
 import { count, pluralize } from './format.js';
+import { message } from './message.js';
 import { containerLink, hostLink, serviceLink } from './route.js';
 
 /** The problems of one kind that are spelled out. A link leads to the view with the others. */
@@ -17,7 +18,7 @@ const KINDS = {
   service_down: ['bad', 'stacks', (total) => `${pluralize(total, 'service')} down`],
   service_missing: ['bad', 'services', (total) => `${pluralize(total, 'service')} without instances`],
   service_unhealthy: ['bad', 'services', (total) => `${pluralize(total, 'service')} unhealthy`],
-  deploy_failed: ['bad', 'stacks', (total) => `${pluralize(total, 'deploy')} failed`],
+  deploy_failed: ['bad', 'overview', (total) => `${pluralize(total, 'deploy')} failed`],
   backup_failing: ['bad', 'backups', (total) => pluralize(total, 'backup problem')],
   disk_full: ['bad', 'members', () => 'Disk full'],
   member_dead: ['bad', 'members', (total) => `${pluralize(total, 'member')} unreachable`],
@@ -49,7 +50,10 @@ function grouped(problems) {
 function groupLine({ tone, href, title, examples, total }) {
   const link = ({ host, container, service }) =>
     (service && serviceLink(service)) || (container && containerLink(container)) || (host && hostLink(host)) || href;
-  const example = (problem) => el('a', { href: link(problem) }, untrusted(problem.text));
+  const example = (problem) =>
+    problem.isMessage
+      ? message(problem.text, { href: link(problem), stack: problem.stack })
+      : el('a', { href: link(problem) }, untrusted(problem.text));
   const more = total > MAX_EXAMPLES && el('a', { href, class: 'rest' }, `and ${count(total - MAX_EXAMPLES)} more`);
   return el('li', {}, el('a', { href, class: `badge ${tone}` }, title), el('p', {}, examples.map(example), more));
 }

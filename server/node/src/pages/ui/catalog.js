@@ -197,10 +197,10 @@ export class Catalog {
     return this.cached;
   }
 
-  /** Groups instances by `name(instance)`, sorted by title. */
-  groups(name) {
+  /** Groups the instances that pass `only` by `name(instance)`, sorted by title. */
+  groups(name, only) {
     const groups = new Map();
-    for (const entry of this.instances()) {
+    for (const entry of this.instances().filter(only)) {
       const title = name(entry);
       const group = groups.get(title);
       if (group) group.push(entry);

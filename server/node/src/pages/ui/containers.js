@@ -5,6 +5,7 @@ import { el, showOnly, untrusted, update } from './dom.js';
 import { count, duration } from './format.js';
 import { since } from './instance.js';
 import { Log } from './log.js';
+import { message } from './message.js';
 import { Polled, readCluster } from './monitor.js';
 import { shortName, taskOf } from './names.js';
 import { containerLink, hostLink, route, serviceLink } from './route.js';
@@ -58,7 +59,7 @@ const COLUMNS = [
     order: ({ name }) => name,
     cell: ({ id, name, waits }) => [
       el('a', { href: containerLink(id) }, untrusted(name)),
-      waits && el('small', { class: 'mild' }, untrusted(waits)),
+      waits && message(waits, { tone: 'mild' }),
     ],
   },
   { title: 'State', order: ({ state, waits }) => (waits ? RANKS.length : RANKS.indexOf(state)), cell: stateOf },
@@ -131,10 +132,10 @@ function placementOf({ name, id, placement }) {
   return el(
     'dl',
     { class: 'facts placement' },
-    reasons.length > 0 && detail('Reasons', ...reasons.map((reason) => el('p', {}, untrusted(reason)))),
-    failOver && detail('Failover', untrusted(failOver)),
-    stays && detail('Stays', untrusted(stays)),
-    refusal && detail('Rejected', untrusted(refusal, 'bad')),
+    reasons.length > 0 && detail('Reasons', ...reasons.map((reason) => message(reason))),
+    failOver && detail('Failover', message(failOver)),
+    stays && detail('Stays', message(stays)),
+    refusal && detail('Rejected', message(refusal, { tone: 'bad' })),
   );
 }
 
@@ -165,8 +166,8 @@ function containerDetails(container) {
   const description = el(
     'dl',
     { class: 'facts' },
-    waits && detail('Waiting', untrusted(waits, 'mild')),
-    container.cause && detail('Cause', untrusted(container.cause, 'bad')),
+    waits && detail('Waiting', message(waits, { tone: 'mild' })),
+    container.cause && detail('Cause', message(container.cause, { tone: 'bad' })),
     detail('Host', hostOf(container)),
     detail('Image', untrusted(image, 'mono')),
     detail('Id', untrusted(id.slice(0, 12), 'mono'), copyButton(id, 'Copy the id')),
@@ -184,7 +185,7 @@ function containerDetails(container) {
 export const logCommand = ({ id }) =>
   card(
     'Log',
-    el('p', { class: 'dim' }, 'Logs need a certificate from berth access grant, or the user root. On a host, run:'),
+    el('p', { class: 'dim' }, 'Logs need berth ui, a certificate from berth access grant, or the user root. Or run:'),
     command(`berth -H cluster logs --tail 100 -f ${id.replace(/[^0-9a-f]/g, '').slice(0, 12)}`),
   );
 

@@ -4,6 +4,7 @@ import { PREFIX, STATES, inOrder } from './catalog.js';
 import { el, untrusted, sync, update } from './dom.js';
 import { count, pluralize } from './format.js';
 import { instanceRow } from './instance.js';
+import { message } from './message.js';
 import { shortName } from './names.js';
 import { containerLink, serviceLink } from './route.js';
 import { badge } from './table.js';
@@ -41,17 +42,17 @@ const downRow = ({ service, text }) =>
     { class: 'missing' },
     el('a', { href: serviceLink(service) }, 'Show its tasks'),
     badge('bad', 'down'),
-    untrusted(text, 'dim'),
+    message(text, { tone: 'dim' }),
   );
 
 /**
  * A view of the catalog. `by` returns an instance's group name, `extra` renders an additional column of its row, and
  * `empty` renders the empty state. `missing` returns the services without instances, which are listed first.
- * `caption` returns a note for a group's header.
+ * `caption` returns a note for a group's header, and `only` selects the instances.
  */
 export class Groups {
-  constructor(catalog, { by, extra, empty, title, missing = () => [], caption = () => '' }) {
-    Object.assign(this, { catalog, by, extra, empty, missing, caption, limit: GROUPS, opened: new Map() });
+  constructor(catalog, { by, extra, empty, title, missing = () => [], caption = () => '', only = () => true }) {
+    Object.assign(this, { catalog, by, extra, empty, missing, caption, only, limit: GROUPS, opened: new Map() });
     this.note = el('div', {});
     this.list = el('div', { class: 'groups' });
     this.rest = el('div', {});
@@ -60,7 +61,7 @@ export class Groups {
 
   render(search) {
     const text = search.trim().toLowerCase();
-    const present = this.catalog.groups(this.by);
+    const present = this.catalog.groups(this.by, this.only);
     const missing = new Map(this.missing());
     const absent = [...missing]
       .filter(([title]) => !present.some((group) => group.title === title))
@@ -69,6 +70,7 @@ export class Groups {
     const marked = present.map((group) => ({ ...group, outage: missing.get(group.title)?.find((one) => one.is_down) }));
     marked.sort((one, other) => Boolean(other.outage) - Boolean(one.outage));
     const all = this.catalog.ready ? [...absent, ...marked] : [];
+    this.total = all.length;
     const isMatch = ({ title, instances }) => instances.length || title.toLowerCase().includes(text);
     const groups = text ? all.map((group) => this.found(group, text)).filter(isMatch) : all;
     const notices = this.notices(all.length, groups.length, search);

@@ -6,6 +6,7 @@ import { show } from './dialog.js';
 const KEYS = [
   ['/', 'search the current view; for v2 keys, both names and values'],
   ['Esc', 'clear the search, close the panel or dialog'],
+  ['0', 'the overview'],
   ['1 … 9', 'services, keys, hosts, members, containers, v3 keys, network, stacks, backups'],
   ['↑ ↓ ← →', 'navigate the tree, open and close directories'],
   ['a letter', 'the next name in the tree that begins with it'],

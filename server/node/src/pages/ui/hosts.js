@@ -4,16 +4,13 @@ import { ContainerList, clusterTabs } from './containers.js';
 import { el, showOnly, untrusted, update } from './dom.js';
 import { binaryBytes, count, duration, pluralize } from './format.js';
 import { hostLink, route } from './route.js';
-import { Table, badge, card, detail } from './table.js';
+import { Table, badge, card, detail, meter } from './table.js';
 import { errorNotice } from './trouble.js';
 
 /** @typedef {{host: object, state: string, disk: ?{free: number, total: number}} & Record<string, any>} HostRow */
 
 /** The CSS class for each host state, healthiest first. */
 const STATES = { ready: 'good', reachable: 'dim', stopped: 'mild', lost: 'bad' };
-/** The used shares at which a bar turns amber and red. */
-const HIGH_USAGE = 0.8;
-const CRITICAL_USAGE = 0.95;
 
 /** @type {(free?: number, total?: number) => ?[number, string]} */
 const space = (free, total) =>
@@ -30,16 +27,11 @@ const RESOURCES = {
 const isSilent = ({ state }) => state === 'lost' || state === 'stopped';
 
 /** @param {string} title @param {HostRow} row @returns {HTMLElement} */
-function meter(title, row) {
+function resourceOf(title, row) {
   const usage = !isSilent(row) && RESOURCES[title](row);
   if (!usage) return el('span', { class: 'dim', title: 'not reported' }, '–');
   const [share, caption] = usage;
-  const percent = Math.round(100 * share);
-  const filled = Math.min(100, percent);
-  const tone = share >= CRITICAL_USAGE ? 'bad' : share >= HIGH_USAGE ? 'mild' : '';
-  const bar = el('span', { role: 'meter', class: tone, 'aria-label': title, 'aria-valuenow': filled });
-  bar.style.setProperty('--used', `${filled}%`);
-  return el('div', { class: 'usage' }, bar, `${percent}%`, el('small', {}, caption));
+  return meter(title, share, `${Math.round(100 * share)}%`, caption);
 }
 
 /** @param {HostRow} row @returns {any[]} */
@@ -61,7 +53,7 @@ const labelsOf = ({ host, settings }) =>
   Object.entries({ ...host.labels, ...settings.labels }).map((pair) => pair.join('='));
 
 /** @type {import('./table.js').Column[]} */
-const COLUMNS = [
+export const HOST_COLUMNS = [
   {
     title: 'Host',
     order: ({ host }) => host.name,
@@ -74,7 +66,7 @@ const COLUMNS = [
   ...Object.entries(RESOURCES).map(([title, usage]) => ({
     title,
     order: (row) => (isSilent(row) ? -1 : (usage(row)?.[0] ?? -1)),
-    cell: (row) => meter(title, row),
+    cell: (row) => resourceOf(title, row),
   })),
   {
     title: 'Containers',
@@ -99,13 +91,24 @@ function hostDetails(row) {
     detail('Joined', new Date(1000 * since).toLocaleString()),
     labels.length > 0 && detail('Labels', labels),
   ];
-  const meters = Object.keys(RESOURCES).map((title) => detail(title, meter(title, row)));
+  const meters = Object.keys(RESOURCES).map((title) => detail(title, resourceOf(title, row)));
   const list = (entries) => el('dl', { class: 'facts' }, entries);
   const title = [el('a', { href: '#/hosts' }, 'Hosts'), '›', el('h1', {}, untrusted(name)), stateOf(row)];
   return [
     el('header', { class: 'title' }, title),
     el('div', { class: 'cards' }, card('Details', list(description)), card('Resources', list(meters))),
   ];
+}
+
+/** @param {import('./monitor.js').Monitor} monitor @returns {HostRow[]} The rows of the table. */
+export function hostRows({ summary, store }) {
+  const troubled = new Set(summary.value.problems.map(({ host }) => host));
+  return summary.value.hosts.map((listed) => {
+    const row = withRole(listed, store.value?.members);
+    const { id: key, name, address } = row.host;
+    const text = [name, address, row.state, row.role, ...labelsOf(row)].join(' ');
+    return { ...row, key, text, hasProblem: troubled.has(key) };
+  });
 }
 
 export class Hosts {
@@ -115,7 +118,7 @@ export class Hosts {
    * @param {() => void} changed
    */
   constructor(monitor, services, changed) {
-    Object.assign(this, { monitor, services, head: el('div', {}), table: new Table('hosts', COLUMNS) });
+    Object.assign(this, { monitor, services, head: el('div', {}), table: new Table('hosts', HOST_COLUMNS) });
     this.containers = new ContainerList(monitor, changed);
     this.element = el('section', { class: 'page', 'aria-label': 'Hosts' });
   }
@@ -134,7 +137,7 @@ export class Hosts {
   render(search) {
     const { value, error } = this.monitor.summary;
     const { id } = route();
-    const hosts = value?.hosts.map((row) => withRole(row, this.monitor.store.value?.members));
+    const hosts = value && hostRows(this.monitor);
     if (!value) {
       update(
         this.head,
@@ -149,14 +152,8 @@ export class Hosts {
       this.containers.render(search, id);
       showOnly(this.element, this.head, row && this.containers.element);
     } else {
-      const troubled = new Set(value.problems.map(({ host }) => host));
-      const rows = hosts.map((row) => {
-        const { id: key, name, address } = row.host;
-        const text = [name, address, row.state, row.role, ...labelsOf(row)].join(' ');
-        return { ...row, key, text, hasProblem: troubled.has(key) };
-      });
-      clusterTabs(this.head, 'hosts', rows, STATES, this.monitor.isStale);
-      this.table.show(rows, search);
+      clusterTabs(this.head, 'hosts', hosts, STATES, this.monitor.isStale);
+      this.table.show(hosts, search);
       showOnly(this.element, this.head, this.table.element);
     }
   }

@@ -18,6 +18,7 @@ import { Members } from './members.js';
 import { Monitor } from './monitor.js';
 import { taskOf } from './names.js';
 import { Network } from './network.js';
+import { Overview } from './overview.js';
 import { VIEWS, goTo, linkTo, route } from './route.js';
 import { Stacks } from './stacks.js';
 import { Tree, minIndex } from './tree.js';
@@ -50,15 +51,17 @@ const otherNames = (instances) => {
   const others = new Set(instances.filter(taskOf).flatMap(({ names, title }) => names.filter((one) => one !== title)));
   return others.size ? `also registered as ${[...others].join(', ')}` : '';
 };
+const registrations = {
+  title: 'Services',
+  by: (instance) => instance.title,
+  caption: otherNames,
+  extra: imageOf,
+  missing: () => new Map([...monitor.missingServices(), ...monitor.downServices()]),
+  empty: noServices,
+};
 const views = {
-  services: new Groups(catalog, {
-    title: 'Services',
-    by: (instance) => instance.title,
-    caption: otherNames,
-    extra: imageOf,
-    missing: () => new Map([...monitor.missingServices(), ...monitor.downServices()]),
-    empty: noServices,
-  }),
+  overview: new Overview(monitor, registrations, draw),
+  services: new Groups(catalog, registrations),
   keys: new Keys(tree, (key, index) => streams.set(new Map([...wanted, [key, index]]))),
   hosts: new Hosts(
     monitor,
@@ -224,7 +227,7 @@ function onKeyDown(event) {
   } else if (isTyping) return;
   else if (event.key === '/') search.focus();
   else if (event.key === '?') help();
-  else if (VIEWS[event.key - 1]) goTo(`#/${VIEWS[event.key - 1]}`);
+  else if (/^\d$/.test(event.key)) goTo(`#/${VIEWS[event.key]}`);
   else return;
   event.preventDefault();
 }

@@ -1,6 +1,6 @@
 // The members view: Raft roles, addresses, and statistics of the member serving this page.
 
-import { call, poll } from './api.js';
+import { IS_RELAYED, call, poll } from './api.js';
 import { copyButton } from './copy.js';
 import { el, untrusted, sync, update } from './dom.js';
 import { count, duration } from './format.js';
@@ -77,7 +77,7 @@ export class Members {
     );
     const byName = (one, other) => (one.name < other.name ? -1 : 1);
     const rows = members.toSorted(byName).map((member) => ({ ...member, ...this.status(member, leader, own) }));
-    if (!isKnown)
+    if (!isKnown && !IS_RELAYED)
       rows.push({
         id: here,
         name: 'This address',

@@ -140,7 +140,7 @@ export class Monitor {
     const isRepeated = ({ kind, text }) => !text.includes('rejects writes') && ofHosts.some((one) => one.kind === kind);
     const ofStore = (store.value?.problems ?? []).filter((problem) => !isRepeated(problem));
     const ofNetwork = (summary.value?.network?.problems ?? []).map((text) => ({ kind: 'network', text }));
-    const problems = [...ofHosts, ...ofNetwork, ...ofStore];
+    const problems = [...[...ofHosts, ...ofNetwork].map((problem) => ({ ...problem, isMessage: true })), ...ofStore];
     if (summary.error && !summary.error.isUnauthorized && summary.error.status !== 404) {
       problems.push({ kind: 'hosts_unknown', text: summary.error.message });
     }

@@ -2,6 +2,7 @@
 
 import { clusterTabs } from './containers.js';
 import { el, showOnly, untrusted, update } from './dom.js';
+import { message } from './message.js';
 import { hostLink } from './route.js';
 import { Table, badge, card, detail } from './table.js';
 import { errorNotice } from './trouble.js';
@@ -25,7 +26,7 @@ function stateOf({ block, problem, unreachable }, all) {
 
 /** @param {HostReport} host @returns {any} */
 function brokenPaths({ problem, unreachable }) {
-  if (problem) return untrusted(problem);
+  if (problem) return message(problem);
   if (!unreachable.length) return el('span', { class: 'dim' }, '–');
   return ['no response from ', unreachable.map((name) => untrusted(name, 'tag'))];
 }

@@ -3,7 +3,8 @@
 import { parts } from './api.js';
 import { escapeKey, unescapeKey } from './bytes.js';
 
-export const VIEWS = ['services', 'keys', 'hosts', 'members', 'containers', 'v3', 'network', 'stacks', 'backups'];
+/** In the order of their digit keys. */
+export const VIEWS = 'overview services keys hosts members containers v3 network stacks backups'.split(' ');
 
 /** @type {(id: string) => string} */
 export const hostLink = (id) => `#/hosts/${encodeURIComponent(id)}`;
@@ -23,7 +24,7 @@ export const linkTo = (key) =>
     .map((part) => `/${encodeURIComponent(part)}`)
     .join('')}`;
 
-/** Parses the URL: the view (services by default), and a v2 `key` or the `id` of what the view shows. */
+/** Parses the URL: the view (the overview by default), and a v2 `key` or the `id` of what the view shows. */
 export function route() {
   const [, view, ...rest] = window.location.hash.split('/');
   try {

@@ -1,12 +1,15 @@
-// The stacks view: a table of the cluster's services and jobs, or one with its tasks and its last failure.
+// The stacks view: a table of the cluster's services and jobs, or one with its last failure, tasks and releases.
 
 import { age, logCommand } from './containers.js';
 import { el, showOnly, untrusted, update } from './dom.js';
 import { readLogTail } from './log.js';
+import { message } from './message.js';
 import { Polled, readCluster } from './monitor.js';
+import { RELEASE_COLUMNS, releaseRow } from './releases.js';
 import { containerLink, hostLink, route, serviceLink } from './route.js';
 import { Table, badge, card, detail } from './table.js';
 import { errorNotice } from './trouble.js';
+import { USAGE_COLUMNS, Usage } from './usage.js';
 
 /**
  * @typedef {{id: string, name: string, alias: string, host: string, host_id: string, state: string, error: string,
@@ -19,7 +22,7 @@ import { errorNotice } from './trouble.js';
 /** How much of a failed task's log is shown. */
 const LOG_LINES = 20;
 /** The CSS class for each state of a service, least urgent first. */
-const STATES = {
+export const STATES = {
   stopped: 'dim',
   stopping: 'dim',
   completed: 'dim',
@@ -47,8 +50,15 @@ function withShownState(service) {
   return { ...service, state: service.running ? 'stopping' : 'stopped', message: '', tasks };
 }
 
+/** @returns {Promise<Service[]>} */
+export const readServices = async () => (await readCluster('stacks')).map(withShownState);
+
+/** @type {(service: Service) => any} What is wrong with it. */
+export const problemOf = ({ message: text, state, stack }) =>
+  text && message(text, { tone: STATES[state] === 'bad' ? 'bad' : 'mild', stack });
+
 /** @type {(service: Service) => HTMLElement} */
-const stateOf = ({ state }) => badge(STATES[state] ?? 'dim', state);
+export const stateOf = ({ state }) => badge(STATES[state] ?? 'dim', state);
 
 /** @type {(task: Task) => any} */
 const hostOf = ({ host, host_id: id }) => (id ? el('a', { href: hostLink(id) }, untrusted(host)) : 'no host');
@@ -61,14 +71,14 @@ const lastFailure = (service) =>
   service?.tasks.filter(({ error }) => error).sort((one, other) => other.time - one.time)[0];
 
 /** @type {(service: Service) => string} */
-const portsOf = ({ ports }) => {
+export const portsOf = ({ ports }) => {
   const label = ({ PublishedPort, TargetPort, Protocol }) =>
     `${PublishedPort ? `${PublishedPort}→` : ''}${TargetPort}/${Protocol}`;
   return (ports ?? []).map(label).join(', ');
 };
 
 /** @param {Service} service @returns {any} The counts of slots, with a bar during a deploy. */
-function replicasOf({ mode, state, desired, running, up_to_date: upToDate, completed, tasks }) {
+export function replicasOf({ mode, state, desired, running, up_to_date: upToDate, completed, tasks }) {
   if (state === 'scheduled' && !tasks.length) return el('span', { class: 'dim' }, 'no run yet');
   const isJob = mode.endsWith('-job');
   const isDeploying = state === 'deploying';
@@ -88,10 +98,7 @@ const SERVICE_COLUMNS = [
   {
     title: 'Service',
     order: ({ name }) => name,
-    cell: ({ name, message }) => [
-      el('a', { href: serviceLink(name) }, untrusted(name)),
-      message && el('small', { class: 'mild' }, untrusted(message)),
-    ],
+    cell: (service) => [el('a', { href: serviceLink(service.name) }, untrusted(service.name)), problemOf(service)],
   },
   { title: 'State', order: ({ state }) => Object.keys(STATES).indexOf(state), cell: stateOf },
   { title: 'Replicas', order: ({ desired }) => desired, cell: replicasOf },
@@ -108,7 +115,7 @@ const TASK_COLUMNS = [
     cell: (task) => [
       hasContainer(task) ? el('a', { href: containerLink(task.id) }, untrusted(task.name)) : untrusted(task.name),
       el('small', {}, untrusted([task.alias, task.key].filter(Boolean).join(' · '))),
-      task.error && el('small', { class: 'bad' }, untrusted(task.error)),
+      task.error && message(task.error, { tone: 'bad' }),
     ],
   },
   {
@@ -120,13 +127,14 @@ const TASK_COLUMNS = [
     ],
   },
   { title: 'Host', order: ({ host }) => host, cell: hostOf },
+  ...USAGE_COLUMNS,
   { title: 'Changed', order: ({ time }) => time, cell: ({ time }) => age(time / 1e9) },
 ];
 
 /** @param {Service} service @returns {object} */
-function serviceRow(service) {
-  const { id, name, stack, state, mode, image, message } = service;
-  return { ...service, key: id, text: [name, stack, state, mode, image, message].join(' ') };
+export function serviceRow(service) {
+  const { id, name, stack, state, mode, image } = service;
+  return { ...service, key: id, text: [name, stack, state, mode, image, service.message].join(' ') };
 }
 
 /** @param {Task} task @param {number} position @param {Task[]} all By slot, oldest first. @returns {object} */
@@ -142,10 +150,10 @@ const firstCrash = ({ id, name, error, time }) =>
 
 /** @param {Service} service @returns {any[]} */
 function serviceDetails(service) {
-  const { name, stack, mode, cron, image, ports, message } = service;
+  const { name, stack, mode, cron, image, ports } = service;
   const title = [el('a', { href: '#/stacks' }, 'Stacks'), '›', el('h1', {}, untrusted(name))];
   const facts = [
-    message && detail('Problem', untrusted(message, 'mild')),
+    service.message && detail('Problem', problemOf(service)),
     ...service.tasks.filter(({ id }) => service.first_crashes.includes(id)).map(firstCrash),
     detail('Replicas', replicasOf(service)),
     stack && detail('Stack', untrusted(stack)),
@@ -162,7 +170,7 @@ function failureCard(task, { value: lines, error }) {
   return card(
     'Last failure',
     el('p', {}, untrusted(task.name), ' on ', hostOf(task), ', ', age(task.time / 1e9)),
-    el('p', { class: 'bad' }, untrusted(task.error)),
+    message(task.error, { tone: 'bad' }),
     lines && el('div', { class: 'log mono', tabindex: '0', role: 'log' }, lines.length ? lines : 'no output'),
     error && el('p', { class: 'dim' }, 'Its host does not provide the log.'),
   );
@@ -172,8 +180,12 @@ export class Stacks {
   /** @param {import('./monitor.js').Monitor} monitor @param {() => void} changed */
   constructor(monitor, changed) {
     Object.assign(this, { monitor, head: el('div', {}), failure: el('div', { class: 'failure' }), logPath: null });
-    this.list = new Polled(async () => (await readCluster('stacks')).map(withShownState), changed);
+    this.list = new Polled(readServices, changed);
     this.log = new Polled(() => readLogTail(this.logPath, LOG_LINES), changed);
+    this.usage = new Usage(changed);
+    this.stack = '';
+    this.history = new Polled(() => readCluster(`stacks/${encodeURIComponent(this.stack)}/releases`), changed);
+    this.releases = new Table('releases', RELEASE_COLUMNS, RELEASE_COLUMNS[0]);
     this.services = new Table('services', SERVICE_COLUMNS);
     this.tasks = new Table('tasks', TASK_COLUMNS, TASK_COLUMNS[0]);
     this.element = el('section', { class: 'page stacks', 'aria-label': 'Stacks' });
@@ -183,11 +195,23 @@ export class Stacks {
   clear() {
     this.list.clear();
     this.selectLog(null);
+    this.selectStack('');
+    this.usage.select('');
   }
 
   load() {
     this.list.load();
+    this.usage.load();
     if (this.logPath) this.log.load();
+    if (this.stack) this.history.load();
+  }
+
+  /** @param {string} stack Empty for none. */
+  selectStack(stack) {
+    if (stack === this.stack) return;
+    this.stack = stack;
+    this.history.clear();
+    if (stack) this.history.load();
   }
 
   /** @param {?string} path */
@@ -208,10 +232,15 @@ export class Stacks {
       service && serviceDetails(service),
     ]);
     this.renderFailure(lastFailure(service));
-    const [table, rows] = id ? [this.tasks, service?.tasks.map(taskRow)] : [this.services, value?.map(serviceRow)];
+    this.selectStack(service?.stack ?? '');
+    this.usage.select(service?.name ?? '');
+    const tasks = service?.tasks.map(taskRow).map((task) => ({ ...task, usage: this.usage.of(task.id) }));
+    const [table, rows] = id ? [this.tasks, tasks] : [this.services, value?.map(serviceRow)];
     if (rows) table.show(rows, search);
+    const releases = this.history.value?.releases.map((release) => releaseRow(release, id)) ?? [];
+    this.releases.show(releases, search);
     this.element.classList.toggle('stale', Boolean(error));
-    showOnly(this.element, this.head, this.failure, rows && table.element);
+    showOnly(this.element, this.head, this.failure, rows && table.element, releases.length && this.releases.element);
   }
 
   /** @param {boolean} isMissing @returns {any} */
