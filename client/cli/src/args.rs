@@ -52,16 +52,17 @@ pub(crate) use changes::{
     UpdateContainerArgs,
 };
 pub(crate) use compose::{
-    ComposeKillArgs, ComposeStartArgs, ContainersCommand,
-    ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs, ComposePsArgs,
-    ComposePullArgs, ComposeRmArgs, ComposeStopArgs, ConfigArgs, ContainerCreationArgs, CreateArgs, DownArgs,
-    ProjectsArgs, UpArgs,
+    ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeKillArgs, ComposeLogsArgs,
+    ComposePortArgs, ComposePsArgs, ComposePullArgs, ComposeRmArgs, ComposeStartArgs, ComposeStopArgs, ConfigArgs,
+    ContainerCreationArgs, ContainersCommand, CreateArgs, DownArgs, ProjectsArgs, UpArgs,
 };
 pub(crate) use compose_more::{
-    ComposeVolumesArgs,
-    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, ScaleArgs,
+    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeVolumesArgs,
+    ComposeWaitArgs, ScaleArgs,
 };
-pub(crate) use compose_run::{ComposeAttachArgs, ComposeCommitArgs, ComposeExecArgs, ComposeExportArgs, ComposeRunArgs, ServiceContainer};
+pub(crate) use compose_run::{
+    ComposeAttachArgs, ComposeCommitArgs, ComposeExecArgs, ComposeExportArgs, ComposeRunArgs, ServiceContainer,
+};
 pub(crate) use container_access::ContainerAccessArgs;
 pub(crate) use containers::{
     ImagesArgs, ImportArgs, InspectArgs, KillArgs, PsArgs, RestartArgs, RmiArgs, RunArgs, StopArgs,

@@ -49,7 +49,11 @@ fn parallelism(most: usize) -> usize {
 
 pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
     progress_style(&args).set_global();
-    if let Some(limit) = args.parallel.and_then(|limit| usize::try_from(limit).ok()).filter(|limit| *limit > 0) {
+    if let Some(limit) = args
+        .parallel
+        .and_then(|limit| usize::try_from(limit).ok())
+        .filter(|limit| *limit > 0)
+    {
         PARALLEL.get_or_init(|| limit);
     }
     if args.dry_run && !matches!(args.command, ComposeCommand::Up(_)) {
@@ -144,7 +148,8 @@ async fn run_on_containers(
 ) -> Outcome {
     use ContainersCommand as C;
     // Without the files, these would also take what the files do not define.
-    let needs_files = matches!(command, C::Down(_) | C::Rm(_)) || matches!(&command, C::Wait(args) if args.down_project);
+    let needs_files =
+        matches!(command, C::Down(_) | C::Rm(_)) || matches!(&command, C::Wait(args) if args.down_project);
     let context = ProjectContext::new(client, load_options, needs_files)?;
     match command {
         C::Down(args) => down::down(&context, &args).await,
@@ -260,4 +265,3 @@ async fn load_for_images(
     print_warnings(&project, is_stack);
     Ok((project, is_stack))
 }
-

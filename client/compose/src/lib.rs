@@ -36,8 +36,8 @@ pub use load::{LoadEnvironment, LoadOptions};
 pub use mounts::{BindPin, BindReport, FileUpload};
 pub use plan::leftovers::{host_path_warnings, kept_volume_warning};
 pub use plan::{
-    ContainerAction, DeployedVersion, DownOptions, EngineCall, ExistingResources, ImageRemoval, OneOffOptions, Plan, RecreatePolicy,
-    Step, UpOptions, has_unknown_state, is_removed_by_down, replica_number, service_name_of,
+    ContainerAction, DeployedVersion, DownOptions, EngineCall, ExistingResources, ImageRemoval, OneOffOptions, Plan,
+    RecreatePolicy, Step, UpOptions, has_unknown_state, is_removed_by_down, replica_number, service_name_of,
 };
 pub use project::Project;
 pub use service::{

@@ -32,7 +32,11 @@ fn plain_project_with_anonymous_volumes_becomes_a_stack_only_after_down() {
     assert!(!assert_up(&project, 0, &[]).stderr.contains("plain containers"));
     project.compose("exec -T store touch /data/note").ok();
     project.write("compose.yaml", &format!("{PLAIN}{DEPLOY}"));
-    assert_up(&project, 0, &["project notes runs as plain containers:", "anonymous volume at /cache"]);
+    assert_up(
+        &project,
+        0,
+        &["project notes runs as plain containers:", "anonymous volume at /cache"],
+    );
     assert_eq!(cluster.get("/services").json(), json!([]));
     assert_eq!(project.compose("ps -q").ok().lines().count(), 2);
 

@@ -34,7 +34,11 @@ fn deploy_shop(cluster: &Fixture) -> Project {
     shop.write("app/version", "released");
     shop.write("web.env", "ROOT=/www");
     let commit = "git init -q; git add .; git -c user.name=a -c user.email=a@a commit -qm one";
-    run(Command::new("sh").args(["-ec", commit]).current_dir(shop.path("")), TIMEOUT).ok();
+    run(
+        Command::new("sh").args(["-ec", commit]).current_dir(shop.path("")),
+        TIMEOUT,
+    )
+    .ok();
     assert_up(&shop, 0, &["Service shop_web Running 1/1"]);
     shop
 }
@@ -51,10 +55,17 @@ fn one_off_commands_deploy_nothing_else() {
     shop.write("web.env", "ROOT=/new");
     let own = shop.compose("--profile later run --rm web cat /version");
     assert_eq!(own.ok().lines().last(), Some("unfinished"));
-    assert_prints(&own, 0, &["from your checkout", "image, environment", "shop_cache Running"]);
+    assert_prints(
+        &own,
+        0,
+        &["from your checkout", "image, environment", "shop_cache Running"],
+    );
     assert_eq!(shop.compose("run --rm --no-build web cat /version").ok(), "released");
     assert_prints(&shop.compose("run --rm --no-build web env"), 0, &["ROOT=/www"]);
-    assert_eq!(shop.compose("run --rm --no-build migrate cat /data/table").ok(), "released");
+    assert_eq!(
+        shop.compose("run --rm --no-build migrate cat /data/table").ok(),
+        "released"
+    );
     assert_eq!(cluster.expect_running("shop_web", 1), web);
 
     let releases = shop.compose("releases");
@@ -66,7 +77,10 @@ fn one_off_commands_deploy_nothing_else() {
     assert_eq!(shop.compose("volumes -q").ok(), "shop_data");
     assert_prints(&shop.compose("stats"), 0, &["HOST", "shop-web-1"]);
     shop.compose("kill -s HUP web").ok();
-    expect_that(|| shop.compose("logs --index 1 web").stdout, |log| log.contains("reloaded"));
+    expect_that(
+        || shop.compose("logs --index 1 web").stdout,
+        |log| log.contains("reloaded"),
+    );
     shop.compose("down").assert_fails("web.env");
 }
 
@@ -76,7 +90,11 @@ fn a_typo_leaves_the_service_serving() {
     let shop = deploy_shop(&cluster);
     let page = cluster.fetch(0, 8080);
     shop.write("web.env", "ROOT=/wwww");
-    assert_up(&shop, 1, &["update rolled back", "web  | httpd: ", "release 2 has failed"]);
+    assert_up(
+        &shop,
+        1,
+        &["update rolled back", "web  | httpd: ", "release 2 has failed"],
+    );
     cluster.expect_page(8080, &page);
 
     // The file's own choice stands, and a script's retry then uses the spec that worked.
@@ -110,7 +128,8 @@ fn up_with_a_time_limit_waits_for_a_host() {
     let file = "services: {web: {image: app, command: sleep 10000, stop_signal: SIGKILL, deploy: \
                 {update_config: {monitor: 500ms}, placement: {constraints: [node.labels.zone==new]}}}}";
     let shop = Project::new(cluster.hosts(), "shop", file);
-    shop.compose("up -d --wait-timeout 2").assert_fails("no service was changed");
+    shop.compose("up -d --wait-timeout 2")
+        .assert_fails("no service was changed");
     let mut up = Process::start(&mut shop.command("up -d --wait-timeout 100"), &shop.path("up.out"));
     expect_that(|| up.output(), |output| output.contains("for a host"));
     cluster.docker("node update --label-add zone=new host1").ok();

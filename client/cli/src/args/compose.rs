@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::{ArgAction, Args, Subcommand};
 
 use super::compose_more::{
-    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeVolumesArgs, ComposeWaitArgs, ScaleArgs,
+    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeVolumesArgs,
+    ComposeWaitArgs, ScaleArgs,
 };
 use super::compose_run::{ComposeAttachArgs, ComposeCommitArgs, ComposeExecArgs, ComposeExportArgs, ComposeRunArgs};
 use super::output_flag::OutputFlagOverride;

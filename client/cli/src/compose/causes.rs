@@ -55,9 +55,7 @@ pub(super) async fn find(
         }
     }
     causes.extend(calls.join_all().await.into_iter().flatten());
-    let escaped = causes
-        .into_iter()
-        .map(|(id, cause)| (id, printable(&cause)));
+    let escaped = causes.into_iter().map(|(id, cause)| (id, printable(&cause)));
     escaped.collect_map()
 }
 
@@ -79,7 +77,10 @@ pub(super) fn report_services(stack: &StackStatus, named: &[String]) {
             continue;
         }
         if service.is_stopped {
-            print_diagnostic(&format!("service {name} is stopped. To start it: `compose start {}`", shell_word(name)));
+            print_diagnostic(&format!(
+                "service {name} is stopped. To start it: `compose start {}`",
+                shell_word(name)
+            ));
         } else if let Some(problem) = service.unlisted_problem(now_unix_seconds()) {
             print_diagnostic(&format!("service {name}: {}", printable(&problem)));
         }

@@ -125,7 +125,8 @@ impl ProjectContext {
             return stack::stop(self, &state.stack, args).await;
         }
         let executor = PlanExecutor::new(&self.client).with_stop_timeout(args.timeout);
-        self.apply(&executor, &state, &args.services, ContainerAction::Stop).await
+        self.apply(&executor, &state, &args.services, ContainerAction::Stop)
+            .await
     }
 
     /// A replica that the signal ends is restarted like any other.
@@ -143,11 +144,16 @@ impl ProjectContext {
         }
         progress.finish();
         let executor = PlanExecutor::new(&self.client).with_kill_signal(signal);
-        self.apply(&executor, &state, &args.services, ContainerAction::Kill).await?;
+        self.apply(&executor, &state, &args.services, ContainerAction::Kill)
+            .await?;
         if signal.is_none() && !tasks.is_empty() {
-            let words = ["compose", "stop"].into_iter().chain(args.services.iter().map(String::as_str));
+            let words = ["compose", "stop"]
+                .into_iter()
+                .chain(args.services.iter().map(String::as_str));
             let stop = shell_line(&Vec::from_iter(words));
-            print_diagnostic(&format!("note: a stack restarts killed replicas. To keep them down: `{stop}`"));
+            print_diagnostic(&format!(
+                "note: a stack restarts killed replicas. To keep them down: `{stop}`"
+            ));
         }
         Ok(result.map(|()| 0)?)
     }

@@ -34,14 +34,21 @@ pub(super) async fn convert(
     stop_timeout: Option<i64>,
 ) -> Result<(), Failure> {
     let (client, project, name) = (request.client, request.project, &request.project.name);
-    request.image_work(&state)?.run(client, &mut state, request.args).await?;
+    request
+        .image_work(&state)?
+        .run(client, &mut state, request.args)
+        .await?;
     let had_containers = state.plain.has_service_containers();
     if had_containers {
         // Mistakes in the files show without the cluster.
         let binds = binds::for_stack(client, project, &state, request.options, request.args).await?;
         let mut without_networks = state.plain.clone();
-        without_networks.networks.retain(|network| project.is_external("networks", &network.name));
-        binds.project.plan_stack(&state.stack, &without_networks, &state.images, request.options)?;
+        without_networks
+            .networks
+            .retain(|network| project.is_external("networks", &network.name));
+        binds
+            .project
+            .plan_stack(&state.stack, &without_networks, &state.images, request.options)?;
         print_diagnostic(&format!(
             "note: project {name} becomes a stack: its containers stop first, and its volumes stay"
         ));
@@ -55,7 +62,16 @@ pub(super) async fn convert(
         ..request.args.clone()
     };
     let state = ProjectState::fetch(client, name, Some(project)).await?;
-    let Err(mut failure) = stack::up(&stack::Request { args: built, ..*request }, state, true).await else {
+    let Err(mut failure) = stack::up(
+        &stack::Request {
+            args: built,
+            ..*request
+        },
+        state,
+        true,
+    )
+    .await
+    else {
         return Ok(());
     };
     let state = ProjectState::fetch(client, name, Some(project)).await?;
@@ -63,9 +79,14 @@ pub(super) async fn convert(
         if let Some(error) = failure.error.take() {
             print_diagnostic(&format!("{error:#}"));
         }
-        print_diagnostic(&format!("project {name} has not become a stack, so its containers return"));
+        print_diagnostic(&format!(
+            "project {name} has not become a stack, so its containers return"
+        ));
         // Replicas of one published port may not fit.
-        let scale = project.services.iter().map(|(name, service)| (name.clone(), service.scale.min(1)));
+        let scale = project
+            .services
+            .iter()
+            .map(|(name, service)| (name.clone(), service.scale.min(1)));
         let options = &UpOptions {
             scale: scale.collect(),
             ..UpOptions::default()

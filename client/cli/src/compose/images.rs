@@ -302,7 +302,8 @@ impl<'a> ImageWork<'a> {
             work.digests = build_digests(project, &builds, DigestForm::Portable)?;
             let outdated = outdated_builds(project, &builds, images, &work.digests)?;
             builds.retain(|service| {
-                let is_asked_for = args.build || args.pull.as_deref() == Some("build") || service.pull == PullPolicy::Build;
+                let is_asked_for =
+                    args.build || args.pull.as_deref() == Some("build") || service.pull == PullPolicy::Build;
                 is_asked_for || !images.contains_key(&service.image) || outdated.contains(&service.name)
             });
             work.builds = builds;

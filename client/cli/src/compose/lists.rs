@@ -14,7 +14,10 @@ use super::causes::{self, parse_health_and_exit_code};
 use super::operations::{container_display_name, service_containers};
 use super::sessions::running_container;
 use super::state::ProjectState;
-use crate::args::{ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ComposeVolumesArgs, ConfigArgs, Format, GlobalFlags, Output, ProjectsArgs};
+use crate::args::{
+    ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ComposeVolumesArgs, ConfigArgs, Format, GlobalFlags, Output,
+    ProjectsArgs,
+};
 use crate::docker::containers::{column_width_mode, now_unix_seconds};
 use crate::docker::output::{self, ColumnWidth};
 use crate::exit::{Failure, Outcome};
@@ -57,7 +60,10 @@ pub(super) fn config(global: &GlobalFlags, mut project: Project, args: &ConfigAr
     if args.quiet {
         return Ok(0);
     }
-    let format = args.file.as_ref().and_then(|file| Format::from_str(file.to_str()?, false).ok());
+    let format = args
+        .file
+        .as_ref()
+        .and_then(|file| Format::from_str(file.to_str()?, false).ok());
     let output = format.map_or(global.output, Format::text_or_json);
     let text = if names_only {
         lines.into_iter().map(|line| line + "\n").collect()
@@ -113,7 +119,10 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
         } else {
             states.contains(&container.state)
         };
-        let is_defined = context.project.as_ref().is_none_or(|files| files.defines(service_name_of(container)));
+        let is_defined = context
+            .project
+            .as_ref()
+            .is_none_or(|files| files.defines(service_name_of(container)));
         named && shown && (is_defined || args.orphans != Some(false))
     };
     let mut rows: Vec<&ContainerSummary> = containers.iter().filter(is_selected).collect();
@@ -249,7 +258,10 @@ pub(super) async fn volumes(global: &GlobalFlags, context: &ProjectContext, args
     let mounted = BTreeSet::from_iter(users.iter().flat_map(|one| &one.mounts).map(|mount| &mount.name));
     let mut volumes = state.plain.volumes;
     volumes.retain(|volume| {
-        let owner = volume.labels.as_ref().and_then(|labels| labels.get(names::PROJECT_LABEL));
+        let owner = volume
+            .labels
+            .as_ref()
+            .and_then(|labels| labels.get(names::PROJECT_LABEL));
         owner == Some(&context.name) && (args.services.is_empty() || mounted.contains(&volume.name))
     });
     volumes.sort_by(|one, other| one.name.cmp(&other.name));
@@ -257,13 +269,18 @@ pub(super) async fn volumes(global: &GlobalFlags, context: &ProjectContext, args
     let cells = volumes.iter().map(|one| [one.driver.clone(), one.name.clone()]);
     match args.template.as_deref() {
         _ if args.quiet => print(&volumes.iter().map(|one| one.name.clone() + "\n").collect::<String>())?,
-        Some("json") => volumes.iter().try_for_each(|one| print_line(&serde_json::json!(one).to_string()))?,
+        Some("json") => volumes
+            .iter()
+            .try_for_each(|one| print_line(&serde_json::json!(one).to_string()))?,
         None if global.output == Output::Json => print_line(&serde_json::to_string(&volumes)?)?,
         Some(format) if format != "table" => {
             let rows = cells.map(|[driver, name]| vec![("Driver", driver), ("Name", name)]);
             OutputTemplate::new(format)?.print(&columns, rows.collect())?;
         }
-        Some(_) | None => print(&output::format_table(&columns.map(|(_, title)| title), cells.map(Vec::from)))?,
+        Some(_) | None => print(&output::format_table(
+            &columns.map(|(_, title)| title),
+            cells.map(Vec::from),
+        ))?,
     }
     Ok(0)
 }

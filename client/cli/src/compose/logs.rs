@@ -93,7 +93,14 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
     };
     let prefix = !args.no_log_prefix;
     if state.stack.exists() && args.follow && args.until.is_none() {
-        return follow_stack(&context.client, &context.name, (&args.services, args.index), options, prefix).await;
+        return follow_stack(
+            &context.client,
+            &context.name,
+            (&args.services, args.index),
+            options,
+            prefix,
+        )
+        .await;
     }
     let mut containers = [state.plain.containers, state.tasks].concat();
     containers.retain(|container| args.index.is_none_or(|index| replica_number(container) == index));

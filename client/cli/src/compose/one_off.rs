@@ -84,7 +84,11 @@ impl<'a> OneOff<'a> {
         if state.stack.service(args.service()).is_some() {
             let forecast = summary::fetch_forecast(client, &project.name, &ForecastRequest::default()).await;
             // Without quorum the checkout's version still runs.
-            let forecast = if args.no_build { forecast? } else { forecast.ok().flatten() };
+            let forecast = if args.no_build {
+                forecast?
+            } else {
+                forecast.ok().flatten()
+            };
             if let Some(service) = forecast.as_ref().and_then(|all| all.service(args.service())) {
                 let template = ServiceSpec::deserialize(&service.spec)?.task_template;
                 deployed = Some(DeployedVersion::new(template, service.image.clone()));
@@ -199,9 +203,15 @@ impl<'a> OneOff<'a> {
         tasks.retain(is_task);
         let task = running_container(&tasks, &service.name, None).map_err(|_| {
             let name = &service.name;
-            Failure::usage(format!("service {name} has no running replica to share its external secrets or configs"))
+            Failure::usage(format!(
+                "service {name} has no running replica to share its external secrets or configs"
+            ))
         })?;
-        for mount in task.mounts.iter().filter(|one| paths.contains(one.destination.as_str())) {
+        for mount in task
+            .mounts
+            .iter()
+            .filter(|one| paths.contains(one.destination.as_str()))
+        {
             options.borrowed.push(Mount {
                 kind: "bind".to_owned(),
                 source: mount.source.clone(),
@@ -242,7 +252,8 @@ impl<'a> OneOff<'a> {
         let executor = PlanExecutor::new(client);
         let outcome = executor.with_post_start(&created.id, service, session).await;
         let mounts = request.host_config.mounts.iter().flatten();
-        let secrets = mounts.filter(|mount| args.rm && !args.detach && mount.is_image() && service.has_secret_at(&mount.target));
+        let secrets =
+            mounts.filter(|mount| args.rm && !args.detach && mount.is_image() && service.has_secret_at(&mount.target));
         binds::remove_copies(client, secrets.map(|mount| &mount.source).collect()).await;
         outcome
     }

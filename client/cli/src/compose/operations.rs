@@ -11,9 +11,7 @@ use tokio::task::JoinSet;
 use super::ProjectContext;
 use super::down::down;
 use super::state::confirmed_stack_status;
-use crate::args::{
-    ComposeCpArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, DownArgs, GlobalFlags,
-};
+use crate::args::{ComposeCpArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, DownArgs, GlobalFlags};
 use crate::docker::containers::files;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{eprint_line, print_line};
@@ -39,7 +37,10 @@ pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
 }
 
 /// The containers of these services (all if empty), sorted by service and replica number.
-pub(super) fn service_containers<'a>(containers: &'a [ContainerSummary], services: &[String]) -> Vec<&'a ContainerSummary> {
+pub(super) fn service_containers<'a>(
+    containers: &'a [ContainerSummary],
+    services: &[String],
+) -> Vec<&'a ContainerSummary> {
     let is_selected = |container: &&ContainerSummary| {
         services.is_empty() || services.iter().any(|name| name == service_name_of(container))
     };
@@ -161,4 +162,3 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
     }
     Ok(0)
 }
-

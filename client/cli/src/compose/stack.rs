@@ -57,7 +57,9 @@ pub(super) async fn up(request: &Request<'_>, mut state: ProjectState, prints_su
     }
     let is_settled = plan.changes_nothing() && state.stack.services().all(StackService::is_well);
     let news = plan.reshaped_services();
-    let release = plan.apply(request.timeout.map(|limit| limit.saturating_sub(prepared.waited))).await?;
+    let release = plan
+        .apply(request.timeout.map(|limit| limit.saturating_sub(prepared.waited)))
+        .await?;
     let context = summary::Context {
         files: Some(&prepared.binds.project),
         images: &state.images,
@@ -93,7 +95,9 @@ pub(super) async fn provide(
     let are_files_unwanted = args.no_build || releases::are_files_rejected(client, &project.name).await?;
     if state.stack.exists() && are_files_unwanted {
         let names = options.services.join(", ");
-        print_diagnostic(&format!("note: the release that runs lacks {names}, which run leaves out"));
+        print_diagnostic(&format!(
+            "note: the release that runs lacks {names}, which run leaves out"
+        ));
         return Ok(());
     }
     let request = Request {
@@ -229,7 +233,9 @@ async fn without_failed_updates(
 
 fn not_deployed(name: &str) -> Failure {
     let word = shell_word(name);
-    Failure::usage(format!("service {name} is not deployed. Deploy it: `compose up -d {word}`"))
+    Failure::usage(format!(
+        "service {name} is not deployed. Deploy it: `compose up -d {word}`"
+    ))
 }
 
 /// The named services, each once and after its dependencies.

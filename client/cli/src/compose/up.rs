@@ -41,13 +41,18 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
         project,
         options: &options,
         args: &args.making,
-        timeout: args.wait_timeout.filter(|seconds| *seconds > 0).map(Duration::from_secs),
+        timeout: args
+            .wait_timeout
+            .filter(|seconds| *seconds > 0)
+            .map(Duration::from_secs),
         started: Instant::now(),
     };
     match (choose_kind(project, &mut state, args)?, args.dry_run) {
         (ProjectKind::Stack, true) => stack::dry_run(request, &state).await,
         (ProjectKind::BecomingStack, true) => conversion::print(request, &state),
-        (kind @ (ProjectKind::Stack | ProjectKind::BecomingStack), false) => up_stack(request, state, &kind, args).await,
+        (kind @ (ProjectKind::Stack | ProjectKind::BecomingStack), false) => {
+            up_stack(request, state, &kind, args).await
+        }
         (ProjectKind::Plain(_), true) => print_plan(client, project, state, &options, &args.making).await,
         (ProjectKind::Plain(_), false) => up_containers(client, project, state, &options, args).await,
     }
@@ -58,12 +63,36 @@ fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Re
     let for_exit_code = "For an exit code: `compose run --rm SERVICE`";
     let making = &args.making;
     let plain_flags = [
-        (making.no_stack, "up --no-stack", "Remove the stack first: `compose down`"),
-        (args.no_start, "up --no-start", "To prepare the images: `compose build` `compose pull`"),
-        (making.no_recreate, "up --no-recreate", "To deploy one service alone: `compose up -d --no-deps SERVICE`"),
-        (making.renew_anon_volumes, "up --renew-anon-volumes", "To delete a service's volumes: `compose down -v SERVICE`"),
-        (args.abort_on_container_exit, "up --abort-on-container-exit", for_exit_code),
-        (args.abort_on_container_failure, "up --abort-on-container-failure", for_exit_code),
+        (
+            making.no_stack,
+            "up --no-stack",
+            "Remove the stack first: `compose down`",
+        ),
+        (
+            args.no_start,
+            "up --no-start",
+            "To prepare the images: `compose build` `compose pull`",
+        ),
+        (
+            making.no_recreate,
+            "up --no-recreate",
+            "To deploy one service alone: `compose up -d --no-deps SERVICE`",
+        ),
+        (
+            making.renew_anon_volumes,
+            "up --renew-anon-volumes",
+            "To delete a service's volumes: `compose down -v SERVICE`",
+        ),
+        (
+            args.abort_on_container_exit,
+            "up --abort-on-container-exit",
+            for_exit_code,
+        ),
+        (
+            args.abort_on_container_failure,
+            "up --abort-on-container-failure",
+            for_exit_code,
+        ),
         (args.exit_code_from.is_some(), "up --exit-code-from", for_exit_code),
     ];
     let plain_flag = plain_flags.into_iter().find(|(is_set, ..)| *is_set);

@@ -81,7 +81,9 @@ pub(crate) fn print_stats(
         let rows = rows.iter().map(|row| template_row(&row.stats, has_full_ids));
         OutputTemplate::new(format)?.print(&STATS_COLUMN_HEADERS, rows.collect())?;
     } else if global.output == Output::Json {
-        print_line(&serde_json::to_string(&Vec::from_iter(rows.iter().map(|row| &row.stats)))?)?;
+        print_line(&serde_json::to_string(&Vec::from_iter(
+            rows.iter().map(|row| &row.stats),
+        ))?)?;
     } else {
         let titles = [
             "NAME", "CPU %", "MEMORY", "LIMIT", "NET IN", "NET OUT", "READ", "WRITTEN", "PIDS",
@@ -151,7 +153,11 @@ const STATS_COLUMN_HEADERS: [(&str, &str); 9] = [
 fn template_row(stats: &ContainerStats, has_full_id: bool) -> Row {
     const SHORT_ID_LEN: usize = 12;
     let [name, load, used, limit, received, sent, read, written, processes] = format_stats_row(stats);
-    let short: String = stats.id.chars().take(if has_full_id { usize::MAX } else { SHORT_ID_LEN }).collect();
+    let short: String = stats
+        .id
+        .chars()
+        .take(if has_full_id { usize::MAX } else { SHORT_ID_LEN })
+        .collect();
     let memory = &stats.memory_stats;
     let share = u128::from(memory.usage) * 10_000;
     let share = share.checked_div(u128::from(memory.limit)).unwrap_or_default();

@@ -16,7 +16,9 @@ const MAX_EXAMPLES: usize = 3;
 
 /// A hint to print instead of clap's error message.
 pub(crate) fn usage_error_hint(error: &Error, args: &[OsString]) -> Option<String> {
-    let unknown = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
+    let unknown = error
+        .get(ContextKind::InvalidSubcommand)
+        .or(error.get(ContextKind::InvalidArg));
     if let Some(reason) = unknown.and_then(|name| compose::explain(&subcommand_path(error), &name.to_string())) {
         return Some(reason);
     }

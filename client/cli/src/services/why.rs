@@ -55,11 +55,7 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
             print(&placement::format_placement(row))?;
         }
         print_open_checks(global, catalog.named(&args.service)).await?;
-        for line in catalog
-            .named(&args.service)
-            .into_iter()
-            .flat_map(published_ports)
-        {
+        for line in catalog.named(&args.service).into_iter().flat_map(published_ports) {
             print(&escape_as_single_line(&line))?;
         }
     }
@@ -98,7 +94,10 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
 }
 
 /// Until a task has used up the retries of its health check, only its engine has the output.
-async fn print_open_checks(global: &GlobalFlags, services: Vec<&berth_wire::stacks::StackService>) -> std::io::Result<()> {
+async fn print_open_checks(
+    global: &GlobalFlags,
+    services: Vec<&berth_wire::stacks::StackService>,
+) -> std::io::Result<()> {
     for (slot, id) in services.into_iter().filter_map(starting_task) {
         if let engine::ContainerLookup::Found(found) = engine::find_container(global, id, true).await
             && let Some(failure) = found.failure

@@ -6,8 +6,8 @@ use berth_wire::docker::service::TaskTemplate;
 use berth_wire::docker::{CreateRequest, Mount, RestartPolicy, Words};
 use berth_wire::ports::Ports;
 
-use super::{EngineCall, ExistingResources, Plan};
 use super::engine_state::container_name_of;
+use super::{EngineCall, ExistingResources, Plan};
 use crate::definitions::ConfigOrSecretSource;
 use crate::error::{ComposeError, Result};
 use crate::names;
@@ -84,7 +84,9 @@ impl DeployedVersion {
     fn apply(&self, request: &mut CreateRequest) {
         let (container, config) = (&self.template.container_spec, &mut request.config);
         config.image.clone_from(&container.image);
-        config.labels.insert(names::IMAGE_LABEL.to_owned(), container.image.clone());
+        config
+            .labels
+            .insert(names::IMAGE_LABEL.to_owned(), container.image.clone());
         config.env.retain(|line| line.starts_with("constraint:"));
         config.env.extend(container.env.iter().cloned());
         config.entrypoint.clone_from(&container.command);
@@ -111,8 +113,16 @@ impl Service {
 impl Project {
     /// Names what a one-off container of `service` would have that its replicas do not.
     #[must_use]
-    pub fn differences(&self, service: &Service, state: &ExistingResources, from: &DeployedVersion) -> Vec<&'static str> {
-        let (request, container) = (self.base_request(service, &|_| Vec::new()), &from.template.container_spec);
+    pub fn differences(
+        &self,
+        service: &Service,
+        state: &ExistingResources,
+        from: &DeployedVersion,
+    ) -> Vec<&'static str> {
+        let (request, container) = (
+            self.base_request(service, &|_| Vec::new()),
+            &from.template.container_spec,
+        );
         let mut copies = request.host_config.mounts.iter().flatten().filter(|one| one.is_image());
         let is_other = |own: &Mount| from.copy_at(&own.target).is_some_and(|copy| copy.source != own.source);
         let all = [
@@ -120,7 +130,9 @@ impl Project {
             ("environment", request.config.env != container.env),
             ("copied files", copies.any(is_other)),
         ];
-        all.into_iter().filter_map(|(name, differs)| differs.then_some(name)).collect()
+        all.into_iter()
+            .filter_map(|(name, differs)| differs.then_some(name))
+            .collect()
     }
 
     /// Plans the networks and volumes that a one-off container lacks. Those of a stack must also suit its services.

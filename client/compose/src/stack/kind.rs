@@ -1,7 +1,7 @@
 //! Decides whether `up` runs a project as plain containers or as a stack.
 
-use berth_wire::docker::{ContainerSummary, EndpointSettings, NetworkResource};
 use berth_wire::docker::service::{MAX_NAME_BYTES, is_service_name};
+use berth_wire::docker::{ContainerSummary, EndpointSettings, NetworkResource};
 use berth_wire::labels::{CRON_LABEL, SWARM_EXPRESSION_KINDS};
 use berth_wire::message::shell_word;
 
@@ -104,7 +104,10 @@ impl Project {
             return Ok(ProjectKind::Plain(None));
         }
         let is_own = |network: &NetworkResource| network.labels.get(names::PROJECT_LABEL) == Some(name);
-        let has_bridge = existing.networks.iter().any(|one| is_own(one) && one.driver == "bridge");
+        let has_bridge = existing
+            .networks
+            .iter()
+            .any(|one| is_own(one) && one.driver == "bridge");
         if !status.exists() && (existing.has_service_containers() || has_bridge && is_wanted) {
             if !is_wanted || plain_flag.is_some() {
                 return Ok(ProjectKind::Plain(None));
@@ -114,10 +117,12 @@ impl Project {
             kept.networks.retain(|network| !is_own(network));
             let unsupported = Some(status.unsupported.clone()).filter(|text| !text.is_empty());
             let reason = self.obstacle(&kept).or(unsupported);
-            return Ok(match reason.or_else(|| existing.containers.iter().find_map(|one| self.keeps_plain(one))) {
-                Some(reason) => ProjectKind::Plain(Some(reason)),
-                None => status.refuse_docker_stack(name).map(|()| ProjectKind::BecomingStack)?,
-            });
+            return Ok(
+                match reason.or_else(|| existing.containers.iter().find_map(|one| self.keeps_plain(one))) {
+                    Some(reason) => ProjectKind::Plain(Some(reason)),
+                    None => status.refuse_docker_stack(name).map(|()| ProjectKind::BecomingStack)?,
+                },
+            );
         }
         status.refuse_docker_stack(name)?;
         let flag = plain_flag.map(|flag| format!("{flag} does not work on a stack"));
@@ -145,7 +150,9 @@ impl Project {
             Some(format!("it was started with --no-stack. To make it a stack: {BY_HAND}"))
         } else if is_one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             let id = &container.id;
-            Some(format!("it has a container of compose run. Remove that first: `berth -H cluster rm {id:.12}`"))
+            Some(format!(
+                "it has a container of compose run. Remove that first: `berth -H cluster rm {id:.12}`"
+            ))
         } else if !self.services.contains_key(name) {
             Some(format!(
                 "service {name} has a container, but the active files lack it. Remove that first: `compose down {}`",

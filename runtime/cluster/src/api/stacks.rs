@@ -64,7 +64,9 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
         is_cluster_socket: query.is_cluster_socket.0,
         has_network: view.network.active_range().is_some(),
         unsupported: unsupported.map(|error| error.message).unwrap_or_default(),
-        binds: stack.filter(|_| !query.quorum.0).map(|name| current_record(&view, name)),
+        binds: stack
+            .filter(|_| !query.quorum.0)
+            .map(|name| current_record(&view, name)),
         services: stacks::summaries(&view, stack),
     })
 }

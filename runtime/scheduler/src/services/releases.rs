@@ -127,7 +127,10 @@ impl<'a> Stack<'a> {
         let missing = || {
             error(
                 404,
-                format!("project {} has no release {number}. List them: `compose releases`", self.name),
+                format!(
+                    "project {} has no release {number}. List them: `compose releases`",
+                    self.name
+                ),
             )
         };
         self.history.get(number).ok_or_else(missing)

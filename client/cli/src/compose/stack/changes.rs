@@ -7,8 +7,8 @@ use berth_compose::Volume;
 use berth_compose::stack::{DeployAction, ServicePlan, StackService, StackStatus};
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::forecast::{Forecast, SpecChange};
-use berth_wire::reasons::ApiError;
 use berth_wire::message::shell_word;
+use berth_wire::reasons::ApiError;
 use berth_wire::stacks::SpecPlan;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -219,12 +219,10 @@ pub(super) async fn check_service(
 async fn check_volume(client: &EngineClient, volume: &Volume) -> anyhow::Result<()> {
     let name = &volume.create.name;
     match client.inspect_volume(name).await {
-        Err(error) if error.engine_status() != Some(404) => {
-            Err(anyhow::anyhow!(
-                "{}. To deploy another service alone: `compose up -d --no-deps SERVICE`",
-                error.chain()
-            ))
-        }
+        Err(error) if error.engine_status() != Some(404) => Err(anyhow::anyhow!(
+            "{}. To deploy another service alone: `compose up -d --no-deps SERVICE`",
+            error.chain()
+        )),
         Err(_) if volume.external => Err(anyhow::anyhow!(
             "the volume {name:?} is external and does not exist. Create it: `berth -H cluster volume create {}`",
             shell_word(name)

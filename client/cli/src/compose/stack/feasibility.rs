@@ -7,10 +7,8 @@ use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, StackService, S
 use berth_compose::{Condition, EngineCall, Project, UpOptions};
 use berth_sdk::EngineClient;
 use berth_wire::duration::nanoseconds;
+use berth_wire::forecast::{ForecastRequest, ObstacleKind, PlannedService, ProjectForecast, ServiceForecast, Workload};
 use berth_wire::message::shell_word;
-use berth_wire::forecast::{
-    ForecastRequest, ObstacleKind, PlannedService, ProjectForecast, ServiceForecast, Workload,
-};
 
 use super::changes::{action_of, check_service, is_skipped};
 use crate::compose::images::ImageWork;
@@ -104,7 +102,10 @@ impl<'a> Proposal<'a> {
             name: target.name.clone(),
             spec: spec.clone(),
             after: target.depends_on.keys().chain(&target.follows).cloned().collect(),
-            is_forced: target.is_forced || self.pending.is_some_and(|work| work.builds(self.image_of(&target.name))),
+            is_forced: target.is_forced
+                || self
+                    .pending
+                    .is_some_and(|work| work.builds(self.image_of(&target.name))),
         };
         let is_removed = |one: &&StackService| self.options.remove_orphans && !self.project.defines(one.compose_name());
         let files = |section: &str| {

@@ -61,7 +61,10 @@ impl Released {
 pub(super) enum Record {
     Nothing,
     /// One from the files, unless it changes nothing. `is_whole` is false for `up SERVICE`.
-    Deploy { is_whole: bool, commit: String },
+    Deploy {
+        is_whole: bool,
+        commit: String,
+    },
     /// A return to the release with this number.
     Rollback(u64),
 }
@@ -71,7 +74,10 @@ pub(super) enum Record {
 pub(super) enum Recording {
     /// The plan makes none, and leaves these.
     Unchanged(ReleaseList),
-    Open { number: u64, is_whole: bool },
+    Open {
+        number: u64,
+        is_whole: bool,
+    },
 }
 
 impl Recording {
@@ -91,7 +97,10 @@ impl Recording {
                 let list = fetch(client, project).await?;
                 // Files that equal what an interrupted deploy or a change by hand has left make that a release.
                 let confirms = |list: &ReleaseList| *is_whole && !list.is_settled && !list.releases.is_empty();
-                if list.as_ref().is_none_or(|list| plan.changes_nothing() && !confirms(list)) {
+                if list
+                    .as_ref()
+                    .is_none_or(|list| plan.changes_nothing() && !confirms(list))
+                {
                     return Ok(Self::Unchanged(list.unwrap_or_default()));
                 }
                 request.commit.clone_from(commit);
@@ -137,10 +146,7 @@ impl Recording {
             if let Some(error) = failure.error.take() {
                 print_diagnostic(&format!("{error:#}"));
             }
-            print_diagnostic(&format!(
-                "release {number} has failed{}",
-                advice(&list, number)
-            ));
+            print_diagnostic(&format!("release {number} has failed{}", advice(&list, number)));
             return Err(failure);
         }
         let lacks_specs = |row: &ReleaseRow| row.outcome != ReleaseOutcome::Unfinished && row.images.is_empty();

@@ -7,7 +7,7 @@ use berth_compose::{has_unknown_state, names, service_name_of};
 use berth_sdk::EngineClient;
 use berth_wire::docker::ContainerSummary;
 
-use super::{warn_of_stop_timeout, orphans_to_remove, secrets};
+use super::{orphans_to_remove, secrets, warn_of_stop_timeout};
 use crate::args::DownArgs;
 use crate::compose::ProjectContext;
 use crate::compose::executor::ignore_not_found;

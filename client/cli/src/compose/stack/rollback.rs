@@ -67,7 +67,10 @@ fn add_steps(deploy: &mut DeployPlan<'_>, route: &str, plan: &RollbackPlan) {
             .into_iter()
             .filter_map(|(key, value)| Some(format!("{key}={}", value?)));
         let path = format!("{route}/services/{}?{}", service.name, Vec::from_iter(query).join("&"));
-        deploy.add(Target::restoring(name, service.version, &service.depends_on), Write::Return(path));
+        deploy.add(
+            Target::restoring(name, service.version, &service.depends_on),
+            Write::Return(path),
+        );
     }
 }
 

@@ -17,9 +17,17 @@ const UNSUPPORTED: [(&str, &str, &str); 23] = [
     ("build", "--print", NO_BUILDX),
     ("build", "--provenance", NO_ATTESTATIONS),
     ("build", "--sbom", NO_ATTESTATIONS),
-    ("build", "--ssh", "Berth's builder cannot reach an ssh agent; use a build secret"),
+    (
+        "build",
+        "--ssh",
+        "Berth's builder cannot reach an ssh agent; use a build secret",
+    ),
     ("config", "--environment", ONLY_RESOLVED),
-    ("config", "--hash", "Berth detects changes in another way; see up --dry-run"),
+    (
+        "config",
+        "--hash",
+        "Berth detects changes in another way; see up --dry-run",
+    ),
     ("config", "--lock-image-digests", NO_DIGESTS),
     ("config", "--models", "Berth runs no language models"),
     ("config", "--no-consistency", ONLY_RESOLVED),
@@ -53,7 +61,10 @@ mod tests {
     const HELP: &str = include_str!("compose-5.5.1.txt");
 
     fn is_spelled(argument: &Arg, flag: &str) -> bool {
-        let mut names = argument.get_long().into_iter().chain(argument.get_all_aliases().unwrap_or_default());
+        let mut names = argument
+            .get_long()
+            .into_iter()
+            .chain(argument.get_all_aliases().unwrap_or_default());
         names.any(|name| flag.strip_prefix("--") == Some(name))
             || argument.get_short().is_some_and(|letter| flag == format!("-{letter}"))
     }
@@ -72,7 +83,10 @@ mod tests {
         for line in HELP.lines().filter(|line| !line.starts_with('#')) {
             let (name, flags) = line.split_once(':').unwrap();
             let Some(command) = compose.find_subcommand(name).or(name.is_empty().then_some(compose)) else {
-                assert!(refusal(&[name]).starts_with(&format!("compose {name} is not supported: ")), "{name}");
+                assert!(
+                    refusal(&[name]).starts_with(&format!("compose {name} is not supported: ")),
+                    "{name}"
+                );
                 refused += 1;
                 continue;
             };

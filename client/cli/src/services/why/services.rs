@@ -22,7 +22,9 @@ impl Catalog {
     /// It is empty if no cluster responds in time.
     pub(in crate::services) async fn fetch(global: &GlobalFlags) -> Self {
         let request = async {
-            let status: StackStatus = documents::get(&engine_client(global).ok()?, "/berth/stacks").await.ok()?;
+            let status: StackStatus = documents::get(&engine_client(global).ok()?, "/berth/stacks")
+                .await
+                .ok()?;
             let services = status.services;
             Some(Self { services })
         };

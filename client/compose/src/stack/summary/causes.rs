@@ -153,10 +153,7 @@ impl Causes {
         self.add_bind_pins(row);
         if matches!(Pin::parse(pin), Some(Pin::Volume(_))) {
             self.add(pin, NETWORK_STORAGE);
-            self.add(
-                "",
-                "make the project a stack, by setting deploy.replicas",
-            );
+            self.add("", "make the project a stack, by setting deploy.replicas");
         } else if row.binds.pins.is_empty() {
             self.add(pin, &format!("do without {pin}"));
         }

@@ -279,6 +279,9 @@ fn a_task_that_was_scaled_away_counts_until_it_has_stopped() {
         assert_eq!(polled(&state, "/DesiredState"), json!(vec!["running"; count]));
         let service = list_services(&state, &filters(""), true).unwrap().next().unwrap();
         assert_eq!(service["ServiceStatus"]["RunningTasks"], count);
-        assert_eq!(serde_json::json!(crate::report::stacks::summaries(&state, None)[0])["state"], health);
+        assert_eq!(
+            serde_json::json!(crate::report::stacks::summaries(&state, None)[0])["state"],
+            health
+        );
     }
 }

@@ -129,7 +129,10 @@ fn a_stack_has_only_its_own_services() {
     let mut state = cluster();
     deploy(&mut state, &compose_spec());
     add_task(&mut state, &task('1', 1, "id-a"), TaskState::Running);
-    assert_eq!(serde_json::json!(summaries(&state, Some("shop"))[0])["tasks"][0]["alias"], "shop-web-1");
+    assert_eq!(
+        serde_json::json!(summaries(&state, Some("shop"))[0])["tasks"][0]["alias"],
+        "shop-web-1"
+    );
     assert!(summaries(&state, Some("blog")).is_empty());
     assert!(is_compose_stack(&state, "shop") && !is_compose_stack(&state, "blog"));
 }

@@ -16,7 +16,9 @@ use crate::services::constraints::{SlotId, awaited_move, is_up_to_date};
 use crate::services::jobs::current_iteration;
 use crate::services::waiting::wait_reason;
 use crate::services::writers::{may_overlap, written_sources};
-use crate::services::{Change, FailureAction, Phase, Service, ServiceError, ServiceStatus, Task, TaskRef, TaskState, UpdatePolicy};
+use crate::services::{
+    Change, FailureAction, Phase, Service, ServiceError, ServiceStatus, Task, TaskRef, TaskState, UpdatePolicy,
+};
 
 const PARTS_PER_MILLION: u64 = 1_000_000;
 
@@ -243,7 +245,10 @@ impl<'a> Rollout<'a> {
         let (state, service) = (self.state, self.service);
         let config = service.current.spec.update_config.as_ref();
         let has_served = |one: TaskRef<'_>| {
-            service.previous.as_ref().is_some_and(|old| old.revision == one.task.revision)
+            service
+                .previous
+                .as_ref()
+                .is_some_and(|old| old.revision == one.task.revision)
                 && one.report.is_some_and(|report| report.running_since != 0)
                 && one.state() != TaskState::Complete
                 && one.error().is_empty()

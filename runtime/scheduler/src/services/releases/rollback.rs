@@ -135,7 +135,8 @@ pub fn restore_service(
     let present = stack.services.get(service).copied();
     let may_be_removed = present.is_some_and(|present| crate::services::secrets::may_return_to_removed(state, present));
     if let Some(file) = kept.revision.spec.files.iter().find(|file| {
-        !(may_be_removed || state.services.secrets.contains_key(&file.secret)) || !state.services.secret_data.contains_key(&file.version)
+        !(may_be_removed || state.services.secrets.contains_key(&file.secret))
+            || !state.services.secret_data.contains_key(&file.version)
     }) {
         return Err(error(
             409,
