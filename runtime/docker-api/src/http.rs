@@ -198,9 +198,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["grpc"]) => buildkit::grpc(&api, &params, request),
         ("POST", ["session"]) => buildkit::session(&api, request),
         ("POST", ["auth"]) => registry::login(&api, request).await,
-        ("GET", ["distribution", name @ .., "json"]) => {
-            distribution::inspect(&api, &name.join("/"), request.headers()).await
-        }
+        ("GET", ["distribution", name @ .., "json"]) => distribution::inspect(&api, name, request.headers()).await,
         ("GET", ["events"]) => events::events(&api, &params),
 
         ("GET", ["containers", "json"]) => containers::list(&api, &params).await,

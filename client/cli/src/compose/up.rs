@@ -58,8 +58,8 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     }
 }
 
-/// Decides how the project runs, and prints the warnings for that kind.
-fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Result<ProjectKind, Failure> {
+/// The first flag that a stack cannot obey, and what to do instead.
+fn plain_only_flag(args: &UpArgs) -> Option<(&'static str, &'static str)> {
     let for_exit_code = "For an exit code: `compose run --rm SERVICE`";
     let making = &args.making;
     let plain_flags = [
@@ -95,8 +95,14 @@ fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Re
         ),
         (args.exit_code_from.is_some(), "up --exit-code-from", for_exit_code),
     ];
-    let plain_flag = plain_flags.into_iter().find(|(is_set, ..)| *is_set);
-    if let Some((_, flag, alternative)) = plain_flag {
+    let (_, flag, alternative) = plain_flags.into_iter().find(|(is_set, ..)| *is_set)?;
+    Some((flag, alternative))
+}
+
+/// Decides how the project runs, and prints the warnings for that kind.
+fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Result<ProjectKind, Failure> {
+    let plain_flag = plain_only_flag(args);
+    if let Some((flag, alternative)) = plain_flag {
         state.refuse_on_stack(flag, alternative)?;
     } else if let Some(error) = state.stack_error.take()
         && project.asks_for_stack()
@@ -105,10 +111,10 @@ fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Re
         // The kind must not depend on a passing fault.
         return Err(error.into());
     }
-    let mut kind = if making.no_stack {
+    let mut kind = if args.making.no_stack {
         ProjectKind::Plain(None)
     } else {
-        project.kind(&state.stack, &state.plain, plain_flag.map(|(_, flag, _)| flag))?
+        project.kind(&state.stack, &state.plain, plain_flag.map(|(flag, _)| flag))?
     };
     if kind == ProjectKind::BecomingStack && !args.services.is_empty() && state.plain.has_service_containers() {
         let reason = "only an up of all services makes it a stack: `compose up -d`";

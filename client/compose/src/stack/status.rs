@@ -54,6 +54,13 @@ impl Deref for StackService {
     }
 }
 
+#[cfg(test)]
+impl std::ops::DerefMut for StackService {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
+
 impl StackStatus {
     /// The services that Compose has deployed.
     pub fn services(&self) -> impl Iterator<Item = &StackService> {

@@ -8,8 +8,9 @@ use serde_json::json;
 use super::registry::credentials;
 use super::{Api, ApiResult, json as document};
 
-pub(super) async fn inspect(api: &Arc<Api>, name: &str, headers: &HeaderMap) -> ApiResult {
-    let described = api.engine.images().inspect_in_registry(name, credentials(headers));
+pub(super) async fn inspect(api: &Arc<Api>, name: &[&str], headers: &HeaderMap) -> ApiResult {
+    let name = name.join("/");
+    let described = api.engine.images().inspect_in_registry(&name, credentials(headers));
     let (descriptor, platforms) = described.await?;
     document(
         StatusCode::OK,

@@ -346,14 +346,16 @@ fn user_at_machine() -> String {
 
 /// The commit that `directory` has checked out, as in [`Beginning::commit`].
 pub(super) async fn git_commit(directory: &Path) -> String {
-    let mut git = tokio::process::Command::new("git");
+    let mut git = std::process::Command::new("git");
     git.args(["describe", "--always", "--dirty", "--exclude=*"])
         .current_dir(directory)
         .env("GIT_OPTIONAL_LOCKS", "0")
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    match tokio::time::timeout(GIT_TIMEOUT, git.output()).await {
-        Ok(Ok(output)) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        .stdin(Stdio::null());
+    let (sender, output) = tokio::sync::oneshot::channel();
+    // The runtime would wait for a blocking task at the command's end.
+    std::thread::spawn(move || drop(sender.send(git.output())));
+    match tokio::time::timeout(GIT_TIMEOUT, output).await {
+        Ok(Ok(Ok(output))) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         Ok(_) | Err(_) => String::new(),
     }
 }
