@@ -9,10 +9,12 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use berth_cli::args::{BackupArgs, Output, RestoreArgs};
 use berth_cli::exit::{FAILED, Failure, Outcome, store_failure};
-use berth_cli::terminal::{eprint_line, print};
+use berth_cli::terminal::{eprint_message, laid_out, print};
 use berth_cli::with_user_hint;
 use berth_node::{BackupHeader, BackupVerifier, InitialCluster, RestoreOptions};
 use berth_sdk::{BackupStream, EtcdClient, SdkError};
+use berth_wire::backups::check_volume_name;
+use berth_wire::message::shell_word;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 
 /// Bytes of backup written between fsyncs. One large fsync at the end would stall the WAL of a store member
@@ -50,12 +52,22 @@ pub(crate) async fn backup(store: &EtcdClient, output: Output, args: BackupArgs)
         .with_context(|| format!("cannot create {}", file.display()))
         .map_err(|error| Failure::new(FAILED, error))?;
     if let Some(host) = &downloaded.0.outdated_host {
-        eprint_line(&format!(
+        eprint_message(&format!(
             "the join token and containers' variables in this backup are not encrypted, because {host} is not upgraded yet"
         ));
     }
     print(&format_summary(output, &downloaded.0, downloaded.1, file))?;
+    if let Some(name) = as_volume_name(file) {
+        eprint_message(&format!(
+            "note: this file has the store's keys, and no volume. If you meant a volume: `berth volume backup {name}`"
+        ));
+    }
     Ok(0)
+}
+
+/// The file's name, if its user may have meant a volume.
+fn as_volume_name(file: &Path) -> Option<&str> {
+    file.to_str().filter(|name| check_volume_name(name).is_ok())
 }
 
 /// Writes the backup stream to the file, verifying it as it arrives.
@@ -188,17 +200,25 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         bump_revision: args.bump_revision,
         cluster_writes: |records| {
             for warning in berth_cluster::restore_warnings(records) {
-                eprint_line(&warning);
+                eprint_message(&warning);
             }
             berth_cluster::writes_after_restore(records)
         },
     };
-    let next = next_step(&options, is_host_data_dir);
-    let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
+    let next = laid_out(&format!("Next: {}", next_step(&options, is_host_data_dir)));
+    let restored = berth_node::restore(&args.file, &options).map_err(|error| {
+        let error = anyhow::Error::from(error);
+        failed(match as_volume_name(&args.file).filter(|_| !args.file.exists()) {
+            Some(name) => {
+                anyhow::anyhow!("{error:#}. This restores a store. For a volume: `berth volume restore {name}`")
+            }
+            None => error,
+        })
+    })?;
     warn_about_incomplete_restore(&restored, &options, is_host_data_dir);
     let text = match output {
         Output::Text => format!(
-            "{}: member {:x} ({}) of the new cluster {:x}, {}\nNext: {next}\n",
+            "{}: member {:x} ({}) of the new cluster {:x}, {}\n{next}\n",
             options.data_dir.display(),
             restored.member,
             options.name,
@@ -229,11 +249,15 @@ fn next_step(options: &RestoreOptions, is_host_data_dir: bool) -> String {
         "restore any other members, and then start berth on all of them".to_owned()
     } else if data_dir.ends_with("store") && data_dir.with_file_name("engine").is_dir() {
         format!(
-            "start berth as before: its service, or berth serve --data-dir {}",
-            parent_dir(data_dir).display()
+            "start berth as before, by its service or with: `berth serve --data-dir {}`",
+            shell_word(&parent_dir(data_dir).to_string_lossy())
         )
     } else {
-        format!("berth store --data-dir {} --name {name}", data_dir.display())
+        format!(
+            "`berth store --data-dir {} --name {}`",
+            shell_word(&data_dir.to_string_lossy()),
+            shell_word(name)
+        )
     }
 }
 
@@ -244,31 +268,33 @@ fn warn_about_incomplete_restore(
     is_host_data_dir: bool,
 ) {
     if restored.header.encrypted && options.ca_keys.is_none() {
-        eprint_line(
+        eprint_message(
             "the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster",
         );
     } else if restored.header.encrypted && !is_host_data_dir {
-        eprint_line(
+        eprint_message(
             "the records of hosts and containers are valid only in DATA/store, with that host's own DATA/cluster beside it",
         );
     }
     if options.ca_keys.is_some() {
-        eprint_line("all grants are void: once the cluster runs, berth access grant creates new ones");
+        eprint_message(
+            "all grants are void. Once the cluster runs, create new ones: `berth access grant NAME --role ROLE`",
+        );
     }
     if is_host_data_dir {
-        eprint_line(
+        eprint_message(
             "old locks and leader keys are back too. A database such as Patroni may then promote an outdated replica \
              and discard newer rows: dump it before you start berth",
         );
     }
     if restored.header.revision > 1 && options.bump_revision == 0 {
-        eprint_line(
+        eprint_message(
             "if v3 keys changed after this file was saved, clients that watch or cache them will keep the lost values: \
              restart those clients, or restore with --bump-revision 1000000000 --mark-compacted",
         );
     }
     if options.skip_hash_check && restored.header.id.is_empty() {
-        eprint_line(
+        eprint_message(
             "a database without a checksum is checked for missing records, but a changed byte in a key or value cannot be found",
         );
     }

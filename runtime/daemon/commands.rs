@@ -37,7 +37,7 @@ async fn run_store_and_engine(global: &GlobalFlags, args: ServeArgs) -> anyhow::
     require_root()?;
     if args.store.discovery_fallback != "exit" {
         bail!(
-            "--discovery-fallback {}: only with berth store",
+            "--discovery-fallback {}: only with `berth store`",
             args.store.discovery_fallback
         );
     }

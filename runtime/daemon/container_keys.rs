@@ -76,7 +76,9 @@ pub(super) async fn start_node(config: NodeConfig) -> anyhow::Result<Node> {
         created.with_context(|| format!("creating {}", marker.display()))?;
     }
     if config.force_new_cluster && config.hosts.is_some() {
-        tracing::warn!("--force-new-cluster undoes revocations that this member missed: check berth access ls");
+        tracing::warn!(
+            "--force-new-cluster undoes revocations that this member missed. Check the grants: `berth access ls`"
+        );
     }
     let node = Node::start(config).await.inspect_err(|_| {
         if !Node::exists(&directory) {

@@ -246,9 +246,8 @@ fn log_level(parsed: &ParsedFlags) -> Result<log::Level, FlagError> {
 fn is_data_dir_initialized(data_dir: &Path) -> Result<bool, FlagError> {
     if data_dir.join("member").is_dir() || data_dir.join("proxy").is_dir() {
         return Err(config_error(format!(
-            "--data-dir {}: it holds the data of etcd itself, which cannot be read; migrate v3 keys with \
-             'berth restore' from an etcd snapshot, and v2 keys with 'berth export' and 'berth import \
-             --keys'",
+            "--data-dir {}: it holds the data of etcd itself, which cannot be read. Migrate v3 keys from an etcd \
+             snapshot with `berth restore`, and v2 keys with `berth export` and `berth import --keys`",
             data_dir.display()
         )));
     }

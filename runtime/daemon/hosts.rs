@@ -19,6 +19,7 @@ use berth_node::{HostInfoFuture, HostInfoHandler, NodeConfig};
 use berth_sdk::EtcdClient;
 use berth_wire::data::{Evidence, Standing};
 use berth_wire::log_options::LogOptions;
+use berth_wire::message::shell_word;
 use berth_wire::network::ClusterNetwork;
 use berth_wire::task_commands::ContainerCommand;
 use tokio::net::TcpListener;
@@ -192,9 +193,10 @@ fn reject_store_directory(data_dir: &Path, store_dir: &Path) -> anyhow::Result<(
     if data_dir.join("member").exists() && !store_dir.exists() {
         let data_dir = data_dir.display();
         bail!(
-            "{data_dir} is the data directory of a standalone store: start it with berth store --data-dir {data_dir}, or move \
-                 what is in it to {}",
-            store_dir.display()
+            "{data_dir} is the data directory of a standalone store. Move what is in it to {}, or start that store: \
+             `berth store --data-dir {}`",
+            store_dir.display(),
+            shell_word(&data_dir.to_string())
         );
     }
     Ok(())

@@ -103,10 +103,10 @@ impl InProcessStore {
         if is_missing {
             tracing::error!(
                 directory = %self.settings.data_dir.display(),
-                "the data of this host's member is missing, so it passes requests on to the other members. \
-                 If they have no majority: run berth cluster restore-quorum on one of them, or stop berth and put the \
-                 directory back or restore a backup. Only if none of these exists: berth leave --force, \
-                 which deletes the key to the cluster's backups and secrets"
+                "the data of this host's member is missing, so it passes requests on to the other members. If they \
+                 have no majority, run on one of them: `berth cluster restore-quorum`. Or stop berth, and put the \
+                 directory back or restore a backup. Only if none of these exists, delete the key to the cluster's \
+                 backups and secrets: `berth leave --force`"
             );
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);

@@ -11,7 +11,7 @@ fn assert_fails(bench: &TestBench, arguments: &[&str], expected: &str) {
     let finished = bench.docker.run(arguments);
     assert_ne!(finished.code, 0, "{arguments:?}");
     assert!(
-        finished.stderr.contains(expected),
+        berth_harness::mentions(&finished.stderr, expected),
         "{expected} is missing in {}",
         finished.stderr
     );

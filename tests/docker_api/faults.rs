@@ -18,7 +18,7 @@ fn assert_fails(bench: &TestBench, arguments: &[&str], code: i32, expected: &str
         finished.stdout, finished.stderr
     );
     assert!(
-        finished.stderr.contains(expected),
+        berth_harness::mentions(&finished.stderr, expected),
         "{arguments:?}: {expected:?} is missing in {}",
         finished.stderr
     );

@@ -74,7 +74,11 @@ pub(crate) fn inspect_object(docker: &DockerCli, kind: &str, name: &str) -> Valu
 pub(crate) fn assert_fails(docker: &DockerCli, args: &[&str], message: &str) {
     let finished = docker.run(args);
     assert_ne!(finished.code, 0, "{args:?}");
-    assert!(finished.stderr.contains(message), "{args:?}: {}", finished.stderr);
+    assert!(
+        berth_harness::mentions(&finished.stderr, message),
+        "{args:?}: {}",
+        finished.stderr
+    );
 }
 
 #[test]

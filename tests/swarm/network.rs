@@ -70,7 +70,10 @@ fn docker_on(hosts: &Hosts, index: u8, line: &str) -> CommandOutput {
 pub(crate) fn assert_prints(output: &CommandOutput, code: i32, fragments: &[&str]) {
     let text = format!("{}{}", output.stdout, output.stderr);
     assert!(
-        output.code == code && fragments.iter().all(|fragment| text.contains(fragment)),
+        output.code == code
+            && fragments
+                .iter()
+                .all(|fragment| berth_harness::mentions(&text, fragment)),
         "expected {code} and {fragments:?}: {output:?}"
     );
 }

@@ -14,6 +14,7 @@ mod moves;
 mod obstacles;
 mod one_host;
 mod recovery;
+mod remedies;
 mod replacements;
 mod replicas;
 mod restarts;
@@ -27,7 +28,7 @@ use std::fs;
 
 use berth_harness::{Hosts, is_full_run, need_root, report_skip};
 
-use self::advice::{command_in, commands_in};
+use self::advice::{command_in, commands_in, words_of};
 use self::site::{Site, VOLUME};
 use crate::berth;
 use crate::network::{expect_eq, expect_that};
@@ -44,5 +45,8 @@ fn skips_slow_procedures() -> bool {
 
 #[track_caller]
 fn assert_mentions(message: &str, fragment: &str) {
-    assert!(message.contains(fragment), "{fragment:?} is missing in:\n{message}");
+    assert!(
+        berth_harness::mentions(message, fragment),
+        "{fragment:?} is missing in:\n{message}"
+    );
 }

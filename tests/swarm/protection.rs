@@ -17,7 +17,7 @@ fn messages(hosts: &Hosts, host: u8, line: &str) -> String {
 
 fn assert_warns(hosts: &Hosts, host: u8, line: &str, expected: &str) {
     let text = messages(hosts, host, line);
-    assert!(text.contains(expected), "{line}: {text}");
+    assert!(berth_harness::mentions(&text, expected), "{line}: {text}");
 }
 
 fn restart(hosts: &mut Hosts, host: u8, flags: &[&str]) {

@@ -9,7 +9,8 @@ use crate::{assert_no_violations, read_repository_file, repository_files};
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
 
 /// The scheduler's layers, lowest first.
-const SCHEDULER_LAYERS: [&[&str]; 8] = [
+const SCHEDULER_LAYERS: [&[&str]; 9] = [
+    &["causes"],
     &["model"],
     &["network"],
     &["placement"],

@@ -5,6 +5,7 @@ mod builds;
 mod crate_dependencies;
 mod documents;
 mod layering;
+mod messages;
 mod sources;
 
 use std::path::{Path, PathBuf};

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::pin::Pin;
 
 use berth_sdk::{EngineClient, EtcdClient};
+use berth_wire::message::shell_word;
 use clap::CommandFactory;
 use tokio::runtime::Builder;
 
@@ -260,7 +261,8 @@ async fn remove_keys_or_containers(
     }
     if let Some(name) = args.names.iter().find(|name| name.contains('/')) {
         return Err(Failure::usage(format!(
-            "no container has a slash in its name, and keys begin with one: berth rm /{name}"
+            "no container has a slash in its name, and keys begin with one: `berth rm {}`",
+            shell_word(&format!("/{name}"))
         )));
     }
     docker::containers::remove(global, args).await

@@ -21,6 +21,11 @@ pub(crate) async fn post<T: DeserializeOwned>(
     read(client.post_value(path, &json!(body)).await)
 }
 
+/// Deletes an object, and returns the response.
+pub(crate) async fn delete<T: DeserializeOwned>(client: &EngineClient, path: &str) -> Result<T, Failure> {
+    read(client.delete_value(path).await)
+}
+
 fn read<T: DeserializeOwned>(response: Result<Value, SdkError>) -> Result<T, Failure> {
     Ok(serde_json::from_value(response?)?)
 }

@@ -88,7 +88,7 @@ pub fn store_failure(error: SdkError) -> Failure {
 /// Maps the error of a route at which only an older daemon, or an engine without a store, responds with 404.
 pub(crate) fn new_route_failure(error: SdkError) -> Failure {
     if error.engine_status() == Some(404) {
-        let text = "this command needs berth serve of this version: upgrade berth on every host, and restart it";
+        let text = "this command needs `berth serve` of this version: upgrade berth on every host, and restart it";
         return Failure::usage(text.to_owned());
     }
     error.into()

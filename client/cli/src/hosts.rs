@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, SettingsChange};
+use berth_wire::operations::MembershipNotes;
 use berth_wire::reasons::{Failover, Pin};
 use serde_json::Value;
 use tokio::time::timeout;
@@ -24,7 +25,7 @@ use crate::docker::containers::{engine_client, for_each_name};
 use crate::docker::{cluster_network, output};
 use crate::exit::{Failure, Outcome};
 use crate::remote::granted_host;
-use crate::terminal::{eprint_line, eprint_message, print, print_line};
+use crate::terminal::{eprint_message, print, print_line};
 
 /// Maximum size of a join token read from standard input.
 const MAX_TOKEN_BYTES: u64 = 8 << 10;
@@ -36,7 +37,7 @@ const NETWORK_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const DOCKER_HOST_HINT: &str =
-    "for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock";
+    "for docker, the containers of all hosts are at:\n    export DOCKER_HOST=unix:///run/berth/cluster.sock";
 
 pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcome {
     match command {
@@ -86,18 +87,17 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
         // Docker's route advises `docker swarm leave`. Scripts match the first words.
         Err(SdkError::Engine { status: 503, .. }) if is_joined => {
             return Err(Failure::usage(
-                "this host is already part of a swarm, which berth hosts shows. To join another, first run berth leave"
-                    .to_owned(),
+                "this host is already part of a swarm. To join another, leave it first: `berth leave`".to_owned(),
             ));
         }
         response => response?,
     };
-    strings(&response["Notes"]).for_each(eprint_line);
+    print_notes(&notes_of(response));
     let hosts = engine.hosts().await?;
     let own = hosts.iter().find(|host| host.is_own);
     let name = own.map_or("this host", |own| own.host.name.as_str());
-    eprint_line(&format!("{name} belongs to the cluster. berth hosts lists all hosts"));
-    eprint_line(DOCKER_HOST_HINT);
+    eprint_message(&format!("{name} belongs to the cluster. List all hosts: `berth hosts`"));
+    eprint_message(DOCKER_HOST_HINT);
     warn_if_two_hosts(&hosts);
     if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(true)).await {
         report
@@ -106,6 +106,19 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
         cluster_network::warn(&report);
     }
     Ok(0)
+}
+
+/// Older hosts respond without notes.
+fn notes_of(response: Value) -> Vec<String> {
+    serde_json::from_value::<MembershipNotes>(response)
+        .unwrap_or_default()
+        .notes
+}
+
+fn print_notes(notes: &[String]) {
+    for note in notes {
+        eprint_message(note);
+    }
 }
 
 fn strings(list: &Value) -> impl Iterator<Item = &str> {
@@ -122,7 +135,7 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
         [_, _] if hosts.len() == 2 => "both are".to_owned(),
         _ => return,
     };
-    eprint_line(&format!(
+    eprint_message(&format!(
         "with two hosts the store takes writes only while {needed} there; with three, any one of them may be lost"
     ));
 }
@@ -130,11 +143,11 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
 async fn leave(global: &GlobalFlags, force: bool, discard_services: bool) -> Outcome {
     let path = format!("/swarm/leave?force={force}&discard-services={discard_services}");
     let response = engine_client(global)?.post_value(&path, &Value::Null).await?;
-    let notes: Vec<&str> = strings(&response["Notes"]).collect();
+    let notes = notes_of(response);
     if notes.is_empty() {
-        eprint_line("this host is on its own again; its containers keep running");
+        eprint_message("this host is on its own again; its containers keep running");
     }
-    notes.into_iter().for_each(eprint_message);
+    print_notes(&notes);
     Ok(0)
 }
 
@@ -166,28 +179,29 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     print(&format_host_table(&details))?;
     if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
         if let Ok(Some(problem)) = engine.authority_problem().await {
-            eprint_line(&problem);
+            eprint_message(&problem);
         }
-        eprint_line(
-            "no quorum: this host cannot accept writes, and the list may be out of date. It cannot reach a majority of \
-             the store's members, unless its log names another cause. If they are gone for good: \
-             berth cluster restore-quorum",
+        eprint_message(
+            "no quorum: this host cannot accept writes, and the list may be out of date. It cannot reach a majority \
+             of the store's members, unless its log names another cause. If they are gone for good: `berth cluster \
+             restore-quorum`",
         );
     }
     if !hosts.iter().any(|row| row.is_own) {
-        eprint_line(
-            "this host is not in the list. If it was removed from its cluster, run berth leave --force, and then berth join",
+        eprint_message(
+            "this host is not in the list. If it was removed from its cluster: `berth leave --force` `berth join \
+             TOKEN`",
         );
     }
     if hosts.len() > 2 && hosts.iter().filter(|row| row.has_vote == Some(true)).count() == 2 {
-        eprint_line(
+        eprint_message(
             "only two members vote, so the store needs both. If no gateway becomes a third one, their logs say why",
         );
     }
     warn_if_two_hosts(&hosts);
     container_access::warn_about_older_hosts(&engine, &hosts).await;
     if let Ok(Ok(info)) = timeout(WARNINGS_TIMEOUT, engine.get_value("/info")).await {
-        strings(&info["Swarm"]["Warnings"]).for_each(eprint_line);
+        strings(&info["Swarm"]["Warnings"]).for_each(eprint_message);
     }
     Ok(0)
 }
@@ -198,9 +212,9 @@ async fn no_cluster_failure(engine: &EngineClient) -> Failure {
         return Failure::usage(problem);
     }
     Failure::usage(
-        "this host belongs to no cluster: berth cluster init creates one, berth join joins one. If its store was \
-         replaced while it was in a cluster, put that store back, or first run berth leave --force, which deletes \
-         this host's key to the cluster's backups and secrets"
+        "this host belongs to no cluster. Create one: `berth cluster init`. Or join one: `berth join TOKEN`. If its \
+         store was replaced while it was in a cluster, put that store back. Or first delete this host's key to the \
+         cluster's backups and secrets: `berth leave --force`"
             .to_owned(),
     )
 }
@@ -220,7 +234,7 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, aband
         let response = engine
             .delete_value(&format!("/nodes/{host}?force={force}&{key}={list}"))
             .await?;
-        strings(&response["Notes"]).for_each(eprint_message);
+        print_notes(&notes_of(response));
         let host = rows
             .iter()
             .find(|row| row.host.name == name)
@@ -232,7 +246,7 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, aband
             if let Some(Failover::Waits(reason)) = Failover::parse(&row.fail_over)
                 && let Some(Pin::Volume(volume)) = Pin::parse(reason)
             {
-                eprint_line(&format!(
+                eprint_message(&format!(
                     "{} has its volume {volume} only on {name}: a container that you create in its place lacks that data",
                     row.name
                 ));
@@ -246,9 +260,9 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, aband
             } else {
                 " if it was ever a member"
             };
-            eprint_line(&format!(
-                "{name} had the key of the cluster's authority{condition}. If you do not trust that machine: \
-                 berth cluster rotate-ca"
+            eprint_message(&format!(
+                "{name} had the key of the cluster's authority{condition}. If you do not trust that machine: `berth \
+                 cluster rotate-ca`"
             ));
         }
         Ok(())

@@ -25,7 +25,7 @@ const TLS_PORT: u16 = 2376;
 const CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
 
 const NO_STORE: &str = "this context leads only to the Docker API. For the store, add --endpoints, or use a context \
-                        with ssh:// or with the port and files of berth access grant";
+    with ssh:// or with the port and files of a grant";
 
 /// The engine that the flags and variables name.
 enum Target {

@@ -31,6 +31,16 @@ pub fn eprint_message(text: &str) {
     eprint_line(&laid_out(text));
 }
 
+/// Prints a message to stdout.
+pub fn print_message(text: &str) -> io::Result<()> {
+    print_line(&laid_out(text))
+}
+
+/// One line of a report as a message with its newline. A newline in the text cannot begin another.
+pub(crate) fn report_line(text: &str) -> String {
+    laid_out(&printable(text)) + "\n"
+}
+
 /// A message as [`berth_wire::message`] shows it, with commands that reach what this one has reached.
 #[must_use]
 pub fn laid_out(text: &str) -> String {

@@ -37,7 +37,7 @@ struct Connection {
 /// Connects to the store as the container.
 pub(crate) async fn connect(caller: &Caller) -> Result<UnixStream, KeysError> {
     let Some(connector) = &caller.host.connector else {
-        return Err(caller.deny("berth engine --store offers only lookups and registration"));
+        return Err(caller.deny("`berth engine --store` offers only lookups and registration"));
     };
     caller.admit(REQUEST_COST).await?;
     let connecting = async {

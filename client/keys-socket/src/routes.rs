@@ -165,7 +165,7 @@ fn deny_write(caller: &Caller, key: &str) -> KeysError {
     let label = name.map_or(format!("{directory}/"), |name| format!("{directory}/{name}/"));
     let other_keys = match caller.host.connector {
         Some(_) => format!("for other keys, add the label berth.keys.write={label} (readers need berth.keys.read)"),
-        None => "berth engine --store offers only lookups and registration".to_owned(),
+        None => "`berth engine --store` offers only lookups and registration".to_owned(),
     };
     caller.deny(&format!(
         "cannot write {key}: to register, PUT {directory}/{}/PORT-PROTOCOL, such as 8080-tcp, with a ttl; {other_keys}",

@@ -39,7 +39,7 @@ impl Setting {
         match *self.is_on.borrow() {
             Some(true) => Ok(()),
             Some(false) => Err(KeysError::denied(
-                "container access is off: run berth access containers on".to_owned(),
+                "container access is off. Switch it on: `berth access containers on`".to_owned(),
             )),
             None => Err(KeysError::unavailable("this host has not reached it yet")),
         }

@@ -9,6 +9,8 @@ mod sets;
 pub use notes::{Note, Notes};
 pub use sets::connected_sets;
 
+use crate::remedy::Remedy;
+
 /// The request of `/berth/abandonments`.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Abandonment {
@@ -126,35 +128,29 @@ impl Cause {
     /// [`Self::describe`], and the ways out.
     #[must_use]
     pub fn advise(&self, source: &str) -> String {
-        let abandon = format!("berth volume abandon {}", shell_word(source));
+        let abandon = Remedy::Abandon(source, None);
         let advice = match self {
-            Self::DiskMissing(_) => format!("mount it, or start empty with {abandon}"),
-            Self::DiskReturned(_) => format!("unmount that for good, or use its files with {abandon}"),
-            Self::Elsewhere(_) => format!("bring it here, or start empty with {abandon}"),
-            Self::Superseded(_) => format!("run its users there, or keep it with {abandon}"),
-            Self::Reverted => format!("run berth volume restore {source}, or keep it with {abandon}"),
-            Self::LeftBehind(_) => format!("copy it back, or keep it with {abandon}"),
-            Self::Cloned => "berth leave makes this machine independent".to_owned(),
-            Self::Removed => {
-                "berth leave --force makes this machine independent, and docker start runs it once".to_owned()
-            }
+            Self::DiskMissing(_) => format!("Mount it, or start empty: {abandon}"),
+            Self::DiskReturned(_) => format!("Unmount that for good, or use its files: {abandon}"),
+            Self::Elsewhere(_) => format!("Bring it here, or start empty: {abandon}"),
+            Self::Superseded(_) => format!("Run its users there, or keep it: {abandon}"),
+            Self::Reverted => format!(
+                "Go back to that: {}. Or keep it: {abandon}",
+                Remedy::Restore(source, None)
+            ),
+            Self::LeftBehind(_) => format!("Copy it back, or keep it: {abandon}"),
+            Self::Cloned => format!("Make this machine independent: {}", Remedy::Leave),
+            Self::Removed => format!(
+                "A start by hand runs it once. Or make this machine independent: {}",
+                Remedy::ForceLeave
+            ),
         };
-        format!("{}: {advice}", self.describe(source))
+        format!("{}. {advice}", self.describe(source))
     }
 }
 
 /// Begins every message of [`Cause::explain`]. Hosts retry a start that has failed with it.
 pub const WAITS: &str = "waits for its data: ";
-
-/// The text as one word of a shell command.
-#[must_use]
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |ch: char| ch.is_ascii_alphanumeric() || "/._-+:@".contains(ch);
-    if text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
 
 #[cfg(test)]
 mod tests {
@@ -216,7 +212,7 @@ mod tests {
     fn a_path_stays_one_word_in_the_advice() {
         let message = Cause::DiskMissing("/srv".to_owned()).explain("/srv/it's $HOME");
         assert!(
-            message.ends_with(r"berth volume abandon '/srv/it'\''s $HOME'"),
+            message.ends_with(r"berth volume abandon '/srv/it'\''s $HOME'`"),
             "{message}"
         );
     }

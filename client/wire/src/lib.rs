@@ -45,6 +45,8 @@ pub mod maps;
 pub mod message;
 pub mod network;
 pub mod oci;
+#[doc(hidden)]
+pub mod operations;
 pub mod ports;
 pub mod prometheus;
 #[doc(hidden)]
@@ -56,6 +58,8 @@ pub mod reference;
 pub mod registration;
 #[doc(hidden)]
 pub mod releases;
+#[doc(hidden)]
+pub mod remedy;
 pub mod request_lines;
 #[doc(hidden)]
 pub mod restores;

@@ -31,8 +31,10 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// How often a half-closed connection is checked for a reset.
 const RESET_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-const NO_CERTIFICATE: &str = "this port needs the certificate of a grant: run berth access grant on a host";
-const NO_GRANT: &str = "this certificate is unknown, revoked or expired: run berth access grant on a host";
+const NO_CERTIFICATE: &str = "this port needs the certificate of a grant. Create one on a host: `berth -H ssh://HOST \
+    access grant NAME --role ROLE`";
+const NO_GRANT: &str = "this certificate is unknown, revoked or expired. Create a new one on a host: `berth -H \
+    ssh://HOST access grant NAME --role ROLE`";
 
 pub(crate) type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 

@@ -396,7 +396,7 @@ impl Cluster {
         if self.settings.new_peer_port() != own.peer_port {
             tracing::warn!(
                 port = own.peer_port,
-                "this host keeps its peer port: another --listen-peer needs berth leave and berth join"
+                "this host keeps its peer port. For another --listen-peer: `berth leave` `berth join TOKEN`"
             );
         }
         let listener = if is_duplicate {

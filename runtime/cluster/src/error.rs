@@ -27,7 +27,10 @@ pub enum ClusterError {
     #[error("{0}")]
     Unavailable(String),
     /// A route under `/berth` needs a cluster.
-    #[error("{}", ApiError::NoCluster("berth cluster init creates one, berth join joins one"))]
+    #[error(
+        "{}",
+        ApiError::NoCluster("create one: `berth cluster init`. Or join one: `berth join TOKEN`")
+    )]
     NoCluster,
     /// An unexpected failure on this host.
     #[error("{0}")]

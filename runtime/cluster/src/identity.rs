@@ -19,8 +19,8 @@ use crate::error::ClusterError;
 use local_host::{ClusterDir, LocalHostConfig};
 
 /// Logged on a cloned host, and returned for the commands that it rejects.
-pub(crate) const DUPLICATE_HOST_MESSAGE: &str = "this machine has a copied disk: another machine is the same host of the cluster, so this one takes no \
-    part in it and serves no keys. Run berth leave here, and then berth join";
+pub(crate) const DUPLICATE_HOST_MESSAGE: &str = "this machine has a copied disk: another machine is the same host of \
+    the cluster. This one takes no part in it and serves no keys. Run here: `berth leave` `berth join TOKEN`";
 
 /// The host record fields that are set at daemon startup.
 #[derive(Debug)]

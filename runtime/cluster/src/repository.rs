@@ -45,7 +45,8 @@ impl Repository {
             return Ok(());
         }
         Err(ClusterError::Conflict(format!(
-            "another repository has replaced the one at {}: berth cluster set --backup-to accepts it",
+            "another repository has replaced the one at {}. To accept it: `berth cluster set --backup-to LOCATION \
+             --backup-key FILE`",
             self.setting.location
         )))
     }
@@ -176,7 +177,9 @@ pub(crate) async fn read_listing(restic: &Restic) -> Result<Listing, ClusterErro
 }
 
 pub(crate) fn backups_off_error() -> ClusterError {
-    ClusterError::Conflict("backups are off: berth cluster set --backup-to switches them on".to_owned())
+    ClusterError::Conflict(
+        "backups are off. Switch them on: `berth cluster set --backup-to LOCATION --backup-key FILE`".to_owned(),
+    )
 }
 
 /// Makes the value of [`Setting::sealed`].
@@ -189,7 +192,8 @@ pub(crate) fn seal_access(keys: &KeyRing, access: &Access) -> Result<String, Clu
 
 pub(crate) async fn open_access(keys: &SecretKeys, sealed: &str) -> Result<Access, ClusterError> {
     let data = keys.current().await?.open(SEALED_AS.0, SEALED_AS.1, sealed);
-    let message = "cannot decrypt the repository's key: repeat berth cluster set with --backup-to and --backup-key";
+    let message =
+        "cannot decrypt the repository's key. Set it again: `berth cluster set --backup-to LOCATION --backup-key FILE`";
     data.and_then(|data| serde_json::from_slice(&data).ok())
         .ok_or_else(|| ClusterError::Conflict(message.to_owned()))
 }

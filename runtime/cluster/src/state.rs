@@ -101,8 +101,8 @@ impl ClusterStore {
             return Ok(());
         }
         Err(ClusterError::unavailable(
-            "this host has not reached a majority of the cluster's store since it started: berth hosts shows which hosts are \
-             silent. The host's own socket works without them",
+            "this host has not reached a majority of the cluster's store since it started. The host's own socket \
+             works without it. See which hosts are silent: `berth hosts`",
         ))
     }
 

@@ -226,7 +226,8 @@ pub enum ArchiveError {
     Read(#[source] io::Error),
     /// The archive is `docker save` output, not a root filesystem.
     #[error(
-        "it contains saved images, not a root file system: docker export CONTAINER makes an archive that can be imported"
+        "it contains saved images, not a root file system. To make an archive that can be imported: `docker export \
+         CONTAINER`"
     )]
     DockerSaveArchive,
     /// A tar header is malformed.

@@ -398,7 +398,8 @@ fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageEr
             return Ok(first);
         }
         return Err(ImageError::InvalidImage(
-            "the archive has neither manifest.json nor index.json; berth import makes an image of plain files"
+            "the archive has neither manifest.json nor index.json. To make an image of plain files: `berth import \
+             FILE`"
                 .to_owned(),
         ));
     }

@@ -4,6 +4,7 @@ use berth_wire::grants::{DOCKER_PORT, Grant, KEYS_PORT, check_name};
 use berth_wire::network::NetworkRejection;
 use berth_wire::transaction::Transaction;
 
+use crate::causes::Cause;
 use crate::model::services::error;
 use crate::model::{Feature, State, TransactionBuilder, keys};
 use crate::services::commands::service_on_port;
@@ -38,7 +39,11 @@ pub fn add(state: &State, grant: &Grant, now: i64) -> Result<Transaction, Networ
     if let Some(role) = valid.iter().map(|other| other.role).find(|role| *role != grant.role) {
         return reject(
             409,
-            &format!("the name has the role {role}: run berth access revoke {name} first"),
+            &Cause::NameHasRole {
+                name,
+                role: &role.to_string(),
+            }
+            .to_string(),
         );
     }
     if state.grants.len() - expired.len() >= MAX_GRANTS || valid.len() >= MAX_GRANTS_PER_NAME {
@@ -78,10 +83,7 @@ pub fn revoke(state: &State, name: &str) -> Result<Transaction, NetworkRejection
     }
     let transaction = writes.build();
     if transaction.writes.is_empty() {
-        return Err(error(
-            404,
-            format!("no grant is named {name:?}: berth access ls lists them"),
-        ));
+        return Err(error(404, Cause::UnknownGrant { name }));
     }
     Ok(transaction)
 }

@@ -24,9 +24,11 @@
 //!   placement                  ledger, filters
 //!   network
 //!   model                      all documents, keys, features, State, transactions
+//!   causes                     the words for what the rules decide
 //! ```
 #![forbid(unsafe_code)]
 
+mod causes;
 mod containers;
 pub mod grants;
 mod model;

@@ -161,7 +161,7 @@ impl Recovery<'_> {
             .keys()
             .any(|key| key.starts_with(&keys::document_key("machines", "")))
         {
-            warnings.push("berth machine does not manage the old machines: remove them at their provider".to_owned());
+            warnings.push("the old machines are no longer managed: remove them at their provider".to_owned());
         }
         let saved = draft.state.backups.records.values().filter(|one| one.last.is_some());
         let report = RecoveryReport {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 
+use crate::causes::Cause;
 use crate::model::{State, StoredHostSettings, TransactionBuilder, backups, keys};
 use crate::network::correct_restored_claims;
 use crate::services::jobs::cron_of;
@@ -133,18 +134,18 @@ pub fn restore_warnings(backup: &BTreeMap<String, String>) -> Vec<String> {
     };
     let restarted = "these services may run again, even if they were removed or scaled to 0 since the backup";
     let skipped = "these jobs will not make up the runs that were due since the backup";
-    let forgotten =
-        "the next compose up reruns any one-time job, such as a migration, that was deployed after the backup";
+    let forgotten = "the next deploy reruns any one-time job, such as a migration, that was deployed after the backup";
     let has_stack = state.services.live().any(|service| service.compose_project().is_some());
-    let warnings =
-        [
-            warning(restarted, &starts),
-            warning(skipped, &|service| cron_of(service).is_some()),
-            has_stack.then(|| forgotten.to_owned()),
-            state.backups.setting.as_ref().map(|_| {
-                "backups are off: unless this is a drill, berth cluster set --backup-to resumes them".to_owned()
-            }),
-        ];
+    let warnings = [
+        warning(restarted, &starts),
+        warning(skipped, &|service| cron_of(service).is_some()),
+        has_stack.then(|| forgotten.to_owned()),
+        state
+            .backups
+            .setting
+            .as_ref()
+            .map(|_| Cause::BackupsOffAfterRestore.to_string()),
+    ];
     warnings.into_iter().flatten().collect()
 }
 

@@ -169,11 +169,15 @@ impl Client {
     pub(crate) fn explain_denied(&self, what: &str) -> String {
         match &self.info.identity {
             Identity::Container(scope) => format!(
-                "container {:?}: cannot {what}: no label allows that; use a certificate from berth access grant",
+                "container {:?}: cannot {what}: no label allows that. Use the certificate of a grant: `berth -H \
+                 ssh://HOST access grant NAME --role ROLE`",
                 scope.name
             ),
             Identity::Person(Person { name, role }) => {
-                format!("person {name:?}: the role {role} cannot {what}: that needs berth access grant --role admin")
+                format!(
+                    "person {name:?}: the role {role} cannot {what}. That needs another grant: `berth -H ssh://HOST \
+                     access grant NAME --role admin`"
+                )
             }
             Identity::Anonymous | Identity::Host | Identity::Certified(_) => format!("no role may {what}"),
         }

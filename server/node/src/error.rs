@@ -143,7 +143,8 @@ pub enum BootstrapError {
     NoOtherMembers,
     /// The member has not been added to the cluster.
     #[error(
-        "--initial-cluster-state existing: the cluster has no member at {urls}: add it first, with 'berth member add {name} {urls}'"
+        "--initial-cluster-state existing: the cluster has no member at {urls}. Add it first: `berth member add \
+         {name} {urls}`"
     )]
     NotAdded {
         /// The member's name.

@@ -15,6 +15,7 @@ mod hosts;
 mod http;
 mod lan;
 mod leftovers;
+mod messages;
 mod pause;
 mod postgres;
 mod process;
@@ -42,6 +43,7 @@ pub use hosts::{HostOptions, Hosts};
 pub use http::{Connection, Response, StreamingResponse, request, request_unix, request_unix_within, request_within};
 pub use lan::Lan;
 pub use leftovers::LeakedResources;
+pub use messages::{mentions, without_targets};
 pub use pause::PausePoint;
 pub use postgres::{
     PostgresWriter, import_postgres_image, import_small_postgres_image, query_postgres, query_postgres_at,

@@ -10,6 +10,8 @@ use nix::unistd::Pid;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{PidfdFlags, pidfd_open};
 
+use crate::messages::{assert_laid_out, mentions};
+
 /// How long a process may take to exit after SIGTERM before the test fails.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -133,7 +135,7 @@ impl CommandOutput {
     pub fn assert_fails(&self, expected: &str) {
         assert_ne!(self.code, 0, "the command succeeded:\n{}", self.stdout);
         assert!(
-            self.stderr.contains(expected),
+            mentions(&self.stderr, expected),
             "{expected:?} is missing in:\n{}",
             self.stderr
         );
@@ -143,7 +145,7 @@ impl CommandOutput {
 /// Runs `command` and waits up to `timeout` for it to exit.
 ///
 /// # Panics
-/// If the command cannot be started or times out.
+/// If the command cannot be started or times out, or a message of `berth` has too long a line.
 pub fn run(command: &mut Command, timeout: Duration) -> CommandOutput {
     let dir = tempfile::tempdir().unwrap();
     let (out, err) = (dir.path().join("out"), dir.path().join("err"));
@@ -164,11 +166,23 @@ pub fn run(command: &mut Command, timeout: Duration) -> CommandOutput {
     }
     let status = child.wait().unwrap();
     let signal = std::os::unix::process::ExitStatusExt::signal(&status).map(|signal| 128 + signal);
+    let stderr = read(&err);
+    if is_built_berth(Path::new(command.get_program())) {
+        assert_laid_out(&stderr);
+    }
     CommandOutput {
         code: status.code().or(signal).unwrap_or(-1),
         stdout: read(&out),
-        stderr: read(&err),
+        stderr,
     }
+}
+
+/// Whether this is the binary under test, and not that of an earlier release. Cargo puts it beside the tests' `deps`.
+fn is_built_berth(program: &Path) -> bool {
+    let test = std::env::current_exe().unwrap_or_default();
+    test.ancestors()
+        .nth(2)
+        .is_some_and(|directory| program == directory.join("berth"))
 }
 
 /// Waits for an unreaped child to exit. Returns false on timeout.

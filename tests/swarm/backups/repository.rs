@@ -17,7 +17,10 @@ exec $RESTIC "$@""#;
 
 #[track_caller]
 fn assert_fails(output: &CommandOutput, message: &str) {
-    assert!(output.code == 1 && output.stderr.contains(message), "{output:?}");
+    assert!(
+        output.code == 1 && berth_harness::mentions(&output.stderr, message),
+        "{output:?}"
+    );
 }
 
 fn count_files(site: &Site, directory: &str) -> usize {

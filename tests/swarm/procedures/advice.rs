@@ -1,47 +1,55 @@
 //! Reads the commands out of a message, so that a test runs what Berth prints.
 
-/// The subcommands and fixed values that advice uses.
-const KEYWORDS: &str = "abandon access backup cluster compose create down drain grant hosts init join leave off \
-                        promote rebalance restore-quorum rm rotate-ca scale service set stack token up update volume";
+use berth_harness::without_targets;
+use berth_wire::message::{PROGRAMS, commands};
 
-/// Whether a token continues a command: a keyword, a flag, or the name of a host or of something in the project.
-fn is_argument(token: &str) -> bool {
-    let has_prefix = ["-", "/", "host0", "host1", "host2", "shop", "db"].map(|prefix| token.starts_with(prefix));
-    has_prefix.contains(&true) || KEYWORDS.split(' ').any(|keyword| keyword == token)
-}
-
-/// The commands in a message, in their order. Each ends at punctuation, at the end of its line, or where prose resumes.
+/// The commands in a message, in their order. Berth's client prints each on an indented line, and Docker's leaves it
+/// in backticks.
 pub(super) fn commands_in(message: &str) -> Vec<String> {
-    let mut commands = Vec::new();
-    for clause in message.replace(". ", "\n").split(['\n', ',', ';', ':', '(', ')', '"']) {
-        let mut tokens = clause.split_whitespace().peekable();
-        while let Some(program) = tokens.find(|token| ["berth", "docker", "compose"].contains(token)) {
-            let arguments: Vec<&str> = std::iter::from_fn(|| tokens.next_if(|token| is_argument(token))).collect();
-            if !arguments.is_empty() {
-                commands.push(format!("{program} {}", arguments.join(" ")));
-            }
+    let mut all = Vec::new();
+    for line in message.lines() {
+        let own = line.trim_start();
+        if line.starts_with("    ") && PROGRAMS.iter().any(|program| own.starts_with(program)) {
+            all.push(own.to_owned());
+        } else {
+            all.extend(commands(own).into_iter().map(str::to_owned));
         }
     }
-    commands
+    all
 }
 
-/// The first command in a message that begins with `start`.
+/// The first command in a message that begins with `start`, apart from the flags that name its host and project.
 #[track_caller]
 pub(super) fn command_in(message: &str, start: &str) -> String {
-    let found = commands_in(message).into_iter().find(|line| line.starts_with(start));
+    let wanted = without_targets(start);
+    let is_wanted = |line: &String| without_targets(line).starts_with(&wanted);
+    let found = commands_in(message).into_iter().find(is_wanted);
     assert!(found.is_some(), "no {start:?} is advised in:\n{message}");
     found.unwrap()
 }
 
+/// The words that a shell makes of a command line.
+pub(super) fn words_of(line: &str) -> Vec<String> {
+    let (mut words, mut is_quoted, mut is_escaped) = (vec![String::new()], false, false);
+    for one in line.chars() {
+        match one {
+            _ if std::mem::take(&mut is_escaped) => words.last_mut().unwrap().push(one),
+            '\'' => is_quoted = !is_quoted,
+            '\\' if !is_quoted => is_escaped = true,
+            ' ' if !is_quoted => words.push(String::new()),
+            _ => words.last_mut().unwrap().push(one),
+        }
+    }
+    words.retain(|word| !word.is_empty());
+    words
+}
+
 #[test]
-fn commands_end_where_the_prose_resumes() {
-    let message = "berth is locked out. Run berth hosts rm host1 here; then berth leave --force and berth join. host2 \
-                   waits (berth volume promote shop_data.moved-1)";
-    let expected = [
-        "berth hosts rm host1",
-        "berth leave --force",
-        "berth join",
-        "berth volume promote shop_data.moved-1",
-    ];
-    assert_eq!(commands_in(message), expected);
+fn commands_come_from_their_lines_and_from_backticks() {
+    let down = "berth -H unix:///a compose -p shop down db";
+    let message =
+        format!("berth is locked out.\n  Run:\n    {down}\nError: it waits: `berth leave` `berth join TOKEN`");
+    assert_eq!(commands_in(&message), [down, "berth leave", "berth join TOKEN"]);
+    assert_eq!(command_in(&message, "berth compose down"), down);
+    assert_eq!(words_of(r"a  'b c'\''d'"), ["a", "b c'd"]);
 }

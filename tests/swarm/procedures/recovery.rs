@@ -234,7 +234,10 @@ fn recover_from_a_lost_majority(site: &mut Site) {
 fn restore_a_stale_backup(site: &mut Site) {
     (1..3).for_each(|index| site.stop(index));
     let message = site.fails(0, "berth backup stale");
-    site.ok(0, &format!("{} stale", command_in(&message, "berth backup --stale")));
+    site.ok(
+        0,
+        &command_in(&message, "berth backup --stale").replace("FILE", "stale"),
+    );
     fs::rename(site.file("stale"), site.file("backup")).unwrap();
     site.check();
     site.stop(0);

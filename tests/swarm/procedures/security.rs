@@ -35,12 +35,10 @@ fn no_row_is_lost_when_all_certificates_have_expired() {
 
 /// Runs the commands for a locked-out host in the order of the message.
 fn readmit(site: &Site, index: u8, message: &str) {
-    let line = message.lines().find(|line| line.contains("berth hosts rm")).unwrap();
-    for command in commands_in(line)
-        .iter()
-        .filter(|command| !command.starts_with("berth cluster"))
-    {
-        site.ok(if command.starts_with("berth hosts") { 0 } else { index }, command);
+    let commands = commands_in(message);
+    let order = commands.iter().skip_while(|command| !command.contains(" hosts rm "));
+    for command in order.take(3) {
+        site.ok(if command.contains(" hosts rm ") { 0 } else { index }, command);
         assert_eq!(site.holders(), [index]);
     }
 }
@@ -76,7 +74,7 @@ fn distrust_a_removed_host(site: &mut Site) {
     let rotated = site.follow(0, &removed, "berth cluster rotate-ca");
     site.repeat(
         0,
-        &format!("{} ops --role admin", command_in(&rotated, "berth access grant")),
+        &command_in(&rotated, "berth access grant").replace("NAME --role ROLE", "ops --role admin"),
     );
     site.ok(0, "berth access revoke ops");
     assert_eq!(site.server_start(), server);

@@ -108,13 +108,15 @@ impl Site {
         fs::write(self.file("shop.yaml"), text).unwrap();
     }
 
-    /// Runs a command as it is typed on a host, in the project's directory. `docker` uses the cluster socket, and a
-    /// `berth join` gets the current token.
+    /// Runs a command as it is typed on a host, in the project's directory. `docker` uses the cluster socket. The host
+    /// stands in for `ssh://HOST`, and a `berth join` gets the current token.
     pub(super) fn run(&self, index: u8, line: &str) -> CommandOutput {
-        let tokens: Vec<&str> = line.split_whitespace().collect();
+        let words = words_of(line);
+        let tokens = Vec::from_iter(words.iter().map(String::as_str).filter(|word| *word != "TOKEN"));
         let mut command = match tokens.as_slice() {
             ["docker", rest @ ..] => cluster_docker_cli(&self.hosts, index).command(rest),
-            ["berth", "-H", "cluster", rest @ ..] => self.hosts.command(index, "cluster.sock", rest),
+            ["berth", "-H", "cluster" | "ssh://HOST", rest @ ..] => self.hosts.command(index, "cluster.sock", rest),
+            ["berth", "-H", socket, rest @ ..] => self.hosts.command(index, socket.trim_start_matches("unix://"), rest),
             ["berth", rest @ ..] => self.hosts.command(index, "berth.sock", rest),
             _ => panic!("unknown program: {line}"),
         };
@@ -158,7 +160,10 @@ impl Site {
     /// Repeats a command until its output has `fragment`, and returns that output.
     #[track_caller]
     pub(super) fn expect_message(&self, index: u8, line: &str, fragment: &str) -> String {
-        expect_that(|| message_of(&self.run(index, line)), |text| text.contains(fragment))
+        expect_that(
+            || message_of(&self.run(index, line)),
+            |text| berth_harness::mentions(text, fragment),
+        )
     }
 
     /// Runs the command of a message that begins with `start`.

@@ -9,7 +9,7 @@ const CREATE: &str = "service create -d --no-resolve-image --update-monitor 500m
 fn assert_mentions(output: &CommandOutput, code: i32, texts: &[&str]) {
     let all = format!("{}{}", output.stdout, output.stderr);
     assert!(
-        output.code == code && texts.iter().all(|text| all.contains(text)),
+        output.code == code && texts.iter().all(|text| berth_harness::mentions(&all, text)),
         "{output:?}"
     );
 }

@@ -7,7 +7,7 @@ use crate::args::{GlobalFlags, Output};
 use crate::docker::containers::engine_client;
 use crate::docker::output;
 use crate::exit::{FAILED, Outcome};
-use crate::terminal::{eprint_line, escape_as_single_line, print, print_line};
+use crate::terminal::{eprint_line, print, print_line, report_line};
 
 /// Local containers that are named per host, so that they do not bury the token. The rest are counted.
 const MAX_NAMED_CONTAINERS: usize = 20;
@@ -43,7 +43,7 @@ fn format_report(report: &NetworkReport) -> String {
             report.hosts.iter().map(|host| host_row(host, &report.problems)),
         );
     }
-    text.extend(report.problems.iter().map(|problem| escape_as_single_line(problem)));
+    text.extend(report.problems.iter().map(|problem| report_line(problem)));
     text
 }
 
@@ -72,7 +72,7 @@ fn host_row(host: &HostReport, problems: &[String]) -> Vec<String> {
 /// Prints the local containers and the problems to standard error.
 pub(crate) fn warn(report: &NetworkReport) {
     for line in local_notes(report).iter().chain(&report.problems) {
-        eprint_line(escape_as_single_line(line).trim_end());
+        eprint_line(report_line(line).trim_end());
     }
 }
 
@@ -102,7 +102,7 @@ fn local_notes(report: &NetworkReport) -> Vec<String> {
         if names.len() > MAX_NAMED_CONTAINERS {
             let rest = names.len() - MAX_NAMED_CONTAINERS;
             notes.push(format!(
-                "and {rest} more on {}: berth network check -o json lists them",
+                "and {rest} more on {}. List them: `berth network check -o json`",
                 host.name
             ));
         } else if names.is_empty() && host.has_explicit_subnet {

@@ -119,7 +119,7 @@ pub(crate) async fn kill(global: &GlobalFlags, args: KillArgs) -> Outcome {
 
 pub(crate) async fn remove(global: &GlobalFlags, args: RmArgs) -> Outcome {
     if args.keyspace.v3 {
-        return Err(Failure::usage("--v3 is for keys: berth rm --v3 KEY".to_owned()));
+        return Err(Failure::usage("--v3 is for keys: `berth rm --v3 KEY`".to_owned()));
     }
     if args.recursive || args.dir || args.with_value.is_some() || args.with_index.is_some() {
         return Err(Failure::usage(

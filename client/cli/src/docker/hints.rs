@@ -15,8 +15,8 @@ use crate::in_container::is_in_container;
 /// Error message suffixes that mean nothing is listening on an endpoint.
 const NOT_LISTENING_SUFFIXES: [&str; 2] = ["connection refused", "no such file or directory"];
 
-const ACCESS_PORT_HINT: &str = "a host closes this port while it has no valid grant or reaches no majority of the store: \
-                                try another with BERTH_ACCESS_HOST, or run berth hosts on the host itself";
+const ACCESS_PORT_HINT: &str = "a host closes this port while it has no valid grant or reaches no majority of the \
+    store. Try another with BERTH_ACCESS_HOST, or check its state on the host itself";
 
 const STORE_HINT: &str =
     "is the store running? `systemctl start berth` or `berth serve` starts it with an engine, `berth store` alone";
@@ -24,7 +24,7 @@ const STORE_HINT: &str =
 /// etcd's cause if a request has no user with the permission. Denials of grants and containers have their own.
 const INSUFFICIENT_CREDENTIALS: &str = "Insufficient credentials";
 
-const USER_HINT: &str = "name a user who may do this, as in berth --username root COMMAND";
+const USER_HINT: &str = "name a user who may do this: `berth --username root COMMAND`";
 
 /// Appends the hint to an error of the store that consists only of its cause.
 pub fn with_user_hint(cause: &str) -> String {

@@ -12,6 +12,8 @@ use berth_wire::access::Role;
 use berth_wire::clock;
 use berth_wire::cluster::host_prefix;
 use berth_wire::grants::{DOCKER_PORT, Grant, GrantResponse, KEYS_PORT};
+use berth_wire::message::shell_word;
+use berth_wire::operations::Warnings;
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 use serde_json::json;
 
@@ -19,8 +21,9 @@ use crate::args::{AccessCommand, GlobalFlags, GrantArgs, Output, RoleName};
 use crate::cert::{create_private_file, leaf_cert_params, set_name_and_validity};
 use crate::docker::containers::{engine_client, now_unix_seconds};
 use crate::docker::output::format_table;
+use crate::documents;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{eprint_line, print, print_line};
+use crate::terminal::{print, print_line};
 
 const GRANTS_PATH: &str = "/berth/grants";
 
@@ -42,7 +45,7 @@ fn explain_missing_route(failure: Failure) -> Failure {
         .and_then(|error| error.downcast_ref::<SdkError>())
     {
         Some(SdkError::Engine { status: 404, message }) if message.contains("page not found") => Failure::usage(
-            "this daemon has no berth access: it needs berth serve of this version, so upgrade and restart it"
+            "this daemon has no `berth access`: it needs `berth serve` of this version, so upgrade and restart it"
                 .to_owned(),
         ),
         _ => failure,
@@ -50,12 +53,12 @@ fn explain_missing_route(failure: Failure) -> Failure {
 }
 
 async fn revoke(engine: &EngineClient, name: &str, output: Output) -> Result<(), Failure> {
-    let response = engine.delete_value(&format!("{GRANTS_PATH}/{name}")).await?;
+    let Warnings { warnings } = documents::delete(engine, &format!("{GRANTS_PATH}/{name}")).await?;
     match output {
         Output::Text => print_line(name)?,
-        Output::Json => print_line(&json!({ "revoked": name, "warnings": response["warnings"] }).to_string())?,
+        Output::Json => print_line(&json!({ "revoked": name, "warnings": warnings }).to_string())?,
     }
-    super::strings(&response["warnings"]).for_each(eprint_line);
+    super::print_notes(&warnings);
     Ok(())
 }
 
@@ -75,6 +78,8 @@ async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Resul
         format!("tcp://{host}:{DOCKER_PORT}"),
     );
     let dir = dir.display().to_string();
+    let [env, ca, cert, key] =
+        ["env", "ca.pem", "cert.pem", "key.pem"].map(|file| shell_word(&format!("{dir}/{file}")));
     print_line(&match output {
         Output::Json => json!({ "grant": grant, "directory": dir, "password": password, "keys": keys,
             "docker": docker, "warnings": response.warnings })
@@ -82,16 +87,17 @@ async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Resul
         Output::Text => format!(
             "{} is {} until {}, at these ports of every host:\n  \
              keys    {keys}\n  web UI  {keys}/ui\n  Docker  {docker}\n\
-             For docker, etcdctl and berth, on any machine with a copy of the directory: . {dir}/env\n\
-             For curl: curl --cacert {dir}/ca.pem --cert {dir}/cert.pem --key {dir}/key.pem {keys}/v2/keys/\n\
+             For docker, etcdctl and berth, on any machine with a copy of the directory:\n    . {env}\n\
+             For curl:\n    curl --cacert {ca} --cert {cert} --key {key} {url}\n\
              For a browser, use a separate profile, since the cluster's CA could sign for any site.\n\
              There, trust {dir}/ca.pem and import {dir}/browser.p12. Its password is shown only now: {password}",
             grant.name,
             grant.role,
-            format_expiry(&grant)
+            format_expiry(&grant),
+            url = shell_word(&format!("{keys}/v2/keys/"))
         ),
     })?;
-    response.warnings.iter().for_each(|warning| eprint_line(warning));
+    super::print_notes(&response.warnings);
     Ok(())
 }
 
@@ -106,7 +112,7 @@ async fn fill_directory(
     let hosts = engine.hosts().await.unwrap_or_default();
     let own = hosts.iter().find(|row| row.is_own);
     let prefix = own.and_then(|row| host_prefix(&row.host));
-    let response: GrantResponse = serde_json::from_value(engine.post_value(GRANTS_PATH, &json!(grant)).await?)?;
+    let response: GrantResponse = documents::post(engine, GRANTS_PATH, &grant).await?;
     let env = include_str!("access/env.sh")
         .replace("{fingerprint}", &grant.fingerprint)
         .replace("{name}", &grant.name)

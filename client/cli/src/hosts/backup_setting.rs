@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::args::{BackupSettingFlags, Output};
 use crate::exit::{Failure, INTERRUPTED, new_route_failure};
-use crate::terminal::{eprint_line, print_line};
+use crate::terminal::{eprint_message, laid_out, print_line};
 
 /// No more of a file is read. That is already more than [`Access::validate`] accepts.
 const MAX_FILE_BYTES: u64 = 128 << 10;
@@ -39,7 +39,7 @@ pub(super) async fn set(engine: &EngineClient, flags: &BackupSettingFlags, outpu
         keep: flags.backup_keep
     });
     if opens && flags.backup_to.as_deref() != Some(SettingChange::OFF) {
-        eprint_line("opening the repository on every host");
+        eprint_message("opening the repository on every host");
     }
     let response = tokio::select! {
         response = engine.post_value("/berth/backups/setting", &change) => Some(response),
@@ -57,13 +57,13 @@ pub(super) async fn set(engine: &EngineClient, flags: &BackupSettingFlags, outpu
                 .as_ref()
                 .map(|env| format!(" and {}", env.display()))
                 .unwrap_or_default();
-            eprint_line(&format!("wrote {}; keep it{env} outside the cluster", path.display()));
+            eprint_message(&format!("wrote {}; keep it{env} outside the cluster", path.display()));
         }
     }
     match response {
         None => Err(Failure::new(
             INTERRUPTED,
-            anyhow::anyhow!("the change continues: berth volume snapshots shows its result"),
+            anyhow::anyhow!("the change continues. See its result: `berth volume snapshots`"),
         )),
         Some(response) => show(&serde_json::from_value(response.map_err(new_route_failure)?)?, output),
     }
@@ -76,12 +76,12 @@ fn show(outcome: &SettingOutcome, output: Output) -> Result<(), Failure> {
         keep,
         warnings,
     } = outcome;
-    warnings.iter().map(String::as_str).for_each(eprint_line);
+    warnings.iter().map(String::as_str).for_each(eprint_message);
     print_line(&match output {
         Output::Json => json!(outcome).to_string(),
-        Output::Text if *is_on => {
-            format!("backups go to {location} and stay for {keep}: berth volume snapshots shows them")
-        }
+        Output::Text if *is_on => laid_out(&format!(
+            "backups go to {location} and stay for {keep}. See them: `berth volume snapshots`"
+        )),
         Output::Text if location.is_empty() => "backups are off".to_owned(),
         Output::Text => format!("backups are off; the snapshots in {location} can still be restored"),
     })?;

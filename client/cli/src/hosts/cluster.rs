@@ -5,6 +5,7 @@ use std::path::Path;
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{HostRow, Strategy};
 use berth_wire::log_options::{self, LogOptions};
+use berth_wire::message::shell_word;
 use berth_wire::network::{Mode, NEW_CLUSTER_MODE, NetworkReport, NetworkSetting};
 use tokio::time::timeout;
 
@@ -15,7 +16,7 @@ use crate::args::{
 use crate::docker::cluster_network;
 use crate::documents;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{eprint_line, eprint_message, print_line};
+use crate::terminal::{eprint_message, print_line};
 
 /// If one of these files is present, `berth up` was probably meant to be `berth compose up`.
 const COMPOSE_FILES: [&str; 4] = [
@@ -44,7 +45,7 @@ pub(super) async fn run(engine: &EngineClient, action: ClusterAction, output: Ou
             return Err(no_cluster_failure(engine).await);
         }
         if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
-            eprint_line("no quorum: berth hosts shows which hosts are silent");
+            eprint_message("no quorum. See which hosts are silent: `berth hosts`");
         }
     }
     outcome
@@ -59,8 +60,8 @@ pub(super) async fn up(engine: &EngineClient, args: &HostsUpArgs) -> Outcome {
     } else if hosts.is_empty() {
         if let Some(file) = COMPOSE_FILES.iter().find(|file| Path::new(file).exists()) {
             return Err(Failure::usage(format!(
-                "berth up makes this host the first of a cluster. To start what is in {file}: berth compose up. If \
-                 you mean the cluster: berth cluster init"
+                "`berth up` makes this host the first of a cluster. To start what is in {file}: `berth compose up`. \
+                 If you mean the cluster: `berth cluster init`"
             )));
         }
         return create(engine, &args.init, Output::Text).await;
@@ -74,8 +75,8 @@ async fn init(engine: &EngineClient, args: &ClusterInitArgs, output: Output) -> 
     reject_address_change(&hosts, &args.advertise_addr)?;
     if !hosts.is_empty() {
         return Err(Failure::usage(
-            "this host is in a cluster already: berth cluster token prints the join command, and berth cluster set \
-             changes settings"
+            "this host is in a cluster already. For the join command: `berth cluster token`. To change settings: \
+             `berth cluster set --help`"
                 .to_owned(),
         ));
     }
@@ -87,8 +88,8 @@ fn reject_address_change(hosts: &[HostRow], address: &str) -> Result<(), Failure
         && !["", &own.address, &format!("{}:{}", own.address, own.port)].contains(&&*address.replace(['[', ']'], ""))
     {
         return Err(Failure::usage(format!(
-            "this host is in a cluster already, with the address {}. To change it: berth leave, then \
-             berth cluster init or berth join with --advertise-addr",
+            "this host is in a cluster already, with the address {}. To change it, leave: `berth leave`. Then add \
+             --advertise-addr to one of these: `berth join TOKEN` `berth cluster init`",
             own.address
         )));
     }
@@ -107,10 +108,10 @@ async fn create(engine: &EngineClient, args: &ClusterInitArgs, output: Output) -
     configure_logs(engine, logs).await?;
     configure_network(engine, &args.settings, true).await?;
     if output == Output::Text {
-        eprint_line("this host is the first of a cluster. To add another one, run there:");
+        eprint_message("this host is the first of a cluster. To add another one, run there:");
     }
     print_join_command(engine, false, output).await?;
-    eprint_line(DOCKER_HOST_HINT);
+    eprint_message(DOCKER_HOST_HINT);
     Ok(0)
 }
 
@@ -133,16 +134,17 @@ async fn rotate_ca(engine: &EngineClient, output: Output) -> Outcome {
 
 async fn replace_authority(engine: &EngineClient) -> Result<(), Failure> {
     let unreachable_hosts = engine.replace_authority().await?;
-    eprint_line(
+    eprint_message(
         "the cluster has a new CA and a new token. Save a member's directory `cluster` again: later backups need it",
     );
-    eprint_line("all grants are void: berth access grant creates new ones");
+    eprint_message("all grants are void. Create new ones: `berth access grant NAME --role ROLE`");
     for name in unreachable_hosts {
-        eprint_line(&format!(
-            "{name} did not respond and is locked out now. Run berth hosts rm --force {name} here; then berth leave \
-             --force and berth join there. Services wait for its volumes until then"
+        eprint_message(&format!(
+            "{name} did not respond and is locked out now. Services wait for its volumes. Run here: `berth hosts rm \
+             --force {}`. Then there: `berth leave --force` `berth join TOKEN`",
+            shell_word(&name)
         ));
-        eprint_line(&format!(
+        eprint_message(&format!(
             "until it is removed, {name} stays in the cluster network: it reaches containers, and may get clients"
         ));
     }
@@ -202,8 +204,8 @@ async fn configure_network(
         None => {
             if let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(false)).await {
                 if is_new_cluster && report.mode == Mode::Off {
-                    eprint_line(
-                        "the cluster network could not be set up: berth cluster set --network encrypted shows why",
+                    eprint_message(
+                        "the cluster network could not be set up. See why: `berth cluster set --network encrypted`",
                     );
                 } else if is_new_cluster {
                     print_network_setting(&report);
@@ -225,14 +227,14 @@ async fn configure_network(
 }
 
 fn print_network_setting(report: &NetworkReport) {
-    eprint_line(&format!(
+    eprint_message(&format!(
         "the cluster network is {}",
         cluster_network::format_setting(report)
     ));
     if report.mode != Mode::Off {
-        eprint_line(
-            "other machines in that range are now out of reach: \
-             berth cluster set --network off undoes that, and --range chooses another",
+        eprint_message(
+            "other machines in that range are now out of reach. To choose another with --range, first undo this: \
+             `berth cluster set --network off`",
         );
     }
 }

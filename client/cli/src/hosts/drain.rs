@@ -9,14 +9,17 @@ use std::time::Duration;
 
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{Availability, HostDocument, HostRow, MoveRow, PlacementRow, SettingsChange};
+use berth_wire::message::shell_word;
+use berth_wire::operations::RebalancePlan;
 use berth_wire::reasons::{MoveNote, Pin, Stay, Wait};
 use tokio::time::sleep;
 
 use crate::args::{DrainArgs, GlobalFlags, Output, RebalanceArgs};
 use crate::docker::containers::engine_client;
 use crate::docker::output;
+use crate::documents;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{confirm, eprint_line, print, print_line};
+use crate::terminal::{confirm, eprint_message, print, print_line, print_message};
 
 /// Poll interval while waiting for containers to move to other hosts.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,13 +52,16 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     let Some(row) = resolve_host(&hosts, &args.name) else {
         // The daemon knows whether the host or the cluster is missing.
         engine.change_host(&args.name, &SettingsChange::default()).await?;
-        return Err(Failure::usage(format!("node {} not found: see berth hosts", args.name)));
+        return Err(Failure::usage(format!(
+            "node {} not found. List the hosts: `berth hosts`",
+            args.name
+        )));
     };
     let (id, name) = (&row.host.id, &row.host.name);
     if args.undo {
         set_availability(engine, id, Availability::Active).await?;
-        eprint_line(&format!(
-            "{name} gets containers again; berth rebalance moves some there"
+        eprint_message(&format!(
+            "{name} gets containers again. To move some there: `berth rebalance`"
         ));
         return Ok(0);
     }
@@ -74,7 +80,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     let at_end = leftovers::monitor(engine, id, &at_start, &drain.followed).await?;
     let new_problem = at_end.problem.iter().filter(|_| at_start.problem.is_none());
     for message in new_problem.chain(&at_end.remaining) {
-        eprint_line(message);
+        eprint_message(message);
     }
     Ok(if at_end.ended.is_empty() { code } else { FAILED })
 }
@@ -121,7 +127,7 @@ impl Drain<'_> {
         follow_drain(self).await?;
         let (code, name) = (report_drain(self).await?, &self.host.name);
         if !have_volumes_moved {
-            eprint_line(&format!(
+            eprint_message(&format!(
                 "not all volumes have left {name}; remove the causes above, then repeat the command"
             ));
             return Ok(FAILED);
@@ -129,8 +135,9 @@ impl Drain<'_> {
         let has_volume =
             |row: &PlacementRow| row.host == *name && matches!(Pin::parse(&row.stays), Some(Pin::Volume(_)));
         if !self.moves_volumes && self.engine.placements(None).await?.iter().any(has_volume) {
-            eprint_line(&format!(
-                "berth drain --volumes {name} also moves volumes, with what uses them"
+            eprint_message(&format!(
+                "to move volumes too, with what uses them: `berth drain --volumes {}`",
+                shell_word(name)
             ));
         }
         Ok(code)
@@ -167,14 +174,14 @@ async fn report_drain(drain: &Drain<'_>) -> Outcome {
     };
     rows.retain(|row| followed.contains(&row.id) && has_failed(row));
     for row in rows.iter().filter(|row| row.host != name) {
-        eprint_line(&format!("{} {}", row.name, row.waits));
+        eprint_message(&format!("{} {}", row.name, row.waits));
     }
     if rows.is_empty() {
         return report_remaining_containers(drain).await;
     }
-    eprint_line(&format!(
-        "{name} is drained, but not all of its containers run elsewhere: see berth why {}",
-        rows[0].name
+    eprint_message(&format!(
+        "{name} is drained, but not all of its containers run elsewhere. See why: `berth why {}`",
+        shell_word(&rows[0].name)
     ));
     Ok(FAILED)
 }
@@ -207,7 +214,7 @@ async fn follow_drain(drain: &mut Drain<'_>) -> Result<(), Failure> {
                 .iter()
                 .filter(|row| pending.contains_key(&row.id) && row.host != name);
             for row in begun {
-                eprint_line(&format!(
+                eprint_message(&format!(
                     "{} had begun to move, and continues to {}{}",
                     row.name,
                     row.host,
@@ -222,7 +229,7 @@ async fn follow_drain(drain: &mut Drain<'_>) -> Result<(), Failure> {
                 continue;
             };
             match unmovable_reason(row, &drained).filter(|_| row.host == name) {
-                Some(why) => print_line(&format!("{} stays: {why}", row.name))?,
+                Some(why) => print_message(&format!("{} stays: {why}", row.name))?,
                 None if row.host != name && row.is_settled => {
                     print_line(&format!(
                         "{} moved to {}{}",
@@ -284,7 +291,7 @@ async fn report_remaining_containers(drain: &Drain<'_>) -> Outcome {
         // An unreachable host's container count is unreliable: it excludes containers rescheduled elsewhere,
         // which a partitioned host may still be running.
         if drained.silent.is_some() {
-            eprint_line(&format!(
+            eprint_message(&format!(
                 "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
             ));
             return Ok(FAILED);
@@ -295,18 +302,19 @@ async fn report_remaining_containers(drain: &Drain<'_>) -> Outcome {
             running = active.unwrap_or(0) as u64;
             if running == 0 {
                 let doubt = if active.is_some() { "" } else { ", by its last report" };
-                eprint_line(&format!(
-                    "no container runs on {name}{doubt}. berth drain --undo {name} lets it have some again"
+                eprint_message(&format!(
+                    "no container runs on {name}{doubt}. To let it have some again: `berth drain --undo {}`",
+                    shell_word(name)
                 ));
                 return Ok(0);
             }
         }
         sleep(POLL_INTERVAL).await;
     }
-    eprint_line(&format!(
+    eprint_message(&format!(
         "{name} is drained, with {running} running that cannot move or belong to its own socket, unless \
-         {name} has failed since its last report: {} ps --filter node={name}",
-        "berth -H cluster"
+         {name} has failed since its last report. List them: `berth -H cluster ps --filter {}`",
+        shell_word(&format!("node={name}"))
     ));
     Ok(FAILED)
 }
@@ -334,7 +342,7 @@ struct MoveStatusPrinter(String);
 impl MoveStatusPrinter {
     fn report(&mut self, row: &PlacementRow) {
         if !row.waits.is_empty() && self.0 != row.waits {
-            eprint_line(&format!("{} {}", row.name, row.waits));
+            eprint_message(&format!("{} {}", row.name, row.waits));
             self.0.clone_from(&row.waits);
         }
     }
@@ -342,17 +350,18 @@ impl MoveStatusPrinter {
 
 pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Outcome {
     let engine = engine_client(global)?;
-    let plan = engine.get_value("/berth/moves?skipped=1").await?;
-    // An older host responds with the moves alone.
-    let moves: Vec<MoveRow> = serde_json::from_value(plan.get("moves").unwrap_or(&plan).clone())?;
-    for skipped in plan["skipped"].as_array().into_iter().flatten() {
-        eprint_line(&format!("skipped {}", skipped.as_str().unwrap_or_default()));
+    let (moves, skipped) = match documents::get(&engine, "/berth/moves?skipped=1").await? {
+        RebalancePlan::Moves(moves) => (moves, Vec::new()),
+        RebalancePlan::Explained { moves, skipped } => (moves, skipped),
+    };
+    for skipped in skipped {
+        eprint_message(&format!("skipped {skipped}"));
     }
     let rows = engine.placements(None).await?;
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&moves)?)?;
     } else if moves.is_empty() {
-        eprint_line("no move would make the hosts more even. Only containers that would fail over are moved");
+        eprint_message("no move would make the hosts more even. Only containers that would fail over are moved");
     } else {
         let lines = moves
             .iter()
@@ -402,15 +411,17 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
                 }
             }
             Err(Some(row)) if row.host == planned.from => {
-                eprint_line(&format!(
-                    "{names} stayed on {}, since the cluster has changed or the move has failed: see berth why {}",
-                    row.host, row.name
+                eprint_message(&format!(
+                    "{names} stayed on {}, since the cluster has changed or the move has failed. See why: `berth why \
+                     {}`",
+                    row.host,
+                    shell_word(&row.name)
                 ));
                 return Ok(false);
             }
             Err(_) => {
                 for row in &rows {
-                    eprint_line(&format!(
+                    eprint_message(&format!(
                         "{} moved to {}{}",
                         row.name,
                         row.host,

@@ -21,7 +21,7 @@ use berth_wire::cluster::{Machine, MachineDriver};
 use crate::args::{GlobalFlags, MachineCommand, MachineNamesArgs};
 use crate::docker::containers::engine_client;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{confirm, eprint_line, print_diagnostic, print_line};
+use crate::terminal::{confirm, eprint_message, print_diagnostic, print_line};
 use shell::Shell;
 
 pub(super) async fn run(global: &GlobalFlags, command: MachineCommand) -> Outcome {
@@ -43,7 +43,7 @@ impl Machines {
         let hosts = engine.hosts().await?;
         let own = hosts.into_iter().find(|row| row.is_own);
         let own = own.context(
-            "machines are hosts of a cluster, and this host belongs to none: berth cluster init creates one",
+            "machines are hosts of a cluster, and this host belongs to none. Create one: `berth cluster init`",
         )?;
         Ok(Self {
             all: engine.machines().await?,
@@ -54,7 +54,7 @@ impl Machines {
 
     fn find(&self, name: &str) -> anyhow::Result<&Machine> {
         let found = self.all.iter().find(|machine| machine.name == name);
-        found.with_context(|| format!("machine {name:?} does not exist: berth machine ls lists them"))
+        found.with_context(|| format!("machine {name:?} does not exist. List them: `berth machine ls`"))
     }
 
     /// Finds a machine by name. Fails if it uses the `local` or `qemu` driver and runs on another host.
@@ -235,7 +235,7 @@ fn start(machine: &Machine) -> anyhow::Result<()> {
         shell.run_service_action(&["name", &machine.name])?;
         shell.run_service_action(&["start"])?;
     }
-    eprint_line(&format!("Machine \"{}\" was started.", machine.name));
+    eprint_message(&format!("Machine \"{}\" was started.", machine.name));
     Ok(())
 }
 
@@ -248,7 +248,7 @@ fn stop(machine: &Machine, graceful: bool) -> anyhow::Result<()> {
     } else {
         local::shut_down(machine)?;
     }
-    eprint_line(&format!(
+    eprint_message(&format!(
         "Machine \"{}\" was {}.",
         machine.name,
         if graceful { "stopped" } else { "killed" }
@@ -261,7 +261,7 @@ fn restart(machine: &Machine) -> anyhow::Result<()> {
         return stop(machine, true).and_then(|()| start(machine));
     }
     Shell::for_machine(machine)?.run_power_action("reboot")?;
-    eprint_line(&format!("Machine \"{}\" is restarting.", machine.name));
+    eprint_message(&format!("Machine \"{}\" is restarting.", machine.name));
     Ok(())
 }
 
@@ -272,7 +272,7 @@ fn upgrade(machine: &Machine) -> anyhow::Result<()> {
     shell.install()?;
     shell.run_service_action(&["restart"])?;
     shell.run_service_action(&["settle"])?;
-    eprint_line(&format!(
+    eprint_message(&format!(
         "{} runs berth {}",
         machine.name,
         crate::version::description()

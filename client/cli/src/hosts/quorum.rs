@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use berth_sdk::EngineClient;
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
+use berth_wire::operations::{QuorumOrder, Warnings};
 use berth_wire::recovery::QuorumPlan;
-use serde_json::json;
 
 use crate::args::Output;
 use crate::docker::output::format_age;
+use crate::documents;
 use crate::exit::{Failure, Outcome, new_route_failure};
-use crate::terminal::{eprint_line, print_line, require_confirmation};
+use crate::terminal::{eprint_message, print_line, require_confirmation};
 
 const PATH: &str = "/berth/quorum";
 
@@ -23,10 +24,13 @@ pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: O
     if !is_confirmed && !require_confirmation("nothing was changed")? {
         return Ok(1);
     }
-    eprint_line("restarting the store, which continues even after Ctrl-C; containers keep running");
-    let response = engine.post_value(PATH, &json!({ "survivors": plan.survivors })).await?;
-    for warning in response["warnings"].as_array().into_iter().flatten() {
-        eprint_line(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+    eprint_message("restarting the store, which continues even after Ctrl-C; containers keep running");
+    let order = QuorumOrder {
+        survivors: plan.survivors.iter().cloned().collect(),
+    };
+    let response: Option<Warnings> = documents::post(engine, PATH, &order).await?;
+    for warning in response.unwrap_or_default().warnings {
+        eprint_message(&format!("warning: {warning}"));
     }
     print_line(&match output {
         Output::Text => "the cluster has quorum again".to_owned(),
@@ -34,53 +38,53 @@ pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: O
     })?;
     let lost: Vec<&str> = plan.lost.iter().map(|host| host.name.as_str()).collect();
     if plan.last_backup.is_some() && plan.lost.iter().any(|host| !host.volumes.is_empty()) {
-        eprint_line("berth volume restore --lost brings back the last snapshots of the lost hosts' volumes");
+        eprint_message("to bring back the last snapshots of the lost hosts' volumes: `berth volume restore --lost`");
     }
     if !lost.is_empty() {
-        eprint_line(&format!(
-            "only if the lost hosts are gone for good: berth hosts rm --force {}",
-            lost.join(" ")
+        eprint_message(&format!(
+            "only if the lost hosts are gone for good: `berth hosts rm --force {}`",
+            berth_wire::message::shell_line(&lost)
         ));
     }
-    eprint_line("a grant that was revoked just before the failure may be back: check berth access ls");
+    eprint_message("a grant that was revoked just before the failure may be back. Check them: `berth access ls`");
     Ok(0)
 }
 
 fn print_losses(plan: &QuorumPlan) {
     let list = |names: &BTreeSet<String>| names.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-    eprint_line(&format!("the cluster continues with {}", list(&plan.survivors)));
+    eprint_message(&format!("the cluster continues with {}", list(&plan.survivors)));
     for host in &plan.lost {
-        eprint_line(&format!(
+        eprint_message(&format!(
             "{} does not respond, and counts as lost until it returns",
             host.name
         ));
         if !host.containers.is_empty() {
-            eprint_line(&format!(
+            eprint_message(&format!(
                 "  containers, which fail over if they can: {}",
                 list(&host.containers)
             ));
         }
         if !host.volumes.is_empty() {
-            eprint_line(&format!("  volumes, which stay there: {}", list(&host.volumes)));
+            eprint_message(&format!("  volumes, which stay there: {}", list(&host.volumes)));
         }
         if !host.can_follow {
-            eprint_line("  its older berth would resume the old cluster: upgrade it before it returns");
+            eprint_message("  its older berth would resume the old cluster: upgrade it before it returns");
         }
     }
     let age = format_age(plan.silent_secs.try_into().unwrap_or(i64::MAX)).to_lowercase();
-    eprint_line(&format!(
+    eprint_message(&format!(
         "the store loses the latest writes: all since this host last reached a majority, which was {age} ago or, \
          after a restart, earlier"
     ));
     if let Some(time) = plan.last_backup {
         let time = render_zulu(time.saturating_mul(NANOS_PER_SECOND), false);
-        eprint_line(&format!(
-            "this host knows no backup after {time}. Only if the repository has a later snapshot of the cluster \
-             itself (restic snapshots --tag kind=cluster), consider berth recover instead: here, a volume that was \
-             restored elsewhere since would return to its old data"
+        eprint_message(&format!(
+            "this host knows no backup after {time}. A volume that was restored elsewhere since would return to its \
+             old data. Prefer `berth recover` only if the repository has a later snapshot of the cluster itself: \
+             `restic snapshots --tag kind=cluster`"
         ));
     }
-    eprint_line(
+    eprint_message(
         "if the lost hosts still run behind a broken link, containers run twice until it is repaired, even with \
          berth.single, and the store's writes there are lost too",
     );

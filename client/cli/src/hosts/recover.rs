@@ -14,7 +14,7 @@ use crate::args::{Output, RecoverArgs};
 use crate::docker::cluster_network;
 use crate::exit::{Failure, INTERRUPTED, Outcome, new_route_failure};
 use crate::progress::Progress;
-use crate::terminal::{eprint_line, print_line};
+use crate::terminal::{eprint_message, print_line};
 
 const ROUTE: &str = "/berth/backups/recovery";
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -41,19 +41,19 @@ pub(super) async fn run(engine: &EngineClient, args: RecoverArgs, output: Output
         response = engine.post_value(ROUTE, &request) => response,
         () = show_progress(engine) => unreachable!("it never ends"),
         _ = tokio::signal::ctrl_c() => {
-            eprint_line("the recovery continues on the host: the same command waits for its result");
+            eprint_message("the recovery continues on the host: the same command waits for its result");
             return Ok(INTERRUPTED);
         }
     };
     let response = response.inspect_err(|error| {
         if !matches!(error, SdkError::Engine { .. }) {
-            eprint_line("the recovery was interrupted: repeat the command once the daemon runs");
+            eprint_message("the recovery was interrupted: repeat the command once the daemon runs");
         }
     });
     let report: RecoveryReport = serde_json::from_value(response?)?;
     let token = engine.join_token().await?;
     if let Ok(Ok(network)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(false)).await {
-        eprint_line(&format!(
+        eprint_message(&format!(
             "the cluster network is {}",
             cluster_network::format_setting(&network)
         ));
@@ -84,29 +84,35 @@ fn print_report(report: &RecoveryReport, token: &str) -> Result<(), Failure> {
     let [hosts, services, volumes] = [&report.old_hosts, &report.services, &report.volumes]
         .map(|names| Vec::from_iter(names.iter().map(String::as_str)).join(", "));
     let time = render_zulu(report.time.saturating_mul(1_000_000_000), false);
-    eprint_line(&format!(
+    eprint_message(&format!(
         "recovered the cluster of {hosts} as of {time} (snapshot {:.8})",
         report.snapshot
     ));
     if !services.is_empty() {
-        eprint_line(&format!("services: {services}"));
+        eprint_message(&format!("services: {services}"));
     }
-    eprint_line("locks, and keys that would expire within a day, were left out");
+    eprint_message("locks, and keys that would expire within a day, were left out");
     for warning in &report.warnings {
-        eprint_line(&format!("warning: {warning}"));
+        eprint_message(&format!("warning: {warning}"));
     }
-    eprint_line("to add the other hosts, run there:");
+    eprint_message("to add the other hosts, run there:");
     print_line(&format!("berth join {token}"))?;
     if !volumes.is_empty() {
-        eprint_line("an old host that has survived keeps its newer volumes if it joins now, after berth leave --force");
+        eprint_message(
+            "an old host that has survived keeps its newer volumes if it joins now. First run there: `berth leave \
+             --force`",
+        );
     }
-    eprint_line("then, here:");
+    eprint_message("then, here:");
     if !volumes.is_empty() {
-        eprint_line(&format!(
-            "  berth volume restore --lost    # the users of {volumes} wait for this"
+        eprint_message(&format!(
+            "the users of {volumes} wait for their data: `berth volume restore --lost`"
         ));
     }
-    eprint_line("  berth rebalance --force        # until then, what has started stays on this host");
-    eprint_line("backups are off. Unless this is a drill, run berth cluster set --backup-to with the same arguments");
+    eprint_message("what has started stays on this host until: `berth rebalance --force`");
+    eprint_message(
+        "backups are off. Unless this is a drill, resume them with the same arguments: `berth cluster set \
+         --backup-to LOCATION --backup-key FILE`",
+    );
     Ok(())
 }

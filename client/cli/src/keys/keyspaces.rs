@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_etcd3::kv::RangeRequest;
 use berth_sdk::{GetOptions, SdkError, V3Error};
+use berth_wire::message::shell_word;
 use tokio::time::timeout;
 
 use super::kv::{self, StoreSession};
@@ -85,6 +86,13 @@ pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome 
     if outcome.as_ref().is_err_and(|failure| failure.code == STORE_UNREACHABLE) {
         return outcome;
     }
+    let unrooted = args.keys.iter().find(|key| !key.starts_with('/') && !args.keyspace.v3);
+    if let Some(name) = unrooted.filter(|_| outcome.is_err()) {
+        print_diagnostic(&format!(
+            "note: this exports keys. For the files of a container: `berth container export {}`",
+            shell_word(name)
+        ));
+    }
     for key in &args.keys {
         let left_out = match OtherKeyspace::new(session, args.keyspace, key, true).has_keys().await {
             Ok(true) => format!("the store's {name} keys"),
@@ -92,7 +100,7 @@ pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome 
             Ok(false) | Err(_) => continue,
         };
         print_diagnostic(&format!(
-            "this export leaves out {left_out}: export them {flag} --v3, or save everything with `berth backup`"
+            "this export leaves out {left_out}: export them {flag} --v3, or save all keys: `berth backup FILE`"
         ));
         break;
     }

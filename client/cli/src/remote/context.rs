@@ -43,7 +43,7 @@ pub(super) fn read(name: &str) -> anyhow::Result<Context> {
     let path = store.join("meta").join(&id).join("meta.json");
     ensure!(
         path.try_exists().unwrap_or(true),
-        "context {name:?} is not in {}: docker context ls lists the contexts",
+        "context {name:?} is not in {}. List the contexts: `docker context ls`",
         store.display()
     );
     let metadata = read_metadata(&path).with_context(|| format!("context {name:?}: cannot read {}", path.display()))?;

@@ -94,6 +94,8 @@ async fn connect(api: Api, socket: PathBuf, endpoints: String) -> anyhow::Result
             // The relay only reads, writes and shuts down, which is the same for both kinds of socket.
             Ok(UnixStream::from_std(OwnedFd::from(stream.into_std()?).into())?)
         }
-        Some(Endpoint::Tcp { .. }) | None => bail!("its store needs TLS: use --endpoints, or berth access grant"),
+        Some(Endpoint::Tcp { .. }) | None => {
+            bail!("its store needs TLS. Use --endpoints, or a grant from a host: `berth access grant NAME --role ROLE`")
+        }
     }
 }

@@ -22,7 +22,7 @@ use crate::args::{GlobalFlags, WhyArgs};
 use crate::docker::containers::now_unix_nanos;
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::StoreSession;
-use crate::terminal::{eprint_line, escape_as_single_line, print, print_line};
+use crate::terminal::{eprint_line, print, print_line, report_line};
 use berth_discovery::announce::{
     CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, key_segment_error, services_directory,
 };
@@ -56,7 +56,7 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         }
         print_open_checks(global, catalog.named(&args.service)).await?;
         for line in catalog.named(&args.service).into_iter().flat_map(published_ports) {
-            print(&escape_as_single_line(&line))?;
+            print(&report_line(&line))?;
         }
     }
     let (evidence, report) = tokio::join!(
@@ -86,7 +86,7 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         print_line(&document.to_string())?;
     } else {
         for note in &local {
-            print(&escape_as_single_line(note))?;
+            print(&report_line(note))?;
         }
         print(&explanation.render_text(&evidence.now))?;
     }
@@ -102,7 +102,7 @@ async fn print_open_checks(
         if let engine::ContainerLookup::Found(found) = engine::find_container(global, id, true).await
             && let Some(failure) = found.failure
         {
-            print(&escape_as_single_line(&format!("  {slot}: {failure}")))?;
+            print(&report_line(&format!("  {slot}: {failure}")))?;
         }
     }
     Ok(())

@@ -49,13 +49,13 @@ impl Gate {
             host.strip_suffix(&format!(":{}", self.port)),
             Some("127.0.0.1" | "localhost")
         ) {
-            return Err("this server has another name: open the address that berth ui has printed");
+            return Err("this server has another name: open the address that `berth ui` has printed");
         }
         let path = path.strip_prefix('/').unwrap_or_default();
         let (token, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
         // The time to compare digests says nothing about the token.
         if digest(&SHA256, token.as_bytes()).as_ref() != digest(&SHA256, self.token.as_bytes()).as_ref() {
-            return Err("the token is missing or outdated: open the address that berth ui has printed");
+            return Err("the token is missing or outdated: open the address that `berth ui` has printed");
         }
         let own = format!("http://{host}");
         let has_other_origin = headers

@@ -27,7 +27,7 @@ pub(super) enum Class {
 
 /// Why a bind cannot be copied.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum CopyRefusal {
     Device,
     Outside,
     WritableDirectory,
@@ -57,7 +57,7 @@ pub(super) enum History {
 
 pub(super) struct Classified {
     pub(super) history: History,
-    pub(super) obstacle: Option<Obstacle>,
+    pub(super) obstacle: Option<CopyRefusal>,
     pub(super) is_data: bool,
     /// Whether the record must call it written.
     pub(super) is_written: bool,
@@ -110,20 +110,20 @@ impl Facts<'_> {
         }
     }
 
-    fn obstacle(&self, is_changed: bool) -> Option<Obstacle> {
+    fn obstacle(&self, is_changed: bool) -> Option<CopyRefusal> {
         let (bind, kind) = (self.bind, self.local.kind);
         let extension = Path::new(&bind.source).extension().unwrap_or_default();
         let is_database = self.local.resembles_data && DATABASE_EXTENSIONS.iter().any(|known| extension == *known);
         Some(match &bind.writer {
-            _ if matches!(bind.origin, Origin::Volume(_)) => Obstacle::Device,
-            _ if !self.is_in_project => Obstacle::Outside,
-            Some(writer) => Obstacle::Writer(writer.clone()),
-            None if !bind.is_read_only && !self.is_file => Obstacle::WritableDirectory,
-            None if matches!(kind, PathKind::Missing | PathKind::Special) => Obstacle::Missing,
-            None if is_changed => Obstacle::Changed,
+            _ if matches!(bind.origin, Origin::Volume(_)) => CopyRefusal::Device,
+            _ if !self.is_in_project => CopyRefusal::Outside,
+            Some(writer) => CopyRefusal::Writer(writer.clone()),
+            None if !bind.is_read_only && !self.is_file => CopyRefusal::WritableDirectory,
+            None if matches!(kind, PathKind::Missing | PathKind::Special) => CopyRefusal::Missing,
+            None if is_changed => CopyRefusal::Changed,
             None if self.was_copied => return None,
-            None if !bind.is_read_only && (kind == PathKind::EmptyFile || is_database) => Obstacle::Database,
-            None if self.is_hollow() => Obstacle::Hollow,
+            None if !bind.is_read_only && (kind == PathKind::EmptyFile || is_database) => CopyRefusal::Database,
+            None if self.is_hollow() => CopyRefusal::Hollow,
             None => return None,
         })
     }

@@ -5,7 +5,7 @@ use berth_wire::data::Cause;
 use berth_wire::message::{is_plain_word, shell_line, shell_word};
 use sha2::{Digest as _, Sha256};
 
-use super::class::{Classified, Obstacle};
+use super::class::{Classified, CopyRefusal};
 use super::declared::Origin;
 use super::facts::{Facts, Found, names};
 use super::hosts::{Placement, has_content, is_remote, kind_on};
@@ -153,36 +153,36 @@ impl Facts<'_> {
     }
 
     /// Why it is not copied, and the change that would allow that.
-    fn explain(&self, obstacle: &Obstacle) -> (String, String) {
+    fn explain(&self, obstacle: &CopyRefusal) -> (String, String) {
         let of = |reason: &str, advice: &str| (reason.to_owned(), advice.to_owned());
         let for_data = &format!("{IF_READ} (data belongs in a named volume)");
         match obstacle {
-            Obstacle::Device => of(
+            CopyRefusal::Device => of(
                 "it is the device of a volume",
                 "bind it directly with :ro if the service only reads it",
             ),
-            Obstacle::Outside => of(
+            CopyRefusal::Outside => of(
                 "it is outside the project and its repository",
                 "move it into the project with :ro if the service only reads it",
             ),
-            Obstacle::WritableDirectory => of("it is a writable directory", for_data),
-            Obstacle::Writer(writer) => of(
+            CopyRefusal::WritableDirectory => of("it is a writable directory", for_data),
+            CopyRefusal::Writer(writer) => of(
                 &format!("service {writer} can write it through another mount"),
                 "add :ro to all its mounts if no service writes it",
             ),
-            Obstacle::Missing => of("this checkout has no file or directory there", "add it to the project"),
-            Obstacle::Changed => {
+            CopyRefusal::Missing => of("this checkout has no file or directory there", "add it to the project"),
+            CopyRefusal::Changed => {
                 let first = (!self.bind.is_read_only).then(|| format!("{IF_READ}, and "));
                 let (first, path) = (first.unwrap_or_default(), shell_word(self.bind.shown()));
                 let advice = format!("{first}replace the host's with --forget-bind {path}");
                 of("a service may have written the host's", &advice)
             }
-            Obstacle::Database => of("it is a database or an empty writable file", for_data),
-            Obstacle::Hollow => of(
+            CopyRefusal::Database => of("it is a database or an empty writable file", for_data),
+            CopyRefusal::Hollow => of(
                 "this checkout has no files there",
                 "deploy from a checkout that has its files",
             ),
-            Obstacle::Failed(reason) => of(
+            CopyRefusal::Failed(reason) => of(
                 reason,
                 "bind only readable project files that it needs, or build them into the image",
             ),

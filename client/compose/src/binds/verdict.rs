@@ -3,7 +3,7 @@
 use berth_wire::binds::{BindUse, HostTimes, PathKind, TreeQuery};
 use berth_wire::docker::Mount;
 
-use super::class::{Class, History, Obstacle};
+use super::class::{Class, CopyRefusal, History};
 use super::facts::Facts;
 use super::messages::Note;
 use super::risks::Risks;
@@ -87,7 +87,7 @@ impl Facts<'_> {
                 Rule::Copy => match self.copy() {
                     Ok(copied) => return copied,
                     // This changes its class to one that no row copies.
-                    Err(reason) => classified.obstacle = Some(Obstacle::Failed(reason)),
+                    Err(reason) => classified.obstacle = Some(CopyRefusal::Failed(reason)),
                 },
                 Rule::KeepCopy => {
                     let id = self.empty_copy.unwrap_or_default();

@@ -359,7 +359,7 @@ impl Translator<'_> {
         let name = &deployment.service.name;
         match self.status.service(name) {
             Some(stored) if Mode::parse(&stored.mode) != Ok(deployment.mode) => Err(ComposeError::Usage(format!(
-                "service {name}: its mode {} cannot change: remove it first with compose down {name}",
+                "service {name}: its mode {} cannot change. Remove it first: `compose down {name}`",
                 stored.mode
             ))),
             Some(_) | None => Ok(()),

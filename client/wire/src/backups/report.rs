@@ -29,7 +29,7 @@ impl BackupReport {
         let errors = self.rows.iter_mut().map(|row| &mut row.error);
         let causes = errors.chain(self.problems.iter_mut().map(|problem| &mut problem.cause));
         for cause in causes.filter(|cause| !cause.is_empty()) {
-            "berth volume snapshots has the details".clone_into(cause);
+            "for the details: `berth volume snapshots`".clone_into(cause);
         }
         for path in self
             .excluded

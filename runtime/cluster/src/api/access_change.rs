@@ -32,7 +32,7 @@ pub(super) fn client_of(headers: &HeaderMap) -> ClientInfo {
 
 pub(super) fn read_error(error: &SdkError) -> ClusterError {
     ClusterError::unavailable(format!(
-        "cannot read from a majority of the store: berth hosts shows which hosts are silent ({})",
+        "cannot read from a majority of the store ({}). See which hosts are silent: `berth hosts`",
         error.chain()
     ))
 }
@@ -55,7 +55,7 @@ pub(super) async fn read_after_upgrades(store: &ClusterStore, feature: Feature) 
 
 /// The warning for a change that is the first use of the feature since `view`.
 pub(super) fn first_use_warning(view: &QuorumView) -> Option<String> {
-    let text = "from now on, versions without berth access cannot join this cluster or start on its hosts";
+    let text = "from now on, versions without `berth access` cannot join this cluster or start on its hosts";
     (!Feature::Access.is_used(view)).then(|| text.to_owned())
 }
 

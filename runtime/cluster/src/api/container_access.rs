@@ -12,11 +12,10 @@ use berth_discovery::key_count::KeyCount;
 use berth_scheduler::Feature;
 use berth_sdk::{EtcdClient, GetOptions};
 use berth_wire::access::CONTAINER_ACCESS_KEY;
+use berth_wire::operations::{ContainerAccess, ContainerAccessChange};
 use berth_wire::registration::key_segment_error;
 use berth_wire::transaction::{Transaction, Write};
 use http::HeaderMap;
-use serde::Deserialize;
-use serde_json::json;
 
 use super::access_change::{MAX_ATTEMPTS, client_of, commit, first_use_warning, read, read_after_upgrades, read_error};
 use super::{ApiResult, json_response, parse};
@@ -27,14 +26,6 @@ use crate::state::change_rejected_error;
 
 const OLD_CONTAINERS_WARNING: &str =
     "containers and tasks that an older version created get only lookups until you recreate them";
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Change {
-    enabled: bool,
-    #[serde(default)]
-    force: bool,
-}
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -56,11 +47,11 @@ async fn show(State(cluster): State<Arc<Cluster>>) -> ApiResult {
         }));
         warnings.sort();
     }
-    json_response(&json!({ "enabled": enabled, "warnings": warnings }))
+    json_response(&ContainerAccess { enabled, warnings })
 }
 
 async fn change(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: Bytes) -> ApiResult {
-    let Change { enabled, force } = parse(&body)?;
+    let ContainerAccessChange { enabled, force } = parse(&body)?;
     let (store, client) = (store_of(&cluster), client_of(&headers));
     if let Some(joined) = cluster.joined() {
         joined.identity.require_not_cloned()?;
@@ -86,7 +77,7 @@ async fn change(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: B
             transaction.writes.push(Write::delete(CONTAINER_ACCESS_KEY));
         }
         if transaction.writes.is_empty() || commit(&store, &transaction, audited).await? {
-            return json_response(&json!({ "enabled": enabled, "warnings": warnings }));
+            return json_response(&ContainerAccess { enabled, warnings });
         }
     }
     Err(change_rejected_error())

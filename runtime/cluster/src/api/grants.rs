@@ -12,9 +12,9 @@ use berth_scheduler::Feature;
 use berth_scheduler::grants;
 use berth_wire::access::Identity;
 use berth_wire::grants::{Grant, GrantResponse};
+use berth_wire::operations::Warnings;
 use http::HeaderMap;
 use serde::Deserialize;
-use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -62,7 +62,7 @@ async fn add(InCluster(joined): InCluster, headers: HeaderMap, body: Bytes) -> A
     for _ in 0..MAX_ATTEMPTS {
         let view = read_after_upgrades(&joined.store, Feature::Access).await?;
         if view.is_rotating_ca {
-            let message = "the cluster's CA is being replaced: berth cluster rotate-ca must succeed first";
+            let message = "the cluster's CA is being replaced. This must succeed first: `berth cluster rotate-ca`";
             return Err(ClusterError::Conflict(message.to_owned()));
         }
         if commit(store, &grants::add(&view, &grant, now())?, audited).await? {
@@ -98,7 +98,7 @@ async fn revoke(InCluster(joined): InCluster, Path(name): Path<String>, headers:
                 let target = format!("/berth/certificates/{fingerprints}/warnings?revoked=true");
                 collect_warnings(&joined, &target, 2 * REVOKE_TIMEOUT, UNCONFIRMED_REVOCATION).await
             };
-            return json_response(&json!({ "warnings": warnings }));
+            return json_response(&Warnings { warnings });
         }
     }
     Err(change_rejected_error())

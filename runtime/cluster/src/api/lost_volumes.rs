@@ -13,7 +13,8 @@ use berth_scheduler::services::binds::{abandon_path, hosts_to_abandon};
 use berth_scheduler::volumes::commands::check_not_moving;
 use berth_scheduler::volumes::evidence::about_copy;
 use berth_scheduler::volumes::orders::abandon_volume;
-use berth_wire::data::{Abandonment, is_bind, shell_word};
+use berth_wire::data::{Abandonment, is_bind};
+use berth_wire::remedy::Remedy;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -114,7 +115,7 @@ async fn find_held(joined: &Arc<JoinedHost>, name: &str, on: Option<&str>) -> Re
     }
     if names.len() > 1 {
         let names = Vec::from_iter(names).join(", ");
-        let command = format!("berth volume abandon {} --on HOST", shell_word(name));
+        let command = Remedy::Abandon(name, Some("HOST"));
         return Err(ClusterError::Conflict(format!(
             "the data of {name} is missed on {names}, so choose one: {command}"
         )));

@@ -73,7 +73,9 @@ pub(super) async fn remove(
 ) -> ApiResult {
     let row = joined.host_row(&host)?;
     if row.is_own {
-        return Err(ClusterError::bad_request("this is the host itself: berth leave"));
+        return Err(ClusterError::bad_request(
+            "this is the host itself. Run there: `berth leave`",
+        ));
     }
     let abandoned: Vec<&str> = query.abandon_volumes.split_terminator(',').collect();
     let companions: Vec<String> = query

@@ -13,6 +13,7 @@ use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, Promotion, p
 use berth_scheduler::volumes::{VolumeMove, is_volume_reported, old_copy_name, original_name};
 use berth_wire::clock::parse_rfc3339;
 use berth_wire::maps::CollectMap as _;
+use berth_wire::operations::Promoted;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -85,7 +86,11 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
         let warning = record_promotion(&joined, &plan, &copy).await;
         plan.notes.extend(warning);
     }
-    json_response(&json!({ "volume": plan.volume, "host": view.host_name(&plan.host), "notes": plan.notes }))
+    json_response(&Promoted {
+        host: view.host_name(&plan.host).to_owned(),
+        volume: plan.volume,
+        notes: plan.notes,
+    })
 }
 
 /// Hands the users on to the promoted copy, in the store and then in the repository. Returns a warning.
@@ -119,7 +124,11 @@ async fn promote_without_cluster(cluster: &Cluster, old_copy: &str, options: Pro
         run_step(cluster, volume, Step::SetAside { move_id }).await?;
     }
     run_step(cluster, old_copy, Step::Promote { force }).await?;
-    json_response(&json!({ "volume": volume, "host": "this host", "notes": notes }))
+    json_response(&Promoted {
+        volume: volume.to_owned(),
+        host: "this host".to_owned(),
+        notes,
+    })
 }
 
 fn new_move_id() -> Result<String, ClusterError> {

@@ -223,7 +223,7 @@ impl Overview {
             .min()
             .filter(|start| !self.shows_details && !is_exit_code(&reason[*start..]))
         {
-            Some(start) => format!("{} … ({command} has the details)", reason[..start].trim_end()),
+            Some(start) => format!("{} … (`{command}` has the details)", reason[..start].trim_end()),
             None => reason.to_owned(),
         }
     }
@@ -400,7 +400,7 @@ impl Overview {
                     |host| json!({ "kind": kind, "text": format!("Host {} {text}.", host.name), "host": host.id }),
                 ));
             };
-        add("host_lost", "is lost (silent in berth hosts)", &|host| {
+        add("host_lost", "is lost (silent in `berth hosts`)", &|host| {
             host.state == "lost"
         });
         add(

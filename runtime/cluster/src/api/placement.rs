@@ -14,6 +14,7 @@ use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_o
 use berth_sdk::{GetOptions, SetOptions};
 use berth_tasks::boxed;
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
+use berth_wire::operations::RebalancePlan;
 use berth_wire::reasons::Failover;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde::Deserialize;
@@ -209,9 +210,10 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster, Query(query): Query
     let mut moves = propose_rebalance(&state);
     moves.extend(propose_moves(&state));
     if query.skipped.0 {
-        return json_response(&json!({ "moves": moves, "skipped": skipped_by_rebalance(&state) }));
+        let skipped = skipped_by_rebalance(&state);
+        return json_response(&RebalancePlan::Explained { moves, skipped });
     }
-    json_response(&moves)
+    json_response(&RebalancePlan::Moves(moves))
 }
 
 /// Asks the scheduler to move a container, or the slot `SERVICE_ID.SLOT`, to a host.

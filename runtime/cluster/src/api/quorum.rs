@@ -4,15 +4,10 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::State;
-use serde::Deserialize;
+use berth_wire::operations::{QuorumOrder, Warnings};
 
 use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::Cluster;
-
-#[derive(Debug, Deserialize)]
-struct RestoreRequest {
-    survivors: Vec<String>,
-}
 
 pub(super) async fn plan(State(cluster): State<Arc<Cluster>>, InCluster(joined): InCluster) -> ApiResult {
     json_response(&Box::pin(cluster.plan_quorum(&joined)).await?)
@@ -23,7 +18,7 @@ pub(super) async fn restore(
     InCluster(joined): InCluster,
     body: Bytes,
 ) -> ApiResult {
-    let request: RestoreRequest = parse(&body)?;
+    let request: QuorumOrder = parse(&body)?;
     let warnings = Box::pin(cluster.restore_quorum(&joined, &request.survivors)).await?;
-    json_response(&(!warnings.is_empty()).then(|| serde_json::json!({ "warnings": warnings })))
+    json_response(&(!warnings.is_empty()).then_some(Warnings { warnings }))
 }

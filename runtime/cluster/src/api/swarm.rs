@@ -7,6 +7,7 @@ use axum::extract::{Query, State};
 use berth_scheduler::StoredHostSettings;
 use berth_wire::cluster::Availability;
 use berth_wire::network::NetworkSetting;
+use berth_wire::operations::MembershipNotes;
 use http::{HeaderMap, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -145,7 +146,7 @@ pub(super) fn notes_response(mut notes: Vec<String>, warnings: &[String]) -> Api
         tracing::warn!("{warning}");
         notes.push(format!("warning: {warning}"));
     }
-    json_response(&json!({ "Notes": notes }))
+    json_response(&MembershipNotes { notes })
 }
 
 pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, InCluster(joined): InCluster) -> ApiResult {

@@ -16,7 +16,7 @@ use crate::identity::ca::HOST_CERT_VALIDITY;
 use crate::membership::join::DEFAULT_CLUSTER_PORT;
 
 const NO_AUTOLOCK: &str = "a host keeps its keys on its disk, so encrypt that";
-const OWN_CA: &str = "the cluster has its own CA; to replace it, run berth cluster rotate-ca on a host";
+const OWN_CA: &str = "the cluster has its own CA. To replace it, run on a host: `berth cluster rotate-ca`";
 
 /// The path in a spec, the option's name, and why it is refused.
 const REFUSED: [(&str, &str, &str); 5] = [

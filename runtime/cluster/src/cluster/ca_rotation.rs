@@ -8,6 +8,7 @@ use berth_scheduler::volumes::backups::retire_repository;
 use berth_scheduler::{Feature, keys};
 use berth_sdk::{DeleteOptions, SetOptions};
 use berth_wire::cluster::HostDocument;
+use berth_wire::message::shell_word;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -51,8 +52,8 @@ impl Cluster {
         }
         self.rotate(&joined).await.map_err(|error| {
             ClusterError::unavailable(format!(
-                "{error}. The old authority may still be valid, and no host can join \
-                until berth cluster rotate-ca has succeeded"
+                "{error}. The old authority may still be valid, and no host can join until this has succeeded: \
+                 `berth cluster rotate-ca`"
             ))
         })
     }
@@ -219,9 +220,9 @@ impl JoinedHost {
         let calls: JoinSet<_> = own.peers.into_iter().map(call).collect();
         let peer = calls.join_all().await.into_iter().flatten().min()?;
         Some(format!(
-            "{peer} has another authority than this host. If berth cluster rotate-ca ran while this one was off: run \
-             berth hosts rm --force {} on another host; then berth leave --force and berth join here",
-            own.name
+            "{peer} has another authority than this host. If the CA was replaced while this one was off, use another \
+             host: `berth -H ssh://HOST hosts rm --force {}`. Then here: `berth leave --force` `berth join TOKEN`",
+            shell_word(&own.name)
         ))
     }
 }

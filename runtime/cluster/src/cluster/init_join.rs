@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_sdk::{DeleteOptions, GetOptions, SetOptions};
 use berth_wire::cluster::{DIRECTORY, HOSTS_KEY, JoinRequest, SOCKET};
+use berth_wire::message::shell_word;
 use berth_wire::network::NetworkSetting;
 use http::{HeaderName, Method};
 use tokio::net::TcpListener;
@@ -368,8 +369,8 @@ impl Cluster {
             return error;
         }
         ClusterError::unavailable(format!(
-            "{error}. If the cluster still lists this host: berth hosts rm {}",
-            own.name
+            "{error}. If the cluster still lists this host, use another host: `berth -H ssh://HOST hosts rm {}`",
+            shell_word(&own.name)
         ))
     }
 
@@ -439,9 +440,8 @@ impl Cluster {
             if let (Err(error), "hosts") = (deleted, kind) {
                 tracing::warn!(
                     reason = %error,
-                    "the cluster still lists this host: berth hosts rm {}",
-                    own.name
-                );
+                    "the cluster still lists this host. Use another host: `berth -H ssh://HOST hosts rm {}`",
+                    shell_word(&own.name));
                 return false;
             }
         }
@@ -452,8 +452,8 @@ impl Cluster {
 fn incomplete_key_copy_error(error: &ClusterError, warnings: &[String]) -> ClusterError {
     let warnings: String = warnings.iter().map(|text| format!("; {text}")).collect();
     ClusterError::unavailable(format!(
-        "this host has joined the cluster, but not all its keys were written there ({error}). For the others: berth leave, which \
-         brings its old store back, and join again{warnings}"
+        "this host has joined the cluster, but not all its keys were written there ({error}){warnings}. For the \
+         others, bring its old store back and join again: `berth leave` `berth join TOKEN`"
     ))
 }
 
@@ -475,8 +475,8 @@ fn read_token(request: &JoinRequest) -> Result<JoinToken, ClusterError> {
     };
     if request.listen_addr.is_empty() && !token.addresses.is_empty() && token.addresses.iter().all(is_here) {
         return Err(ClusterError::bad_request(
-            "the token names only this host: run \
-             berth cluster token on a host of the cluster, and use the line that it prints",
+            "the token names only this host. On a host of the cluster, get the line to use: `berth -H ssh://HOST \
+             cluster token`",
         ));
     }
     Ok(token)
@@ -490,8 +490,8 @@ async fn check_any_member_reachable(transport: &PeerTransport, members: &[String
         }
     }
     Err(ClusterError::unavailable(format!(
-        "the cluster's members advertise addresses that this host does not reach ({}). Open those, or form the cluster with \
-         berth cluster init --advertise-addr ADDRESS",
+        "the cluster's members advertise addresses that this host does not reach ({}). Open those, or form the \
+         cluster with another address: `berth cluster init --advertise-addr ADDRESS`",
         members.join(", ")
     )))
 }

@@ -131,8 +131,8 @@ impl JoinedHost {
             return None;
         }
         let kept: KeptServices = berth_wire::json::from_str(&dir.former().read(FILE).ok()?).ok()?;
-        let advice = "this host has not finished ending or creating its cluster. If that was interrupted, run berth \
-                      leave, then berth cluster init, which brings its services back";
+        let advice = "this host has not finished ending or creating its cluster. If that was interrupted, this \
+            brings its services back: `berth leave` `berth cluster init`";
         dir.read(CA_KEY_FILE)
             .ok()?
             .contains(&kept.ca_keys)
@@ -242,8 +242,8 @@ impl Cluster {
     pub(super) fn kept_services_note(&self) -> Option<String> {
         let path = Some(self.former_dir().path(FILE)).filter(|path| path.exists())?;
         Some(format!(
-            "the services, overlays, secrets and configs of the cluster that ended here are kept in {}: they return when \
-             berth cluster init creates a cluster on this host, and not with berth join",
+            "the services, overlays, secrets and configs of the cluster that ended here are kept in {}. They return \
+             with a new cluster on this host, and not with a join: `berth cluster init`",
             path.display()
         ))
     }

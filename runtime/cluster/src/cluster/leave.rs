@@ -14,6 +14,7 @@ use berth_scheduler::volumes::orders::{
 use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
+use berth_wire::message::shell_word;
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -72,13 +73,14 @@ impl Cluster {
         let voters = members.iter().filter(|known| !known.is_learner);
         if voters.map(|known| &known.member.name).eq([&host.name]) && host.name != joined.identity.name() {
             return Err(ClusterError::bad_request(format!(
-                "node {} is not down and can't be removed: it has the store's only vote, which berth leave there hands over",
+                "node {} is not down and can't be removed: it has the store's only vote. To hand that over, run \
+                 there: `berth leave`",
                 host.name
             )));
         }
         if !state.is_host_lost(&host.id) && !force {
             return Err(ClusterError::bad_request(format!(
-                "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",
+                "node {} is not down and can't be removed. Repeat this with --force, or run there: `berth leave`",
                 host.name
             )));
         }
@@ -131,8 +133,9 @@ impl Cluster {
                     "the host leaves without notifying the others"
                 );
                 warning = Some(format!(
-                    "if the other hosts still list this one, run there: berth hosts rm --force {}",
-                    joined.identity.name()
+                    "if the other hosts still list this one, use another host: `berth -H ssh://HOST hosts rm --force \
+                     {}`",
+                    shell_word(&joined.identity.name())
                 ));
                 false
             }
@@ -222,7 +225,9 @@ impl Cluster {
         self.stop_agents().await;
         Some(match crate::agent::tasks::remove_all(&joined.agent).await {
             Ok(()) => "the tasks of services were removed here, and their named volumes kept".to_owned(),
-            Err(error) => format!("some tasks of services are left here, to be removed with docker rm -f: {error}"),
+            Err(error) => {
+                format!("some tasks of services are left here: {error}. Remove them: `docker rm -f CONTAINER`")
+            }
         })
     }
 
@@ -322,8 +327,8 @@ impl Cluster {
             .map(|path| format!(" Its member's data is kept in {}.", path.display()))
             .collect();
         ClusterError::unavailable(format!(
-            "the store has not confirmed that this host has left: {}.{kept} If berth hosts on another host still lists it, \
-             repeat the command; otherwise: berth leave --force",
+            "the store has not confirmed that this host has left: {}.{kept} If another host still lists it, repeat \
+             the command. Otherwise: `berth leave --force`",
             error.chain()
         ))
     }
@@ -338,9 +343,9 @@ impl Cluster {
 
 fn no_majority_error(error: &SdkError) -> ClusterError {
     ClusterError::unavailable(format!(
-        "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
-         other hosts have removed it: berth leave --force. If they are gone for good, that gives up the cluster's \
-         services and secrets, which berth cluster restore-quorum keeps",
+        "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If \
+         the other hosts have removed it: `berth leave --force`. If they are gone for good, that gives up the \
+         cluster's services and secrets. To keep those: `berth cluster restore-quorum`",
         error.chain()
     ))
 }
@@ -396,7 +401,9 @@ fn check_no_container_moving(state: &State, own: &str) -> Result<(), ClusterErro
     };
     state.containers.values().find(is_moving).map_or(Ok(()), |container| {
         let name = container.name();
-        Err(ClusterError::unavailable(format!("the host stays in its cluster: {name} is moving. Repeat the command when berth why {name} shows that it runs")))
+        Err(ClusterError::unavailable(format!(
+            "the host stays in its cluster: {name} is moving. Repeat the command once it runs: `berth why {name}`"
+        )))
     })
 }
 
@@ -409,8 +416,8 @@ fn check_remaining_members(state: &QuorumView, own: &str) -> Result<(), ClusterE
     }
     let names: Vec<&str> = lost.iter().map(|host| host.name.as_str()).collect();
     Err(ClusterError::unavailable(format!(
-        "the host stays in its cluster: without it the store would have no majority. First start or remove (berth hosts rm) \
-         the silent members: {}",
+        "the host stays in its cluster: without it the store would have no majority. First start the silent members: \
+         {}. Or remove them: `berth hosts rm HOST`",
         names.join(", ")
     )))
 }

@@ -77,8 +77,8 @@ impl LocalKeys {
         keys.directories.reverse();
         (keys.v3, keys.has_used_v3) = read_unleased_keys(store).await.map_err(|error| {
             ClusterError::bad_request(format!(
-                "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its keys behind: \
-                 berth leave brings them back",
+                "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its \
+                 keys behind. They return when it leaves the cluster",
                 error.chain()
             ))
         })?;
@@ -94,8 +94,9 @@ impl LocalKeys {
             .take(MAX_KEYS_IN_ERROR)
             .collect();
         Err(ClusterError::bad_request(format!(
-            "the store of this host has {count} keys of its own ({}{}), and will be the cluster's. Use berth join with --keep-keys to write \
-             them there, where they are free, or with --drop-keys to leave them behind: berth leave brings them back",
+            "the store of this host has {count} keys of its own ({}{}), and will be the cluster's. Add --keep-keys \
+             to write them there, where they are free. Or add --drop-keys to leave them behind, until it leaves the \
+             cluster",
             named.join(", "),
             if count > MAX_KEYS_IN_ERROR { ", …" } else { "" }
         )))
@@ -151,7 +152,12 @@ impl LocalKeys {
         };
         let skipped = run_concurrently(self.v2.into_values().map(copy)).await?
             + run_concurrently(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await?;
-        let skipped = (skipped > 0).then(|| format!("{skipped} of this host's keys had expired or are taken in the cluster, and were not copied: see the log. berth leave brings them back"));
+        let skipped = (skipped > 0).then(|| {
+            format!(
+                "{skipped} of this host's keys had expired or are taken in the cluster, and were not copied: see the \
+             log. They return when it leaves the cluster"
+            )
+        });
         let warnings = skipped.into_iter().chain(caveats);
         Ok(warnings.reduce(|first, second| format!("{first}; {second}")))
     }

@@ -218,7 +218,8 @@ async fn update_host_record(joined: &JoinedHost) -> Result<(), ClusterError> {
             tracing::warn!("{advice}");
         } else if view.is_synced {
             tracing::warn!(
-                "this host was removed from its cluster: berth leave --force, and then berth join with a new token"
+                "this host was removed from its cluster. Join again with a new token: `berth leave --force` `berth \
+                 join TOKEN`"
             );
         }
         return Ok(());

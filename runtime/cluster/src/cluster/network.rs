@@ -71,8 +71,8 @@ impl Cluster {
         };
         match created.await {
             Err(error) if chosen.is_none() => {
-                tracing::warn!(reason = %error, "the cluster network stays off: \
-                    berth cluster set --network switches it on");
+                tracing::warn!(reason = %error,
+                    "the cluster network stays off. Switch it on: `berth cluster set --network encrypted`");
                 Ok(())
             }
             result => result,

@@ -70,14 +70,14 @@ impl Cluster {
         }
         if has_vanished {
             return Some(format!(
-                "volume {name} has vanished from this host: stop berth and put it back, or run berth volume restore \
-                 {name}"
+                "volume {name} has vanished from this host. Stop berth and put it back, or go back to its last \
+                 snapshot: `berth volume restore {name}`"
             ));
         }
         let service = LastKnown::read(&self.dir)?.volumes.remove(name)?;
         Some(format!(
-            "volume {name} of service {service} has vanished from this host: stop berth and put it back, or wait for \
-             quorum and run berth why {service}"
+            "volume {name} of service {service} has vanished from this host. Stop berth and put it back, or wait for \
+             quorum and see the other ways: `berth why {service}`"
         ))
     }
 

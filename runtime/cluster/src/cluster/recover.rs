@@ -56,8 +56,9 @@ impl Cluster {
         if self.joined().is_some() {
             return self.unconfirmed_report(request).ok_or_else(|| {
                 ClusterError::Conflict(
-                    "this host is in a cluster already. After a lost majority, use berth cluster restore-quorum, and \
-                     for lost volumes berth volume restore. berth recover needs a new machine, or berth leave first"
+                    "this host is in a cluster already. After a lost majority: `berth cluster restore-quorum`. For \
+                     lost volumes: `berth volume restore --lost`. A recovery needs a new machine, or first: `berth \
+                     leave`"
                         .to_owned(),
                 )
             });

@@ -58,7 +58,7 @@ fn find_obstacle(own: &StoreReport, others: &[StoreReport], voters: &[String]) -
     }
     if let Some(other) = others.iter().find(|other| other.confirmed.is_some()) {
         return Some(format!(
-            "{} has quorum: if this host stays silent in berth hosts, check its link",
+            "{} has quorum: if this host stays silent in `berth hosts`, check its link",
             other.name
         ));
     }
@@ -91,10 +91,13 @@ fn find_obstacle(own: &StoreReport, others: &[StoreReport], voters: &[String]) -
         "this host has no copy of the store"
     };
     match newest {
-        Some(other) => Some(format!("{cause}: run berth cluster restore-quorum on {}", other.name)),
+        Some(other) => Some(format!(
+            "{cause}. Run on {}: `berth cluster restore-quorum`",
+            other.name
+        )),
         None if own.log.is_some() => None,
         None => Some(format!(
-            "{cause}, and reaches no host with one: start one, or use a backup (berth recover, berth restore)"
+            "{cause}, and reaches no host with one. Start one, or use a backup with `berth recover` or `berth restore`"
         )),
     }
 }

@@ -35,8 +35,8 @@ impl JoinedHost {
     async fn removal_advice(&self) -> Option<String> {
         let has_followed = saved_epoch(&self.identity.dir) != Epoch::default();
         (has_followed && timeout(PROBE_TIMEOUT, is_removed(self)).await == Ok(true)).then(|| {
-            "this host was removed from its cluster, and serves no keys: run berth leave --force, remove the \
-             containers that now run elsewhere, and then berth join"
+            "this host was removed from its cluster, and serves no keys. Leave it: `berth leave --force`. Remove the \
+             containers that now run elsewhere, and then: `berth join TOKEN`"
                 .to_owned()
         })
     }

@@ -36,8 +36,12 @@ impl JoinToken {
 
     /// Parses a pasted token, tolerating line breaks, quotes and a leading command.
     pub(crate) fn parse(text: &str) -> Result<Self, ClusterError> {
-        let bad_request =
-            || ClusterError::bad_request("invalid join token: copy the whole line that berth cluster token prints");
+        let bad_request = || {
+            ClusterError::bad_request(
+                "invalid join token. Copy the whole line from a host of the cluster: `berth -H ssh://HOST cluster \
+                 token`",
+            )
+        };
         let plain: String = text
             .chars()
             .filter(|ch| ch.is_ascii_alphanumeric() || "-_".contains(*ch))
@@ -65,7 +69,8 @@ impl JoinToken {
         };
         if addresses.is_empty() || !addresses.iter().all(|address| address.is_empty() || has_port(address)) {
             return Err(ClusterError::bad_request(
-                "the token is incomplete: copy the whole line that berth cluster token prints",
+                "the token is incomplete. Copy the whole line from a host of the cluster: `berth -H ssh://HOST \
+                 cluster token`",
             ));
         }
         Ok(Self {

@@ -100,8 +100,8 @@ impl Heartbeat {
                     {
                         tracing::error!(
                             host = id,
-                            "another machine is this host of the cluster, too: one is a copy of the other. Run berth leave on the \
-                         copy, and then berth join"
+                            "another machine is this host of the cluster, too: one is a copy of the other. Run on \
+                             the copy: `berth leave` `berth join TOKEN`"
                         );
                         sleep(Duration::from_secs(LEASE_TTL_SECS)).await;
                     }

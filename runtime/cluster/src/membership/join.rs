@@ -9,6 +9,7 @@ use std::time::Duration;
 use berth_scheduler::{Feature, budget};
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
+use berth_wire::message::shell_word;
 use berth_wire::transaction::{Condition, Transaction, Write};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -121,8 +122,8 @@ pub(crate) async fn send_join_request(
     }
     if let Some(endpoint) = foreign {
         return Err(ClusterError::unavailable(format!(
-            "{endpoint} has no certificate from the token's CA: the token is outdated or for another \
-             cluster. berth cluster token on a host of the cluster prints a new one"
+            "{endpoint} has no certificate from the token's CA: the token is outdated or for another cluster. Get a \
+             new one from a host of the cluster: `berth -H ssh://HOST cluster token`"
         )));
     }
     Err(ClusterError::unavailable(format!(
@@ -270,9 +271,9 @@ fn check_range(view: &View, remote_machines: &BTreeSet<Ipv4Addr>) -> Result<(), 
     {
         return Err(ClusterError::bad_request(format!(
             "this host uses {address}, as a name server or over TCP, and would lose contact with it in the cluster's \
-             range {range}. On a host of the cluster, run berth cluster set --network off, then \
-             berth cluster set --network encrypted --range CIDR. Or add a permanent route to {address} here, to stay \
-             out of the cluster network"
+             range {range}. Change the range through a host of the cluster: `berth -H ssh://HOST cluster set \
+             --network off` `berth -H ssh://HOST cluster set --network encrypted --range CIDR`. Or add a permanent \
+             route to {address} here, to stay out of the cluster network"
         )));
     }
     for overlay in view.network.overlays.values() {
@@ -300,8 +301,8 @@ fn check_cluster_accepts_join(
     }
     if state.is_rotating_ca {
         return Err(ClusterError::unavailable(
-            "the cluster CA is being replaced. If that was interrupted, repeat \
-             berth cluster rotate-ca; then use its token",
+            "the cluster CA is being replaced. If that was interrupted, repeat it in the cluster, and use its token: \
+             `berth -H ssh://HOST cluster rotate-ca`",
         ));
     }
     budget::admit_host(state, joining)?;
@@ -309,9 +310,11 @@ fn check_cluster_accepts_join(
         |old: &&Arc<HostDocument>| old.is_member && old.id != joining.id && old.address == joining.address;
     state.hosts.values().find(is_replaced).map_or(Ok(()), |old| {
         Err(ClusterError::bad_request(format!(
-            "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm --force {0} \
-             on another host and join again",
-            old.name, old.address
+            "the member {} has this host's address, {}. If this machine replaces it, use another host: `berth -H \
+             ssh://HOST hosts rm --force {}`. Then join again",
+            old.name,
+            old.address,
+            shell_word(&old.name)
         )))
     })
 }
@@ -333,7 +336,9 @@ async fn check_secret(store: &EtcdClient, secret: &str) -> Result<(), ClusterErr
     };
     if secret.is_empty() || known.as_deref() != Some(secret) {
         return Err(ClusterError::Forbidden(
-            "the token is no longer valid: berth cluster token on a host of the cluster prints a new one".to_owned(),
+            "the token is no longer valid. Get a new one from a host of the cluster: `berth -H ssh://HOST cluster \
+             token`"
+                .to_owned(),
         ));
     }
     Ok(())

@@ -369,7 +369,9 @@ impl PeerServer {
                 let is_other = read_json::<String>(request).await? != self.identity.lease;
                 if is_other {
                     let address = caller.address;
-                    tracing::error!(%address, "another machine has a copied disk of this host: run berth leave there, and then berth join");
+                    tracing::error!(%address,
+                        "another machine has a copied disk of this host. Run there: `berth leave` `berth join \
+                         TOKEN`");
                 }
                 encode_json(&is_other)
             }
@@ -435,7 +437,7 @@ impl PeerServer {
     fn ca_key_pair(&self) -> Result<CaKeyPair, ClusterError> {
         self.identity.dir.ca_key_pair().ok_or_else(|| {
             ClusterError::unavailable(format!(
-                "{} cannot admit hosts: berth cluster token lists those that can",
+                "{} cannot admit hosts. Get a token with those that can: `berth -H ssh://HOST cluster token`",
                 self.identity.name()
             ))
         })
@@ -458,7 +460,7 @@ async fn read_client(stream: &mut TlsStream<TcpStream>, service: PeerService) ->
 
 fn unknown_host_error() -> ClusterError {
     ClusterError::Forbidden(
-        "this host does not belong to the cluster: berth leave --force, and then berth join".to_owned(),
+        "this host does not belong to the cluster. Join again: `berth leave --force` `berth join TOKEN`".to_owned(),
     )
 }
 

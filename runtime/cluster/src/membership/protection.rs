@@ -94,11 +94,11 @@ impl Protection {
         let before = cluster.map_or(Some(&closed), |cluster| cluster.guest.as_ref())?;
         Some(match &self.guest {
             None => "authentication is disabled in this host's own store, so anonymous clients can read and write all \
-                     keys: run berth user add root, berth auth enable and berth role remove guest"
+                 keys. Enable it: `berth user add root` `berth auth enable` `berth role remove guest`"
                 .to_owned(),
             Some(after) => format!(
-                "the role guest of this host's own store lets anonymous clients {} without authentication: run berth role \
-                 remove guest",
+                "the role guest of this host's own store lets anonymous clients {} without authentication. Remove \
+                 it: `berth role remove guest`",
                 added_permission(before, after)?
             ),
         })
@@ -112,7 +112,8 @@ impl Protection {
             _ => return None,
         };
         Some(format!(
-            "container access to the keys API is {now} for this host now: berth access containers {other} changes that"
+            "container access to the keys API is {now} for this host now. To change that: `berth access containers \
+             {other}`"
         ))
     }
 }
@@ -138,8 +139,8 @@ impl JoiningStore {
         }
         if self.container_keys > 0 && cluster.has_container_access && !self.protection.has_container_access {
             return Err(ClusterError::bad_request(format!(
-                "the cluster's containers could read {} existing keys under /projects/ or /containers/: move them, or \
-                 first run berth access containers on --force",
+                "the cluster's containers could read {} existing keys under /projects/ or /containers/. Move them, \
+                 or allow that first: `berth access containers on --force`",
                 self.container_keys
             )));
         }

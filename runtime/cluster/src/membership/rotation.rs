@@ -99,7 +99,7 @@ impl Rotation {
                 Err(ClusterError::unavailable(error.chain()))
             }
             Ok(_) | Err(_) => Err(ClusterError::Conflict(
-                "another berth cluster rotate-ca has taken over".to_owned(),
+                "another `berth cluster rotate-ca` has taken over".to_owned(),
             )),
         }
     }

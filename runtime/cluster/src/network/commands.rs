@@ -65,7 +65,7 @@ impl NetworkAgent {
             (Err(_), _) if may_be_written => Err(unconfirmed_write_error()),
             (Err(_), Some(error)) => Err(error),
             (Err(_), None) => Err(ClusterError::unavailable(
-                "this host does not reach a majority of the cluster's store: berth hosts shows which hosts are silent",
+                "this host does not reach a majority of the cluster's store. See which hosts are silent: `berth hosts`",
             )),
         }
     }

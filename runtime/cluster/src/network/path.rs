@@ -133,7 +133,8 @@ fn check_tunnel(
 ) -> Result<(), String> {
     if report.mode == Mode::Off {
         return Err(
-            "they are on different hosts, and the cluster network is off (berth cluster set --network encrypted)"
+            "they are on different hosts, and the cluster network is off. Switch it on: `berth cluster set --network \
+             encrypted`"
                 .to_owned(),
         );
     }

@@ -7,6 +7,7 @@ use berth_discovery::remote_machines::behind_default_route;
 use berth_scheduler::{Feature, State};
 use berth_tasks::spawn_blocking;
 use berth_wire::cluster::HostDocument;
+use berth_wire::message::shell_word;
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport, parse_port_key};
 use berth_wire::reasons::NetworkProblem;
 use serde::{Deserialize, Serialize};
@@ -160,7 +161,10 @@ fn describe_old_copies(state: &State, host: &HostDocument) -> impl Iterator<Item
 /// At a cluster socket, the name alone may mean the replacement.
 pub(super) fn describe_old_copy(name: &str, host: &str) -> String {
     let name = name.strip_suffix(&format!(".{host}")).unwrap_or(name);
-    format!("{name}.{host} is an old copy without an overlay address: docker rm -f {name}.{host}")
+    format!(
+        "{name}.{host} is an old copy without an overlay address. Remove it: `docker rm -f {}`",
+        shell_word(&format!("{name}.{host}"))
+    )
 }
 
 /// Builds the report. Hosts without a response are described by their documents in the store.

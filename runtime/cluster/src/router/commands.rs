@@ -42,8 +42,8 @@ fn pass_through_response(response: &BufferedResponse) -> Route {
 /// The error for a container that is missing from its last known host while the store is unavailable.
 fn container_host_unknown_error() -> ClusterError {
     ClusterError::unavailable(
-        "the container is no longer on its last known host, and the cluster's store has not recorded this command. Repeat it when \
-         berth hosts shows the hosts as ready. A host's own socket works without the store",
+        "the container is no longer on its last known host, and the cluster's store has not recorded this command. A \
+         host's own socket works without the store. Repeat it when the hosts are ready: `berth hosts`",
     )
 }
 
@@ -87,9 +87,9 @@ impl Router {
         let view = self.store.snapshot();
         let host = view.hosts.get(host).map_or("this host", |host| &host.name);
         self.with_write_errors(format!(
-            "the container was {done} on {host}, but the cluster's store has not recorded that, so a move to another host may \
-             undo it. Repeat the command, by id after a rename, when berth hosts shows the hosts as ready. A host's own socket \
-             works without the store"
+            "the container was {done} on {host}, but the cluster's store has not recorded that, so a move to another \
+             host may undo it. A host's own socket works without the store. Repeat the command, by id after a \
+             rename, when the hosts are ready: `berth hosts`"
         ))
     }
 

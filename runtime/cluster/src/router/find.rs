@@ -88,7 +88,7 @@ impl Router {
                     && self.find_container(reference).await?.1 == *id
                 {
                     return Err(ClusterError::Conflict(format!(
-                        "{} and an old copy of it on {} have this id: use the name that docker ps -a shows",
+                        "{} and an old copy of it on {} have this id. Use its name from the list: `docker ps -a`",
                         placed.name(),
                         view.host_name(host)
                     )));

@@ -94,7 +94,7 @@ impl Router {
         let view = self.store.snapshot();
         if view.network.find_overlay(network).is_some() {
             return Err(ClusterError::unavailable(format!(
-                "{container} is on {}, which is not in the cluster network: berth network check shows why",
+                "{container} is on {}, which is not in the cluster network. See why: `berth network check`",
                 view.host_name(host)
             )));
         }

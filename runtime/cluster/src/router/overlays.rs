@@ -73,7 +73,7 @@ impl Router {
             .store
             .wait_for_cached_state(ENTRY_TIMEOUT, |view| works_on_all_hosts(view));
         if works.await != Some(true) {
-            let reason = "a host cannot use the cluster network: run berth network check";
+            let reason = "a host cannot use the cluster network. See why: `berth network check`";
             tracing::warn!(network = request.name, reason, "a Compose network stays on one host");
             return unchanged;
         }

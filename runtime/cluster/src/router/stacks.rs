@@ -40,7 +40,8 @@ pub(super) fn check_list(state: &State, user_agent: Option<&[u8]>, filters: &Fil
 
 fn check_project(state: &State, project: &str) -> Result<(), ClusterError> {
     if is_compose_stack(state, project) {
-        let message = format!("project {project} runs as a stack: use berth -H cluster compose");
+        let message =
+            format!("project {project} runs as a stack. Deploy it to the cluster: `berth -H cluster compose up -d`");
         return Err(ClusterError::Conflict(message));
     }
     Ok(())

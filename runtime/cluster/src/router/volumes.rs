@@ -11,6 +11,7 @@ use berth_scheduler::volumes::evidence::{check_own_copy, is_used_by};
 use berth_scheduler::volumes::orders::{abandon_volume, check_not_lost, is_abandoned_by_removal};
 use berth_scheduler::{LocalResource, Request, State};
 use berth_wire::docker::{VolumeKind, VolumeResource};
+use berth_wire::message::shell_word;
 use berth_wire::verbatim::Verbatim;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -131,8 +132,10 @@ impl Router {
         *self.unresponsive_hosts.lock().unwrap_or_else(PoisonError::into_inner) = unreachable;
         match unknown.as_deref().map(|host| view.host_name(host)) {
             Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(
-                "{host} may have a volume {name}: it is silent, and the store was restored, the volume is anonymous, or the host has \
-                 {MAX_INVENTORY_ITEMS} volumes or more. If that host is gone for good: berth hosts rm {host}"
+                "{host} may have a volume {name}: it is silent, and the store was restored, the volume is anonymous, \
+                 or the host has {MAX_INVENTORY_ITEMS} volumes or more. If that host is gone for good: `berth hosts \
+                 rm {}`",
+                shell_word(host)
             ))),
             _ => Ok(holders),
         }
@@ -197,9 +200,9 @@ impl Router {
             let view = self.store.view.borrow();
             // A host that is not removed stops the users of a restored volume when it returns.
             let (advice, host) = (view.restore_advice(&host, name), view.host_name(&host));
-            let advice = advice.unwrap_or_else(|| format!("berth hosts rm {host}"));
+            let advice = advice.unwrap_or_else(|| format!("remove it: `berth hosts rm {}`", shell_word(host)));
             return Err(ClusterError::unavailable(format!(
-                "volume {name} is on {host}, which does not respond. If that host and its disk are gone for good: \
+                "volume {name} is on {host}, which does not respond. If that host and its disk are gone for good, \
                  {advice}"
             )));
         }

@@ -50,8 +50,8 @@ pub(crate) enum CommitOutcome {
 /// and may commit it later.
 pub(crate) fn unconfirmed_write_error() -> ClusterError {
     ClusterError::unavailable(
-        "the cluster's store has not confirmed the change, which may still take effect when a majority is back: berth hosts \
-         shows which hosts are silent",
+        "the cluster's store has not confirmed the change, which may still take effect when a majority is back. See \
+         which hosts are silent: `berth hosts`",
     )
 }
 
@@ -68,8 +68,8 @@ fn unavailability_cause(error: &SdkError) -> Option<&str> {
 pub(crate) fn write_error(error: &SdkError) -> ClusterError {
     if let Some(cause) = unavailability_cause(error) {
         ClusterError::unavailable(format!(
-            "the cluster's store has not made the change ({cause}). It needs a majority of members that can write: see \
-             berth hosts"
+            "the cluster's store has not made the change ({cause}). It needs a majority of members that can write: \
+             `berth hosts`"
         ))
     } else if error.is_store_refusal() {
         let reason = rejection_reason(error).unwrap_or_else(|| error.chain());

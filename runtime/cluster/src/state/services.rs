@@ -37,7 +37,7 @@ impl ClusterStore {
     pub(crate) async fn confirmed_services_view(&self) -> Result<Arc<View>, ClusterError> {
         if self.confirm_view().await.is_none() {
             return Err(ClusterError::unavailable(
-                "this host does not reach a majority of the cluster's store: berth hosts shows which hosts are silent",
+                "this host does not reach a majority of the cluster's store. See which hosts are silent: `berth hosts`",
             ));
         }
         self.require_synced()?;

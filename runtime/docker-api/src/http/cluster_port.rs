@@ -17,8 +17,8 @@ use super::upgrade::{Duplex, Upgrade};
 use super::{Api, ApiResult};
 use crate::error::Failure;
 
-const NO_CLUSTER_MESSAGE: &str =
-    "this port serves the cluster, and this host belongs to none: run berth cluster init or berth join there";
+const NO_CLUSTER_MESSAGE: &str = "this port serves the cluster, and this host belongs to none. Create one there: \
+    `berth cluster init`. Or join one: `berth join TOKEN`";
 
 /// A request extension that marks a request from a cluster port.
 #[derive(Debug, Clone, Copy)]

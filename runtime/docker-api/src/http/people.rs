@@ -104,7 +104,8 @@ fn authorize(api: &Api, caller: &FromPerson, method: &str, path: &str) -> Result
     match (person.role, method, path) {
         _ if caller.is_cross_site => Err("requests from other sites are rejected".to_owned()),
         (Role::ReadOnly, ..) if !is_read(method, path) => Err(format!(
-            "the role read-only cannot {method} {path}: that needs berth access grant --role admin"
+            "the role read-only cannot {method} {path}. That needs another grant: `berth -H ssh://HOST access grant \
+             NAME --role admin`"
         )),
         (_, "POST", "/swarm/leave" | "/berth/authority") => {
             Err("this would close the port before the result is known: run it on the host itself".to_owned())

@@ -193,21 +193,21 @@ pub enum Failure {
         service: String,
     },
     #[error(
-        "a service may need {kind} {name}, and this host cannot read the cluster's current state: check berth hosts \
-         and try again, or remove it by name with --force"
+        "a service may need {kind} {name}, and this host cannot read the cluster's current state. Remove it by name \
+         with --force, or try again when the hosts are ready: `berth hosts`"
     )]
     OwnerUnknown { kind: &'static str, name: String },
     #[error(
-        "no {kind} was pruned, since a service may need {kind} {name} and this host cannot read the cluster's current \
-         state: check berth hosts and try again"
+        "no {kind} was pruned, since a service may need {kind} {name} and this host cannot read the cluster's \
+         current state. Try again when the hosts are ready: `berth hosts`"
     )]
     PruneUnconfirmed { kind: &'static str, name: String },
     #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
     VolumeMoving { name: String, is_incoming: bool },
     #[error(
-        "volume {name} has moved to another host, or was removed after a restore; berth volume promote {old_copy} \
-         returns to its old copy, berth volume rm {old_copy} deletes that, and berth volume create {name} makes an \
-         empty one"
+        "volume {name} has moved to another host, or was removed after a restore. Return to its old copy: `berth \
+         volume promote {old_copy}`. Or delete that: `berth volume rm {old_copy}`. Or make an empty one: `berth \
+         volume create {name}`"
     )]
     VolumeMoved { name: String, old_copy: String },
     #[error("{0}")]

@@ -104,7 +104,8 @@ pub enum NetworkError {
     },
     /// The bridge has reached the kernel's port limit.
     #[error(
-        "the network is full: the kernel connects 1023 containers to one bridge. Put further ones in another network (docker network create)"
+        "the network is full: the kernel connects 1023 containers to one bridge. Put further ones in another \
+         network: `docker network create NAME`"
     )]
     BridgeFull,
     /// A sysctl could not be read or written.

@@ -367,7 +367,7 @@ impl ImageStore {
     pub(crate) fn missing_layer_error(&self, image: &str, layer: &str) -> ImageError {
         let digests = self.state().image(image).map(|image| image.digests);
         let again = match digests.unwrap_or_default().first() {
-            Some(name) => format!("docker pull {name} fetches them again"),
+            Some(name) => format!("fetch them again: `docker pull {name}`"),
             None => "load, import or build the image again, or put the directory back".to_owned(),
         };
         ImageError::LayerMissing {

@@ -1,9 +1,11 @@
 //! Host selection: filters exclude hosts and record why, preferences narrow the rest, and the strategy picks one.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt;
 
 use berth_wire::cluster::Strategy;
+use berth_wire::forecast::{Obstacle, ObstacleKind};
 use berth_wire::reasons::Stay;
 
 use crate::containers::group::ColocationGroup;
@@ -145,6 +147,19 @@ impl<'a> PlacementQuery<'a> {
             paths.filter(&mut candidates);
         }
         candidates
+    }
+
+    /// The named obstacles, such as ports, that keep the containers from every host with a lease.
+    pub(crate) fn obstacles(&self, ledger: &ResourceLedger<'a>) -> BTreeSet<Obstacle> {
+        let live = ledger
+            .accounts
+            .iter()
+            .filter(|usage| !ledger.state.is_host_lost(&usage.host.id));
+        let mut candidates = Candidates::for_diagnosis(live);
+        self.filter_without_network(ledger, &mut candidates);
+        let mut obstacles = candidates.into_obstacles();
+        obstacles.retain(|obstacle| obstacle.kind != ObstacleKind::Other);
+        obstacles
     }
 
     pub(crate) fn filter_without_network(&self, ledger: &ResourceLedger<'a>, candidates: &mut Candidates<'_, 'a>) {

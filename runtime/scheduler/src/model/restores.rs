@@ -2,6 +2,7 @@
 
 use imbl::OrdMap;
 
+use crate::causes::Cause;
 use crate::model::volumes::VolumeMove;
 use crate::model::{State, Stored, former_ids, insert_or_remove};
 pub use berth_wire::restores::{RestorePhase, RestoredVolume, StoppedContainer, VolumeRestore};
@@ -82,33 +83,42 @@ impl State {
         self.volume_move(id).is_some() || self.restores.all.get(id).is_some_and(|one| !one.unreleased.is_empty())
     }
 
-    /// Says that a restore waits for its lost target, and how to end that.
-    pub(crate) fn describe_stall(&self, restore: &VolumeRestore) -> Option<String> {
-        let host = self.host_name(&restore.target);
-        (restore.is_committed() && restore.phase < RestorePhase::Done && self.is_host_lost(&restore.target))
-            .then(|| format!("{host} does not respond (if it is gone for good: berth hosts rm --force {host})"))
+    /// Whether a restore waits for its lost target.
+    fn is_stalled(&self, restore: &VolumeRestore) -> bool {
+        restore.is_committed() && restore.phase < RestorePhase::Done && self.is_host_lost(&restore.target)
     }
 
-    pub(crate) fn describe_restoring(&self, restore: &VolumeRestore, name: &str) -> String {
-        let stall = self.describe_stall(restore).map(|stall| format!(", and {stall}"));
-        let (target, stall) = (self.host_name(&restore.target), stall.unwrap_or_default());
-        format!("volume {name} is being restored on {target}{stall}")
+    /// Says that a restore waits for its lost target, and how to end that.
+    pub(crate) fn describe_stall(&self, restore: &VolumeRestore) -> Option<String> {
+        let target = self.host_name(&restore.target);
+        self.is_stalled(restore)
+            .then(|| Cause::RestoreStalled { target }.to_string())
+    }
+
+    pub(crate) fn restoring<'a>(&'a self, restore: &'a VolumeRestore, volume: &'a str) -> Cause<'a> {
+        Cause::Restoring {
+            volume,
+            target: self.host_name(&restore.target),
+            is_stalled: self.is_stalled(restore),
+        }
+    }
+
+    /// The way back to the volume of `host`, if that has a snapshot.
+    pub(crate) fn restore_offer<'a>(&'a self, host: &str, volume: &'a str) -> Option<Cause<'a>> {
+        if let Some(restore) = self.restore_of_volume(volume).filter(|restore| restore.source == host) {
+            return Some(self.restoring(restore, volume));
+        }
+        let (last, setting) = (self.last_backup(host, volume)?, self.backups.setting.as_ref());
+        Some(Cause::HasSnapshot {
+            volume,
+            time: last.time,
+            is_in_earlier_repository: setting.is_some_and(|setting| setting.repository != last.repository),
+        })
     }
 
     /// Names the command that brings back the volume of `host`, if that has a snapshot.
     #[must_use]
     pub fn restore_advice(&self, host: &str, name: &str) -> Option<String> {
-        if let Some(restore) = self.restore_of_volume(name).filter(|restore| restore.source == host) {
-            return Some(self.describe_restoring(restore, name));
-        }
-        let (last, setting) = (self.last_backup(host, name)?, self.backups.setting.as_ref());
-        let condition = if setting.is_some_and(|setting| setting.repository != last.repository) {
-            ", once --backup-to names the earlier repository or a copy of it"
-        } else {
-            ""
-        };
-        Some(format!(
-            "berth volume restore {name} brings back its last snapshot{condition}"
-        ))
+        self.restore_offer(host, name).map(String::from)
     }
 }

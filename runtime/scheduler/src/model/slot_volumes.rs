@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::labels::{COMPOSE_SERVICE_LABEL, deployed_project};
+use berth_wire::remedy::Remedy;
 use serde::{Deserialize, Serialize};
 
+use crate::causes::{Cause, Loss, LostCopy};
 use crate::model::services::Service;
 use crate::model::volumes::{old_copy_name, original_name};
 use crate::model::{Request, State};
@@ -186,17 +188,12 @@ impl State {
     }
 
     /// The command that gives up this copy and no other.
-    pub(crate) fn abandon_command(&self, host: &str, name: &str) -> String {
+    pub(crate) fn abandon_command<'a>(&'a self, host: &'a str, name: &'a str) -> Remedy<'a> {
         let (mut others, holder) = (self.lost_copies(name), self.host_name(host));
         others.retain(|other| other.host != host);
-        if others.is_empty() {
-            return format!("berth volume abandon {name}");
-        }
         let is_ambiguous = others.iter().any(|other| self.host_name(other.host) == holder);
-        format!(
-            "berth volume abandon {name} --on {}",
-            if is_ambiguous { host } else { holder }
-        )
+        let on = if is_ambiguous { host } else { holder };
+        Remedy::Abandon(name, (!others.is_empty()).then_some(on))
     }
 
     /// Says whether slots use the volume on `host`; `None` if no copy of it is recorded.
@@ -221,88 +218,54 @@ impl State {
         Some(format!("no replica uses the copy on {}; {other}", self.host_name(host)))
     }
 
-    /// Advice for each old copy. Nothing records which slot such a copy came from.
-    fn describe_promotions(&self, host: &str, name: &str) -> String {
-        let lost = self.recorded_copy(host, name);
-        let others = self.slot_volumes.keys().filter(|other| *other != host);
-        let mut copies = others.filter_map(|other| self.recorded_copy(other, name));
-        let has_sibling = copies.any(|copy| lost.is_some_and(|lost| lost.is_sibling_of(copy)));
-        let caution = if has_sibling {
-            ", but check first that it is not another replica's"
+    fn loss_of(&self, host: &str, name: &str) -> Loss<'_> {
+        if let Some(point) = self.missing_disk(host, name) {
+            Loss::Unmounted(point)
+        } else if self.old_copy_on(host, name).is_some() {
+            Loss::MovedAway
+        } else if self.hosts.contains_key(host) {
+            Loss::Vanished
         } else {
-            ""
-        };
-        let mut advice = Vec::new();
-        for other in self.hosts.values() {
-            for old in self.old_copies_on(&other.id, name) {
-                let other = &other.name;
-                advice.push(format!(
-                    "; berth volume promote {old} on {other} returns to an old copy{caution}"
-                ));
-            }
+            self.successor_of(host)
+                .map_or(Loss::HostLeft, |new| Loss::Rejoined(&new.name))
         }
-        if advice.len() > 1 {
-            advice.push("; try any of these, since only the newest is accepted and the error names it".to_owned());
-        }
-        advice.concat()
     }
 
     /// Says what has become of a lost copy, and which commands help.
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
-        if let Some(restore) = self.restore_of_volume(name).filter(|restore| restore.source == host) {
-            return self.describe_restoring(restore, name);
+        let (holder, offer) = (self.host_name(host), self.restore_offer(host, name));
+        if let Some(restoring @ Cause::Restoring { .. }) = offer {
+            return restoring.to_string();
         }
-        let holder = self.host_name(host);
-        let (cause, remedy) = if let Some(point) = self.missing_disk(host, name) {
-            (
-                format!("was on a disk at {point} on {holder}, which is not mounted"),
-                "mount it",
-            )
-        } else if self.old_copy_on(host, name).is_some() {
-            (
-                format!("has moved away from {holder}"),
-                "first bring back any removed host that may have its newer data",
-            )
-        } else if self.hosts.contains_key(host) {
-            (
-                format!("has vanished from {holder}"),
-                "put it back there while its services are stopped",
-            )
-        } else if let Some(new) = self.successor_of(host) {
-            (
-                format!("is on {}, which has joined again with a new ID", new.name),
-                "mount it by that exact name",
-            )
-        } else {
-            (
-                format!("is on {holder}, which has left the cluster"),
-                "berth join there brings it back",
-            )
-        };
-        let remedy = match self.restore_advice(host, name) {
-            Some(advice) => format!("{advice}; or {remedy}"),
-            None => remedy.to_owned(),
-        };
-        let others = || self.hosts.values();
+        let lost = self.recorded_copy(host, name);
+        let others = self.slot_volumes.keys().filter(|other| *other != host);
+        let mut copies = others.filter_map(|other| self.recorded_copy(other, name));
+        let mut old_copies = Vec::new();
+        for other in self.hosts.values() {
+            let names = self.old_copies_on(&other.id, name).into_iter();
+            old_copies.extend(names.map(|old| (old.as_str(), other.name.as_str())));
+        }
         let has_spare =
             |id: &str| self.reports_volume(id, name) == Some(true) && self.recorded_copy(id, name).is_none();
-        let (promotion, abandon) = (self.describe_promotions(host, name), self.abandon_command(host, name));
-        let spares = others()
-            .filter(|other| other.id != host && has_spare(&other.id))
-            .map(|other| other.name.as_str());
-        match spares.min_by_key(|other| *other != holder) {
-            None => format!(
-                "volume {name} {cause}: {remedy}{promotion}; {abandon} gives up its data for a start without it"
-            ),
-            Some(other) if other == holder && self.successor_of(host).is_none() => format!(
-                "volume {name} was on an earlier host named {holder}. If this is the same disk, {abandon} switches to \
-                 the volume of that name on {other} and deletes nothing{promotion}"
-            ),
-            Some(other) => format!(
-                "volume {name} {cause}: {remedy}, unless {other} has the current data, as after a move. Then {abandon} \
-                 switches to the volume of that name on {other} and deletes nothing{promotion}"
-            ),
-        }
+        let spares = self
+            .hosts
+            .values()
+            .filter(|other| other.id != host && has_spare(&other.id));
+        let spare = spares
+            .map(|other| other.name.as_str())
+            .min_by_key(|other| *other != holder);
+        let copy = LostCopy {
+            volume: name,
+            holder,
+            loss: self.loss_of(host, name),
+            offer: offer.as_ref(),
+            old_copies,
+            has_sibling: copies.any(|copy| lost.is_some_and(|lost| lost.is_sibling_of(copy))),
+            spare,
+            is_spare_on_namesake: spare == Some(holder) && self.successor_of(host).is_none(),
+            abandon: self.abandon_command(host, name),
+        };
+        copy.to_string()
     }
 }

@@ -15,6 +15,7 @@ use berth_wire::transaction::Transaction;
 use super::overlay_request::{address_count, is_assignable, not_in_subnet};
 use super::overlays::{require_overlay, write_back};
 use super::{Attachments, CONFLICT, Claim, offsets_from_hash};
+use crate::causes::Cause;
 use crate::model::services::error;
 use crate::model::{ContainerState, State, Stored, TransactionBuilder, keys};
 
@@ -44,11 +45,8 @@ pub fn claim_avoiding(
 ) -> Result<(Ipv4Addr, Option<Transaction>), NetworkRejection> {
     let overlay = require_overlay(state, &request.network)?;
     if state.network.number_of(host).is_none() {
-        let message = format!(
-            "host {} is not in the cluster network: run berth network check",
-            state.host_name(host)
-        );
-        return Err(error(CONFLICT, message));
+        let host = state.host_name(host);
+        return Err(error(CONFLICT, Cause::HostOutsideNetwork { host }));
     }
     let existing = state.network.claims_of(&request.container).filter(|(address, claim)| {
         claim.belongs_to(&request.network, &request.container) && request.address.is_none_or(|fixed| fixed == **address)

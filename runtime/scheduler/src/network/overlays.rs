@@ -7,6 +7,7 @@ use berth_wire::transaction::Transaction;
 use super::overlay_request::{address_count, parse_request, requires_encryption};
 use super::setting::{build_guarded, overlapping_route};
 use super::{CONFLICT, FORBIDDEN, NOT_FOUND, offsets_from_hash};
+use crate::causes::Cause;
 use crate::model::services::{self, Service, error};
 use crate::model::{Feature, State, TransactionBuilder, budget, keys};
 
@@ -16,7 +17,9 @@ const MAX_OVERLAYS: usize = 512;
 const DEFAULT_PREFIX_LEN: u8 = 22;
 
 fn require_range(state: &State) -> Result<Cidr, NetworkRejection> {
-    let message = "overlay networks need the cluster network, which is off: run berth cluster set --network encrypted";
+    let message = Cause::NetworkOff {
+        users: "overlay networks",
+    };
     state.network.active_range().ok_or_else(|| error(CONFLICT, message))
 }
 
@@ -41,10 +44,7 @@ pub fn check_overlays_allowed(state: &State) -> Result<(), NetworkRejection> {
     }
     let tunnels = &state.network.tunnels;
     if !tunnels.is_empty() && tunnels.values().all(|tunnel| tunnel.problem.is_some()) {
-        return Err(error(
-            CONFLICT,
-            "the cluster network works on no host: run berth network check",
-        ));
+        return Err(error(CONFLICT, Cause::NoTunnel));
     }
     Ok(())
 }
@@ -74,9 +74,7 @@ pub fn create_overlay(
         ));
     }
     if lacks_encryption(network.mode(), &overlay) {
-        let message = format!(
-            "network {name:?}: -o encrypted needs berth cluster set --network encrypted, but the mode is plain"
-        );
+        let message = Cause::NetworkPlain { network: name }.to_string();
         return Err(error(CONFLICT, message));
     }
     if let Some(user) = subnet_user(state, range, overlay.subnet) {

@@ -9,6 +9,7 @@ use berth_wire::transaction::Transaction;
 
 use super::overlay_request::{is_usable, requires_encryption};
 use super::{BAD_REQUEST, CONFLICT, TunnelDocument};
+use crate::causes::Cause;
 use crate::model::services::error;
 use crate::model::{State, TransactionBuilder, keys};
 
@@ -56,9 +57,10 @@ pub fn change_setting(
     let routes = &routes.iter().copied().chain(advertised_addresses(state)).collect();
     let range = match (network.active_range(), wanted.range) {
         (Some(active), Some(range)) if active != range => {
-            let message = format!(
-                "the range {active} can change only while the network is off: run berth cluster set --network off"
-            );
+            let message = Cause::RangeInUse {
+                range: &active.to_string(),
+            }
+            .to_string();
             return Err(error(CONFLICT, message));
         }
         (Some(active), _) => Some(active),

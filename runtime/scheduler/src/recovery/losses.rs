@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use berth_wire::binds::BindUse;
 use berth_wire::cluster::HostDocument;
 use berth_wire::labels::COMPOSE_SERVICE_LABEL;
+use berth_wire::remedy::Remedy;
 
 use super::images::{image_names, reported_names};
+use crate::causes::Cause;
 use crate::containers::group::colocation_groups;
 use crate::model::backups::Exemption;
 use crate::model::{State, Stored};
@@ -45,25 +47,31 @@ pub(super) fn reason_to_stop(old: &State, service: &Stored<Service>) -> Option<S
         .constraints
         .iter()
         .any(|one| one.key == "node.id" && !one.is_negated);
-    let command = match service
+    let start = match service
         .compose_project()
         .zip(service.current.spec.labels.get(COMPOSE_SERVICE_LABEL))
     {
-        Some(_) if is_tied => "berth -H cluster compose up -d, with --forget-bind for each written path".to_owned(),
-        Some((project, own)) => format!("berth -H cluster compose -p {project} start {own}"),
-        None => format!("docker service update --force {name}"),
+        Some(_) if is_tied => Remedy::Deploy(&["--forget-bind", "WRITTEN_PATH"]),
+        Some((project, own)) => Remedy::Start(project, Some(own.as_str())),
+        None => Remedy::ForceUpdate(name),
     };
-    Some(format!("service {name} is stopped, since {cause}: {command}"))
+    Some(
+        Cause::StoppedByRecovery {
+            service: name,
+            reason: &cause,
+            start,
+        }
+        .to_string(),
+    )
 }
 
 /// The warning for `--stopped`.
 pub(super) fn all_stopped(old: &State) -> String {
     let projects = list(old.services.live().filter_map(|service| service.compose_project()));
-    let compose = projects.map(|names| format!(", and berth -H cluster compose -p PROJECT start one of {names}"));
-    format!(
-        "all services and containers count as stopped: docker service update --force NAME starts a service{}",
-        compose.unwrap_or_default()
-    )
+    Cause::AllStopped {
+        projects: projects.as_deref(),
+    }
+    .to_string()
 }
 
 /// Compares the snapshot's state with that of the new cluster, whose only host is `host`.
@@ -93,7 +101,7 @@ pub(super) fn describe(old: &State, new: &State, host: &HostDocument) -> Vec<Str
         .filter(|name| !saved.contains_key(*name) && *name != BUILTIN_IMAGE_NAME);
     lines.extend(list(unused).map(|names| format!("images that the cluster did not run are not saved: {names}")));
     let people = list(old.grants.values().map(|grant| &grant.name));
-    lines.extend(people.map(|names| format!("the grants of {names} are void: berth access grant creates new ones")));
+    lines.extend(people.map(|names| Cause::GrantsVoid { names: &names }.to_string()));
     lines
 }
 
@@ -107,11 +115,15 @@ fn unsaved_volumes(new: &State) -> Vec<String> {
                 record.host == *host && (record.last.is_some() || is_disposable)
             });
             if !is_settled {
-                let (holder, command) = (&slots.host_name, new.abandon_command(host, name));
-                lines.push(format!(
-                    "volume {name} of {holder} has no snapshot of its own. berth volume snapshots {name} lists those \
-                     of other copies; {command} lets services start without it"
-                ));
+                let (holder, abandon) = (&slots.host_name, new.abandon_command(host, name));
+                lines.push(
+                    Cause::NeverSaved {
+                        volume: name,
+                        host: holder,
+                        abandon,
+                    }
+                    .to_string(),
+                );
             }
         }
     }
@@ -157,15 +169,18 @@ fn old_host(old: &State, host: &HostDocument) -> Vec<String> {
     let mut labels = host.labels.clone();
     labels.extend(settings.into_iter().flat_map(|settings| settings.host.labels.clone()));
     if !labels.is_empty() {
-        let labels = Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}"))).join(" ");
-        lines.push(format!(
-            "give the labels of {name} to a new host: berth hosts label HOST {labels}"
-        ));
+        let labels = Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}")));
+        let labels = Vec::from_iter(labels.iter().map(String::as_str));
+        lines.push(
+            Cause::LabelsLost {
+                host: name,
+                labels: &labels,
+            }
+            .to_string(),
+        );
     }
     if settings.is_some_and(|settings| settings.is_worker) {
-        lines.push(format!(
-            "give the role of {name} to a new host: docker node demote HOST"
-        ));
+        lines.push(Cause::RoleLost { host: name }.to_string());
     }
     let listed = old.containers_listed_on(&host.id);
     let own = listed.filter(|one| !old.containers.contains_key(&one.id) && !old.services.tasks.contains_key(&one.id));

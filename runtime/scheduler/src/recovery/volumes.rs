@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Draft, Recovery};
+use crate::causes::Cause;
 use crate::model::backups::{BackupRecord, BackupSuccess, CLUSTER, Contents, record_key};
 use crate::model::{State, keys};
 use crate::volumes::orders::record_removal;
@@ -45,11 +46,7 @@ pub(super) fn record_as_lost(draft: &mut Draft, recovery: &Recovery<'_>) -> Vec<
             .filter_map(|one| one.last.as_ref())
             .any(|last| last.time > chosen.time)
     {
-        warnings.push(
-            "--lost gives volumes their newest data, which may not fit these older services: berth volume restore \
-             VOLUME --snapshot ID takes earlier data"
-                .to_owned(),
-        );
+        warnings.push(Cause::DataNewerThanServices.to_string());
     }
     warnings
 }
@@ -122,10 +119,12 @@ fn apply_snapshots(records: &mut BTreeMap<String, BackupRecord>, old: &State, re
                 let is_known = |one: &BackupRecord| one.last.is_some() && one.since <= recovery.snapshot.time;
                 if volume.restored_from.is_none() && earlier.is_some_and(|(_, record)| is_known(record)) {
                     let (name, host, id) = (&volume.name, &snapshot.host_name, snapshot.short_id());
-                    let warning = format!(
-                        "volume {name} of {host} was promoted or created again later. --lost restores the earlier \
-                         one; for the later one: berth volume restore {name} --snapshot {id}"
-                    );
+                    let warning = Cause::LaterNamesake {
+                        volume: name,
+                        host,
+                        snapshot: id,
+                    }
+                    .to_string();
                     warnings.insert((name, host), warning);
                     continue;
                 }

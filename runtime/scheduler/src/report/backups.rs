@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use berth_wire::backups::report::{BackupReport, BackupRow, HistoryRow, Problem, ProblemKind, RowState};
 
+use crate::causes::Cause;
 use crate::model::State;
 use crate::model::backups::{CLUSTER, Contents, Setting, Snapshot};
 pub use project::{data_of_services, unsaved_data};
@@ -23,7 +24,7 @@ pub fn backup_report(state: &State, now: i64, is_current: bool) -> BackupReport 
     let saving = setting.filter(|setting| setting.is_saving);
     let stale = "this is the last known state, since this host does not reach a majority of the store";
     let mut problems = Vec::from_iter((!is_current).then(|| ProblemKind::NoQuorum.of(stale, "")));
-    problems.extend(rows::why_off(state).map(|(kind, text)| kind.of(text, "")));
+    problems.extend(rows::why_off(state).map(|(kind, why)| kind.of(&Cause::NotSaving { why }.to_string(), "")));
     problems.extend(rows.iter().filter_map(problem_of_row));
     if let Some(setting) = saving {
         problems.extend(repository_problems(state, setting, now));
@@ -81,7 +82,11 @@ fn repository_problems(state: &State, setting: &Setting, now: i64) -> impl Itera
         .map(|cause| format!("{cause}; restore lost volumes first, since only restic reads a repaired snapshot"))
         .or(deletion)
         .map(|cause| {
-            let cause = format!("{cause}; berth cluster set --backup-keep {} checks again", setting.keep);
+            let cause = Cause::RepositoryDamaged {
+                damage: &cause,
+                keep: &setting.keep.to_string(),
+            }
+            .to_string();
             ProblemKind::Damage.of("the backups have failed their check", &cause)
         });
     damage.into_iter().chain(failure)

@@ -126,7 +126,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
         return Failover::Waits(&bound).to_string();
     }
     if group.awaits_restore_confirmation(state) || state.restored.contains_key(group.current_host()) {
-        return "it waits for that host, until the host has confirmed it after the restore, or berth hosts rm has removed the host".to_owned();
+        return "it waits for that host, until the host has confirmed it after the restore, or is removed".to_owned();
     }
     if !group.fails_over() {
         return Failover::Waits("only running containers with a restart policy move").to_string();

@@ -9,6 +9,7 @@ use berth_wire::clock;
 use berth_wire::cluster::{Availability, PlacementRow};
 use berth_wire::reasons::{Failover, Pin, Stay, Wait};
 
+use crate::causes::Cause;
 use crate::model::{State, Stored};
 use crate::services::constraints::copies::SlotCopies;
 use crate::services::constraints::restart::{exit_reason, first_crash, has_given_up, is_excused, run_time_ms};
@@ -69,10 +70,7 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
         None => reasons.extend(unused.collect::<BTreeSet<_>>()),
     }
     if service.is_stopped {
-        reasons.push(format!(
-            "{} is stopped until compose start or its next deploy",
-            service.name
-        ));
+        reasons.push(format!("{} is stopped until its next start or deploy", service.name));
     } else {
         reasons.extend(cron_of(service).map(|cron| format!("{} runs on the schedule {cron} (UTC)", service.name)));
     }
@@ -120,9 +118,7 @@ fn describe_isolation(state: &State, service: &Service) -> Vec<String> {
     let balancer = state.network.balancers.get(&service.id);
     hosts.retain(|host| balancer.is_some_and(|balancer| balancer.tasks.iter().any(|task| task.host == *host)));
     let names = hosts.into_iter().map(|host| state.host_name(host));
-    names
-        .map(|name| format!("no other host reaches the tasks on {name}: run berth network check"))
-        .collect()
+    names.map(|host| Cause::TasksIsolated { host }.to_string()).collect()
 }
 
 fn summarize(row: &PlacementRow) -> String {
@@ -170,7 +166,7 @@ fn split_into_slots<'a>(state: &'a State, service: &'a Stored<Service>, tasks: &
 }
 
 /// Why a service's tasks do not move.
-enum Obstacle {
+enum MoveBlocker {
     Lasting(String),
     Retried(String),
 }
@@ -219,11 +215,15 @@ impl<'a> SlotView<'a> {
     fn first_crash_note(&self) -> Option<String> {
         let first = first_crash(self.tasks)?;
         let (time, id) = (clock::render_zulu(first.report?.time, false), swarm_id(&first.task.id));
-        Some(format!(
-            "{} first crashed at {time}: {}; docker service logs {id} shows that log",
-            self.name(),
-            first.error()
-        ))
+        Some(
+            Cause::FirstCrash {
+                slot: &self.name(),
+                time: &time,
+                error: first.error(),
+                task: id,
+            }
+            .to_string(),
+        )
     }
 
     /// Why a slot gets no further task.
@@ -239,7 +239,7 @@ impl<'a> SlotView<'a> {
     }
 
     /// `obstacle` is what holds up the service's moves.
-    fn row(&self, obstacle: Option<&Obstacle>) -> Option<PlacementRow> {
+    fn row(&self, obstacle: Option<&MoveBlocker>) -> Option<PlacementRow> {
         let state = self.state;
         let mut present = self.tasks.iter().copied().filter(|one| {
             if one.task.is_retired() {
@@ -255,7 +255,7 @@ impl<'a> SlotView<'a> {
         let is_serving = oldest.is_serving() && !oldest.is_on_lost_host(state);
         let (stays, waits) = if state.availability(&oldest.task.host) == Availability::Drain {
             self.drain_status(oldest, volume.as_deref(), obstacle)
-        } else if is_ordered && let Some(Obstacle::Lasting(reason) | Obstacle::Retried(reason)) = obstacle {
+        } else if is_ordered && let Some(MoveBlocker::Lasting(reason) | MoveBlocker::Retried(reason)) = obstacle {
             (None, Some(Wait::MoveRetry(reason).to_string()))
         } else {
             (None, None)
@@ -286,7 +286,7 @@ impl<'a> SlotView<'a> {
         &self,
         oldest: TaskRef<'a>,
         volume: Option<&str>,
-        obstacle: Option<&Obstacle>,
+        obstacle: Option<&MoveBlocker>,
     ) -> (Option<String>, Option<String>) {
         if self.is_job() && oldest.task.desired == Desired::Running && !oldest.has_ended() {
             return (Some("its job runs".to_owned()), None);
@@ -300,8 +300,8 @@ impl<'a> SlotView<'a> {
                 }
                 reason => (reason, None),
             },
-            (None, Some(Obstacle::Lasting(reason))) => (Some(Stay::NoHostFits(reason).to_string()), None),
-            (None, Some(Obstacle::Retried(reason))) => (None, Some(Wait::MoveRetry(reason).to_string())),
+            (None, Some(MoveBlocker::Lasting(reason))) => (Some(Stay::NoHostFits(reason).to_string()), None),
+            (None, Some(MoveBlocker::Retried(reason))) => (None, Some(Wait::MoveRetry(reason).to_string())),
             (None, None) => (None, None),
         }
     }
@@ -349,20 +349,20 @@ impl<'a> SlotView<'a> {
     }
 
     /// Why the slot's planned replacement is stuck. It counts against `parallelism`, so other slots wait for it.
-    fn obstacle(&self) -> Option<Obstacle> {
+    fn obstacle(&self) -> Option<MoveBlocker> {
         let newest = self.active().next_back().filter(|one| one.task.is_planned)?;
         if newest.task.host.is_empty() {
             let is_stuck = awaited_move(self.state, self.service, newest.task).is_none();
-            return is_stuck.then(|| Obstacle::Lasting(newest.task.pending_reason.clone()));
+            return is_stuck.then(|| MoveBlocker::Lasting(newest.task.pending_reason.clone()));
         }
         let is_awaited =
             self.active().count() > 1 || run_time_ms(newest).is_none() && !has_given_up(self.service, newest);
         let reason = self.failure(newest).filter(|_| is_awaited)?;
         let reason = format!("the new task of {} failed: {reason}", self.name());
         Some(if has_given_up(self.service, newest) {
-            Obstacle::Lasting(reason)
+            MoveBlocker::Lasting(reason)
         } else {
-            Obstacle::Retried(reason)
+            MoveBlocker::Retried(reason)
         })
     }
 }

@@ -10,8 +10,9 @@ use super::round::SchedulingRound;
 use super::services::SlotOutcome;
 use super::timers::{HostLosses, Timers};
 use crate::containers::group::{ColocationGroup, groups_on};
-use crate::containers::host_selection::meets_constraints;
+use crate::containers::host_selection::{PlacementQuery, meets_constraints};
 use crate::model::{self, ContainerReport, ContainerStatus, Placement, Request, State, Stored, to_json};
+use crate::placement::ResourceLedger;
 use crate::services::constraints::task_volumes;
 use crate::services::jobs::cron_of;
 use crate::services::{Desired, Service, TaskReport, TaskState, keys};
@@ -163,6 +164,19 @@ impl Simulation {
     }
 }
 
+/// What the other hosts lack for the group of the container with this ID.
+fn failover_obstacles(after: &State, id: &str, lost: &str) -> BTreeSet<Obstacle> {
+    let groups = groups_on(after, lost);
+    let Some(group) = groups
+        .iter()
+        .find(|group| group.members.iter().any(|member| member.id == id))
+    else {
+        return BTreeSet::new();
+    };
+    let ledger = ResourceLedger::from_state(after);
+    PlacementQuery::for_failover(&ledger, group).obstacles(&ledger)
+}
+
 /// The members that the round which led to `after` has started on no other host than `lost`.
 fn stopped_members(after: &State, group: &ColocationGroup<'_>, lost: &str) -> Vec<(String, BTreeSet<Obstacle>)> {
     let restarted = group.ids_to_start_on_failover();
@@ -178,7 +192,10 @@ fn stopped_members(after: &State, group: &ColocationGroup<'_>, lost: &str) -> Ve
         if !restarted.contains(member.id) {
             obstacles.insert(ObstacleKind::RestartPolicy.of(""));
         } else if obstacles.is_empty() {
-            obstacles.insert(ObstacleKind::Other.of(format!("it {}", plan.waits)));
+            obstacles = failover_obstacles(after, member.id, lost);
+            if obstacles.is_empty() {
+                obstacles.insert(ObstacleKind::Other.of(format!("it {}", plan.waits)));
+            }
         }
         let mut others = after.hosts.keys().filter(|host| *host != lost);
         if !others.any(|host| meets_constraints(after, host, member.request)) {

@@ -18,7 +18,7 @@ use crate::model::{State, Stored, keys};
 use crate::services::constraints::slots_have_followed;
 use crate::volumes::commands::{current_drain, main_volume};
 use crate::volumes::{MAX_INVENTORY_ITEMS, MovePhase, VolumeDrain, VolumeMove, original_name};
-use sets::{Obstacle, VolumeSet, volume_sets};
+use sets::{SetHold, VolumeSet, volume_sets};
 
 /// A change of a host's move.
 enum MoveChange {
@@ -105,10 +105,10 @@ impl<'a> SchedulingRound<'a, '_> {
             let verdict = if set.volumes.is_disjoint(in_transit) && !is_replaced {
                 self.select_volume_target(source, set, drain, None)
             } else {
-                Err(Obstacle::Waits)
+                Err(SetHold::Waits)
             };
             let (mut waits, mut stays) = (String::new(), String::new());
-            if let Err(Obstacle::Stays(reason)) = &verdict {
+            if let Err(SetHold::Stays(reason)) = &verdict {
                 drain
                     .stays
                     .extend(set.volumes.iter().map(|name| (name.clone(), reason.clone())));
@@ -163,8 +163,8 @@ impl<'a> SchedulingRound<'a, '_> {
         };
         match self.select_volume_target(&moving.value.source, set, drain, Some(moving.value.target.as_str())) {
             Ok(_) => Some(MoveChange::advance(moving, MovePhase::Stopping)),
-            Err(Obstacle::Waits) => None,
-            Err(Obstacle::Stays(_)) => Some(MoveChange::Delete),
+            Err(SetHold::Waits) => None,
+            Err(SetHold::Stays(_)) => Some(MoveChange::Delete),
         }
     }
 

@@ -17,9 +17,9 @@ use super::constraints::meets_constraints;
 use super::parse::Options;
 use super::writers::is_data_path;
 use super::{Deployment, Service, ServiceError, error, keys};
+use crate::causes::Cause;
 use crate::model::{State, TransactionBuilder, budget, to_json};
 
-pub(super) const RETURN_ADVICE: &str = "deploy the earlier files with compose up instead";
 const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 
 fn label<'a>(deployment: &'a Deployment, name: &str) -> &'a str {
@@ -321,10 +321,10 @@ pub fn store_record(state: &State, project: &str, record: &BindRecord) -> Result
                 .iter()
                 .min_by_key(|(_, old)| old.index)
                 .map_or("", |(name, _)| name.as_str());
-            let message = format!(
-                "a cluster remembers the binds of at most {MAX_RECORDS} projects, of which {oldest} is the oldest: \
-                 compose -p NAME down --forget-binds removes one"
-            );
+            let message = Cause::TooManyBindRecords {
+                limit: MAX_RECORDS,
+                oldest,
+            };
             return Err(error(400, message));
         };
         writes.replace(keys::binds(name), Some(old), None);
@@ -389,11 +389,11 @@ pub(super) fn check_return(
             BindUse::Written | BindUse::Read => "another host",
         };
         let hosts = Vec::from_iter(now.hosts.values().map(String::as_str)).join(", ");
-        let message = format!(
-            "the data of {} is now in {} on {hosts}, and that release would use {earlier}: {RETURN_ADVICE}",
+        let change = &format!(
+            "the data of {} is now in {} on {hosts}, and that release would use {earlier}",
             old.target, now.source
         );
-        return Err(error(409, message));
+        return Err(error(409, Cause::NoReturn { change }));
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ use super::writers::check_writers;
 use super::{
     Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
 };
+use crate::causes::Cause;
 use crate::model::{Image, State, TransactionBuilder, budget};
 
 /// Further services are rejected, because every host keeps all specs in memory.
@@ -141,11 +142,12 @@ fn check_volume_hosts(state: &State, old: &Service, new: &Service, spec: &TaskSp
             && !meets_constraints(state, new, task.data_host())
         {
             let (name, slot, host) = (&old.name, task.slot, state.host_name(task.data_host()));
-            let message = format!(
-                "the constraints exclude {host}, where {name}.{slot} has its volume {volume}: keep it there with \
-                 the constraint node.hostname=={host}, or first move the volume with berth drain --volumes {host}. \
-                 With the label berth.stateless=true, it would start without its data"
-            );
+            let message = Cause::ConstraintsExcludeData {
+                service: name,
+                slot,
+                volume,
+                host,
+            };
             return Err(error(409, message));
         }
     }
@@ -171,8 +173,9 @@ pub fn roll_back_service(
         ));
     };
     if !previous.settings.ingress.is_empty() && state.network.active_range().is_none() {
-        let message = "the previous spec has ingress ports, which need the cluster network: \
-            berth cluster set --network encrypted";
+        let message = Cause::NetworkOff {
+            users: "the ingress ports of the previous spec",
+        };
         return Err(error(409, message));
     }
     let service = Service {

@@ -1,6 +1,8 @@
 //! The releases of Compose stacks. A client marks the beginning and the end of each deploy, and the cluster records the
 //! services as it has them then. Which release runs is never stored, but follows from comparing the specs.
 
+use crate::causes::Cause;
+
 mod mounts;
 mod record;
 mod rollback;
@@ -127,10 +129,10 @@ impl<'a> Stack<'a> {
         let missing = || {
             error(
                 404,
-                format!(
-                    "project {} has no release {number}. List them: `compose releases`",
-                    self.name
-                ),
+                Cause::UnknownRelease {
+                    project: self.name,
+                    number,
+                },
             )
         };
         self.history.get(number).ok_or_else(missing)

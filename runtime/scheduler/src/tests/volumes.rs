@@ -162,7 +162,7 @@ impl Drain {
         self.settle();
         assert_eq!([self.cluster.hosts_running("db"), self.holders("data")], [[host]; 2]);
         assert!(self.disks.values().all(|disk| *disk == LocalVolumes::default()));
-        assert_eq!(drain_progress(&self.cluster.state, "a")["is_finished"], true);
+        assert!(drain_progress(&self.cluster.state, "a").is_finished);
     }
 
     #[track_caller]
@@ -183,12 +183,9 @@ fn a_container_starts_on_the_target_only_after_its_volume_has_arrived() {
     let old_copy = old_copy_name("data", &drain.moving().id);
     drain.assert_ends_on("b");
     assert_eq!(drain.holders(&old_copy), ["a"]);
-    assert_eq!(
-        drain_progress(&drain.cluster.state, "a")["moved"][0]["old_copy"],
-        old_copy
-    );
+    assert_eq!(drain_progress(&drain.cluster.state, "a").moved[0].old_copy, old_copy);
     drain.start();
-    assert_eq!(drain_progress(&drain.cluster.state, "a")["is_finished"], false);
+    assert!(!drain_progress(&drain.cluster.state, "a").is_finished);
 }
 
 #[test]

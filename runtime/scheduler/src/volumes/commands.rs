@@ -1,10 +1,12 @@
 //! Starts a drain with volumes for a client, and reports its progress.
 
 use berth_wire::cluster::Availability;
+use berth_wire::operations::{DrainProgress, MovedVolume, MovingVolumes, StayingVolume};
 use berth_wire::transaction::Transaction;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{MovePhase, VolumeDrain, VolumeMove, is_anonymous_volume, old_copy_name};
+use crate::causes::Cause;
 use crate::model::{Feature, State, StoredHostSettings, TransactionBuilder, keys};
 use crate::services::{ServiceError, error};
 
@@ -35,12 +37,8 @@ pub fn check_drainable(state: &State, host: &str) -> Result<(), ServiceError> {
     if !state.restored.contains_key(host) {
         return Ok(());
     }
-    let name = state.host_name(host);
-    let message = format!(
-        "{name} has not confirmed its containers since the store was restored: drain it when it is back. If that host \
-         is gone for good: berth hosts rm {name}"
-    );
-    Err(error(503, message))
+    let host = state.host_name(host);
+    Err(error(503, Cause::HostUnconfirmed { host }))
 }
 
 /// The response to a request that needs a volume while it moves.
@@ -64,9 +62,9 @@ pub fn check_not_moving(state: &State, volume: &str) -> Result<(), ServiceError>
 }
 
 pub(super) fn check_not_restoring(state: &State, volume: &str) -> Result<(), ServiceError> {
-    state.restore_of_volume(volume).map_or(Ok(()), |restore| {
-        Err(error(409, state.describe_restoring(restore, volume)))
-    })
+    state
+        .restore_of_volume(volume)
+        .map_or(Ok(()), |restore| Err(error(409, state.restoring(restore, volume))))
 }
 
 /// The volume that stands for several in a message: the first named one, if there is one.
@@ -90,28 +88,33 @@ pub(crate) fn current_drain(state: &State, host: &str) -> VolumeDrain {
 
 /// The response of `GET /berth/drains/{host}` for the host with this ID.
 #[must_use]
-pub fn drain_progress(state: &State, host: &str) -> Value {
+pub fn drain_progress(state: &State, host: &str) -> DrainProgress {
     let (drain, is_draining) = (current_drain(state, host), state.drains_volumes(host));
-    let moving = state.volume_moves.get(host).map(|moving| {
-        json!({
-            "volumes": moving.volumes, "to": state.host_name(&moving.target), "phase": moving.phase,
-            "copied_bytes": moving.copied_bytes, "total_bytes": moving.total_bytes,
-            "waits": wait_reason(state, moving).unwrap_or_default(),
-        })
+    let moving = state.volume_moves.get(host).map(|moving| MovingVolumes {
+        volumes: moving.volumes.iter().cloned().collect(),
+        to: state.host_name(&moving.target).to_owned(),
+        phase: json!(moving.phase).as_str().unwrap_or_default().to_owned(),
+        copied_bytes: moving.copied_bytes,
+        total_bytes: moving.total_bytes,
+        waits: wait_reason(state, moving).unwrap_or_default(),
     });
-    let moved = drain.moved.iter().map(|(volume, (id, to))| {
-        json!({ "volume": volume, "to": state.host_name(to), "old_copy": old_copy_name(volume, id) })
+    let moved = drain.moved.iter().map(|(volume, (id, to))| MovedVolume {
+        volume: volume.clone(),
+        to: state.host_name(to).to_owned(),
+        old_copy: old_copy_name(volume, id),
     });
-    let stays = drain
-        .stays
-        .iter()
-        .map(|(volume, reason)| json!({ "volume": volume, "reason": reason }));
-    let (moved, stays): (Value, Value) = (moved.collect(), stays.collect());
-    let is_finished = moving.is_none() && (drain.is_finished || !is_draining);
-    json!({
-        "is_draining": is_draining, "is_finished": is_finished, "is_silent": !state.is_host_ready(host),
-        "moving": moving, "moved": moved, "stays": stays,
-    })
+    let stays = drain.stays.iter().map(|(volume, reason)| StayingVolume {
+        volume: volume.clone(),
+        reason: reason.clone(),
+    });
+    DrainProgress {
+        is_silent: !state.is_host_ready(host),
+        is_draining,
+        is_finished: moving.is_none() && (drain.is_finished || !is_draining),
+        moving,
+        moved: moved.collect(),
+        stays: stays.collect(),
+    }
 }
 
 /// What holds up a move indefinitely. Before the commit, the same causes abort it.

@@ -1,5 +1,6 @@
 //! Keeps a host's own socket from giving a project a second database beside the one that the cluster runs.
 
+use crate::causes::Cause;
 use crate::model::State;
 use crate::model::data::CopyStatus;
 use crate::services::{ServiceError, error};
@@ -40,6 +41,6 @@ pub fn check_local_user(
         }
         _ => return Ok(()),
     };
-    let message = format!("project {project} is deployed in the cluster, and {cause}: use berth -H cluster compose");
+    let message = Cause::DeployedInCluster { project, usage: &cause };
     Err(error(409, message))
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use berth_wire::message::shell_word;
 use berth_wire::transaction::Transaction;
 
 use super::commands::check_not_restoring;
 use super::records::Records;
 use super::users::users_of;
 use super::{DataCopy, MovePhase, VolumeCopy, VolumeMove, original_name};
+use crate::causes::Cause;
 use crate::model::backups::record_key;
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::binds::stopped_writer_on;
@@ -27,10 +27,13 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
     let lost = copies.iter().filter(|copy| copy.is_lost()).map(|copy| copy.host);
     let (meant, others): (Vec<&str>, Vec<&str>) = lost.partition(|host| is_meant(host));
     if meant.len() > 1 {
-        let orders = Vec::from_iter(meant.iter().map(|host| state.abandon_command(host, name))).join("; ");
+        let orders = Vec::from_iter(meant.iter().map(|host| state.abandon_command(host, name)));
         return Err(error(
             409,
-            format!("several copies of volume {name} are lost, so choose one: {orders}"),
+            Cause::SeveralLost {
+                volume: name,
+                orders: &orders,
+            },
         ));
     }
     if let Some(host) = meant.first() {
@@ -64,11 +67,7 @@ pub fn abandon_volume(state: &State, name: &str, on: Option<&str>) -> Result<Tra
         };
         let host = state.host_name(id);
         if state.is_host_lost(id) && state.hosts.contains_key(id) {
-            let command = format!("berth hosts rm --force --abandon-volume {name} {host}");
-            error(
-                409,
-                format!("volume {name} is on {host}, which may return. If its disk is gone for good: {command}"),
-            )
+            error(409, Cause::HolderMayReturn { volume: name, host })
         } else {
             error(409, format!("volume {name} is not lost: it is on {host}"))
         }
@@ -117,12 +116,15 @@ fn check_not_restorable(state: &State, name: &str) -> Result<(), ServiceError> {
     let Some(id) = saved.iter().map(|copy| copy.host).find(|id| is_used_on(id)) else {
         return Ok(());
     };
-    let (host, advice) = (state.host_name(id), state.restore_advice(id, name).unwrap_or_default());
-    let message = format!(
-        "volume {name} is on {host}, which does not respond: {advice}; berth hosts rm --force --abandon-volume {name} \
-         {host} gives it up"
-    );
-    Err(error(409, message))
+    let (host, offer) = (state.host_name(id), state.restore_offer(id, name));
+    Err(error(
+        409,
+        Cause::HolderSilent {
+            volume: name,
+            host,
+            offer: offer.as_ref(),
+        },
+    ))
 }
 
 /// Forgets a volume that a client has removed from `host`; `None` if no slot would wait for it.
@@ -200,9 +202,10 @@ pub fn check_creation(state: &State, host: &str, name: &str, is_explicit: bool) 
     } else {
         state.describe_lost_copy(holder, name)
     };
-    let message = format!(
-        "{cause}. For a new one, scale its services to 0 (remove a global one), then run berth volume create {name}"
-    );
+    let message = Cause::VolumeAwaited {
+        volume: name,
+        state: &cause,
+    };
     Err(error(409, message))
 }
 
@@ -325,17 +328,15 @@ fn check_schedulers_wait(state: &State, id: &str, replica: &str, companions: &[S
         return Ok(());
     };
     let (host, old) = (state.host_name(id), &old.name);
-    let together = if older.iter().all(|other| state.is_host_lost(&other.id)) {
-        let names = Vec::from_iter(older.iter().map(|other| other.name.as_str())).join(" ");
-        format!("keep the data by running berth hosts rm --force {names} {host} on another host, ")
-    } else {
-        String::new()
+    let names = Vec::from_iter(older.iter().map(|other| other.name.as_str()).chain([host]));
+    let are_lost = older.iter().all(|other| state.is_host_lost(&other.id));
+    let cause = Cause::OlderScheduler {
+        replica,
+        older: old,
+        host,
+        all_lost: are_lost.then_some(names.as_slice()),
     };
-    let message = format!(
-        "{replica}, and would start elsewhere without its data, since {old} has an older berth: upgrade {old} first, \
-         {together}or give up the data with berth hosts rm --force --abandon-volume NAME {host}"
-    );
-    Err(error(409, message))
+    Err(error(409, cause))
 }
 
 /// A warning for each volume of a removed service that a host takes along. Its record stays, so that a later service of
@@ -352,12 +353,14 @@ pub fn departing_volumes(state: &State, id: &str, abandoned: &[&str]) -> Vec<Str
             && !abandoned.contains(&name.as_str())
             && let Some(service) = copy.users.keys().next()
         {
-            warnings.push(format!(
-                "volume {name} of the removed service {service} is on {host}, so a new {service} would wait for that \
-                 machine. To give up the data, run in the cluster: `berth volume abandon --on {} {}`",
-                shell_word(host),
-                shell_word(name)
-            ));
+            warnings.push(
+                Cause::VolumeDeparts {
+                    volume: name,
+                    service,
+                    host,
+                }
+                .to_string(),
+            );
         }
     }
     warnings
@@ -434,14 +437,12 @@ pub fn check_joint_removal(
     else {
         return Ok(());
     };
-    let drain = if state.is_host_lost(id) || !can_move {
-        String::new()
-    } else {
-        format!("let berth drain --volumes {host} finish first, or ")
-    };
-    let message = format!(
-        "{user}, so the host stays in its cluster: {drain}repeat this with --force and keep its disk. Services then wait \
-         until that machine joins again"
-    );
-    Err(error(409, message))
+    let movable_from = (can_move && !state.is_host_lost(id)).then_some(host);
+    Err(error(
+        409,
+        Cause::HostHasData {
+            user: &user,
+            movable_from,
+        },
+    ))
 }

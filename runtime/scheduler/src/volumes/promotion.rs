@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::cluster::Availability;
+pub use berth_wire::operations::PromoteOptions;
 use berth_wire::transaction::Transaction;
-use serde::{Deserialize, Serialize};
 
 use super::commands::{check_not_restoring, volume_moving_error};
 use super::records::Records;
 use super::successions::{as_restore, hand_over};
 use super::users::users_of;
 use super::{CopyStatus, is_volume_reported, original_name};
+use crate::causes::Cause;
 use crate::model::backups::Succession;
 use crate::model::restores::VolumeRestore;
 use crate::model::{Feature, State, TransactionBuilder};
@@ -21,16 +22,6 @@ use crate::services::{ServiceError, error};
 /// For each host that has responded, the creation times of its volumes by name. That of an old copy is when it was
 /// last current.
 pub type Listings = BTreeMap<String, BTreeMap<String, i64>>;
-
-/// The flags of `berth volume promote`.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PromoteOptions {
-    /// Go ahead although a newer copy may exist.
-    pub force: bool,
-    /// Turn the current volume into an old copy first.
-    pub replace: bool,
-}
 
 /// How an old copy is promoted.
 #[derive(Debug, PartialEq, Eq)]
@@ -218,8 +209,11 @@ impl<'a> Copies<'a> {
         };
         if let Some(copy) = of_other_slot(host) {
             let (users, host) = (copy.describe_users(), state.host_name(host));
-            let message =
-                format!("volume {volume} on {host} belongs to {users}: berth drain --volumes {host} moves it away");
+            let message = Cause::CopyOfOtherSlot {
+                volume,
+                host,
+                users: &users,
+            };
             return Err(error(409, message));
         }
         Ok(listings
@@ -243,9 +237,15 @@ impl<'a> Copies<'a> {
                 .last_snapshot
                 .is_some_and(|last| last.time >= time / NANOS_PER_SECOND)
             {
-                let advice = state.restore_advice(copy.host, volume).unwrap_or_default();
+                let offer = state.restore_offer(copy.host, volume);
                 let host = state.host_name(copy.host);
-                doubts.push(format!("{host} has saved newer data: {advice}"));
+                doubts.push(
+                    Cause::NewerSnapshot {
+                        host,
+                        offer: offer.as_ref(),
+                    }
+                    .to_string(),
+                );
             }
         }
         for host in self.silent_hosts() {
@@ -254,10 +254,7 @@ impl<'a> Copies<'a> {
                 || status.is_none_or(|status| status.inventory.volumes.iter().any(is_other_copy))
             {
                 let host = state.host_name(host);
-                doubts.push(format!(
-                    "{host} does not respond, and may have a newer copy of volume {volume}: wait for it or, if it is \
-                     gone for good, run berth hosts rm --force {host}"
-                ));
+                doubts.push(Cause::MayHaveNewerCopy { volume, host }.to_string());
             }
         }
         doubts
@@ -283,17 +280,12 @@ impl<'a> Copies<'a> {
         let (state, mut steps) = (self.state, BTreeSet::new());
         let name = state.host_name(host);
         if state.availability(host) != Availability::Active {
-            steps.insert(format!(
-                "{name} is drained or paused: berth drain --undo {name} lets new containers use the volume there, and \
-                 berth drain --volumes {name} moves it on"
-            ));
+            steps.insert(Cause::PromotedOnInactiveHost { host: name }.to_string());
         }
         for (user, _) in users_of(state, &BTreeSet::from([self.volume.to_owned()]), host) {
             let service = &user.name;
             if user.current.settings.replicas == Some(0) {
-                steps.insert(format!(
-                    "service {service} has no replica: docker service scale {service}=1 starts one"
-                ));
+                steps.insert(Cause::NoReplica { service }.to_string());
             }
             if !meets_constraints(state, user, host) {
                 steps.insert(format!("the constraints of service {service} exclude {name}"));
@@ -301,10 +293,7 @@ impl<'a> Copies<'a> {
         }
         let lost = state.lost_copies(self.volume);
         if lost.len() > 1 {
-            steps.insert(
-                "several copies are lost: berth volume abandon NAME --on HOST gives this one to that host's replica"
-                    .to_owned(),
-            );
+            steps.insert(Cause::SeveralClaims { volume: self.volume }.to_string());
         } else if let Some(removed) = lost.first().filter(|copy| copy.status == CopyStatus::HostRemoved) {
             let removed = state.host_name(removed.host);
             steps.insert(format!(
@@ -315,7 +304,7 @@ impl<'a> Copies<'a> {
         let others = self.listings[host]
             .keys()
             .filter(|other| other.ends_with(suffix) && *other != self.old_copy);
-        steps.extend(others.map(|other| format!("another volume moved with it: berth volume promote {other}")));
+        steps.extend(others.map(|old_copy| Cause::MovedTogether { old_copy }.to_string()));
         steps
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn deny_cluster_dir_access(path: &[u8], access: Access, recursive: bo
     // hidden keys, and it cannot be modified.
     let covers_reserved = !path.is_empty() && is_within(CLUSTER_DIR, path) && (recursive || access == Access::Write);
     if is_within(path, CLUSTER_DIR) || covers_reserved {
-        return Err("these keys belong to the hosts of the cluster: see berth hosts");
+        return Err("these keys belong to the hosts of the cluster: see `berth hosts`");
     }
     Ok(())
 }
@@ -57,7 +57,7 @@ pub(crate) fn deny_access_settings_change(view: &View, path: &[u8], access: Acce
             && Key::parse(CONTAINER_ACCESS_KEY).is_ok_and(|key| view.contains(&key))
     };
     if access == Access::Write && (is_within(path, b"/_berth/access") || is_parent()) {
-        return Err("these keys belong to Berth: see berth access");
+        return Err("these keys belong to Berth: see `berth access`");
     }
     Ok(())
 }

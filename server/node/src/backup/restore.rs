@@ -94,8 +94,8 @@ pub enum RestoreError {
     },
     /// This host is in a cluster, but the backup has no host records, so the restored store would not list this host.
     #[error(
-        "this host is in a cluster, and the backup is of a store without hosts. Start berth with its old store, run berth leave, \
-         and then restore without --initial-cluster"
+        "this host is in a cluster, and the backup is of a store without hosts. Start berth with its old store, and \
+         leave: `berth leave`. Then restore without --initial-cluster"
     )]
     NoHosts,
     /// The named member would vote without being listed as a host.

@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Handle {
     pub(crate) const HTTPS_REQUIRED_ERROR: &str =
-        "the members of a cluster of hosts have https URLs; berth join adds them";
+        "the members of a cluster of hosts have https URLs. Add a host by running there: `berth join TOKEN`";
 
     /// Performs a membership change. Waits for a leader and for other changes in progress, up to the write timeout.
     pub(crate) async fn change_membership(&self, change: MembershipChange) -> ChangeOutcome {

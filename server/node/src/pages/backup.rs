@@ -78,12 +78,13 @@ pub(crate) async fn serve_backup(
     let permit = permit.map_err(|_| RouteError::Unavailable("two other backups are being taken"))?;
     if !stale && app.handle.check_serves_clients().is_err() {
         return Err(RouteError::Unavailable(
-            "this member has old data, as after a restore of a backup: ask another one; stale=true (berth backup --stale) takes what it has",
+            "this member has old data, as after a restore of a backup. Ask another one, or take what it has with \
+             stale=true: `berth backup --stale FILE`",
         ));
     }
     if !stale && !matches!(app.handle.quorum_read().await, Ok(Ok(()))) {
         return Err(RouteError::Unavailable(
-            "there is no quorum; stale=true (berth backup --stale) takes what this member has",
+            "there is no quorum. To take what this member has, use stale=true: `berth backup --stale FILE`",
         ));
     }
     let unavailable = |_| RouteError::Unavailable("the member is busy or shutting down");

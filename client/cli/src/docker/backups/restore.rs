@@ -15,7 +15,8 @@ use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome, new_route_failure};
 use crate::progress::Progress;
 use crate::remote::engine_client;
 use crate::terminal::{
-    StopSignals, eprint_line, escape_as_single_line, print_diagnostic, print_line, require_confirmation, write_stderr,
+    StopSignals, eprint_message, print_diagnostic, print_line, print_message, report_line, require_confirmation,
+    write_stderr,
 };
 
 const RESTORES: &str = "/berth/backups/restores";
@@ -38,13 +39,13 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
     let plan = client.post_value("/berth/backups/plans", &json!(order)).await;
     let mut plan: RestorePlan = serde_json::from_value(plan.map_err(new_route_failure)?)?;
     for note in &plan.notes {
-        write_stderr(&escape_as_single_line(note))?;
+        write_stderr(&report_line(note))?;
     }
     for error in &plan.errors {
         print_diagnostic(error);
     }
     if plan.restores.is_empty() {
-        eprint_line("nothing to restore");
+        eprint_message("nothing to restore");
     } else if !args.yes && order.new_name.is_none() && !require_confirmation("nothing was restored")? {
         return Ok(FAILED);
     }
@@ -59,7 +60,8 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
     let results = tokio::select! {
         results = follow(&client, &plan.id) => results?,
         _ = signals.next() => {
-            eprint_line("the restore continues; while it downloads, berth volume restore --cancel VOLUME ends it");
+            eprint_message(
+                "the restore continues. To end it while it downloads: `berth volume restore --cancel VOLUME`");
             return Ok(INTERRUPTED);
         }
     };
@@ -153,9 +155,9 @@ fn print_result(restore: &RestoreProgress) -> io::Result<()> {
         }
     }
     for (name, host) in &restore.old_copies {
-        print_line(&format!(
-            "the replaced data stays on {host} until you remove {name}. To return to it, stop its users and run: berth \
-             volume promote --replace {name}"
+        print_message(&format!(
+            "the replaced data stays on {host} until you remove {name}. To return to it, stop its users and run: \
+             `berth volume promote --replace {name}`"
         ))?;
     }
     Ok(())

@@ -8,6 +8,7 @@ use berth_wire::backups::{
     BackupMode, CLUSTER, ManualBackup, PolicyChange, PolicyReport, SaveState, SaveStatus, check_volume_name,
 };
 use berth_wire::maps::CollectMap as _;
+use berth_wire::operations::BackupOrder;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -38,7 +39,8 @@ pub(crate) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome
         results = saving => results?,
         _ = signals.next() => {
             let rest = if names.is_empty() { ", and the cluster's state follows its schedule" } else { "" };
-            print_diagnostic(&format!("the hosts continue with the volumes{rest}: see berth volume snapshots"));
+            print_diagnostic(&format!(
+                "the hosts continue with the volumes{rest}. See their results: `berth volume snapshots`"));
             return Ok(INTERRUPTED);
         }
     };
@@ -77,9 +79,10 @@ pub(crate) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome
 
 /// Starts a backup, and waits for the result of each volume.
 async fn save(client: &EngineClient, names: &[String], progress: &mut Progress) -> Result<Vec<SaveStatus>, Failure> {
-    let response = client
-        .post_value("/berth/backups/jobs", &json!({ "volumes": names }))
-        .await;
+    let order = json!(BackupOrder {
+        volumes: names.iter().cloned().collect()
+    });
+    let response = client.post_value("/berth/backups/jobs", &order).await;
     let (ManualBackup { id, mut volumes }, started) = (read_response(response)?, Instant::now());
     let mut last_heard: BTreeMap<_, _> = volumes
         .iter()

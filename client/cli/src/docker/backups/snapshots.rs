@@ -6,6 +6,7 @@ use berth_sdk::{EngineClient, query_of};
 use berth_wire::backups::ForgetOrder;
 use berth_wire::backups::report::{BackupReport, HistoryRow, RowState};
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
+use berth_wire::message::shell_word;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -14,7 +15,8 @@ use crate::docker::containers::engine_client;
 use crate::docker::output::{format_size, format_table};
 use crate::exit::{FAILED, Failure, Outcome, new_route_failure};
 use crate::terminal::{
-    eprint_line, escape_as_single_line, print, print_diagnostic, print_line, require_confirmation, write_stderr,
+    eprint_message, escape_as_single_line, laid_out, print, print_diagnostic, print_line, report_line,
+    require_confirmation, write_stderr,
 };
 
 pub(crate) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
@@ -73,7 +75,7 @@ fn print_report(report: &BackupReport) -> Result<(), Failure> {
         lines.push(format!("repository: {}, keeping {}", report.repository, report.keep));
     }
     for line in lines {
-        print(&escape_as_single_line(&line))?;
+        print(&report_line(&line))?;
     }
     Ok(())
 }
@@ -109,19 +111,19 @@ pub(crate) async fn forget(global: &GlobalFlags, volume: String, snapshot: Optio
     let chosen = client.post_value(ROUTE, &json!(order)).await;
     let rows: Vec<HistoryRow> = serde_json::from_value(chosen.map_err(new_route_failure)?)?;
     write_stderr(&history_table(&rows))?;
-    eprint_line("This deletes these snapshots for good, with all volumes in them.");
+    eprint_message("This deletes these snapshots for good, with all volumes in them.");
     if !yes && !require_confirmation("nothing was deleted")? {
         return Ok(FAILED);
     }
-    eprint_line("deleting them once no backup runs");
+    eprint_message("deleting them once no backup runs");
     order.confirmed = rows.into_iter().map(|row| row.id).collect();
     let deleted = client.post_value(ROUTE, &json!(order)).await?;
     print_line(&match global.output {
         Output::Json => deleted.to_string(),
-        Output::Text => format!(
-            "deleted; the daily maintenance frees their space, and berth volume snapshots {} lists any others",
-            order.volume
-        ),
+        Output::Text => laid_out(&format!(
+            "deleted; the daily maintenance frees their space. List any others: `berth volume snapshots {}`",
+            shell_word(&order.volume)
+        )),
     })?;
     Ok(0)
 }

@@ -8,7 +8,7 @@ use berth_wire::leftovers::Leftovers;
 use tokio::time::sleep;
 
 use crate::exit::Failure;
-use crate::terminal::{eprint_line, print_diagnostic};
+use crate::terminal::{eprint_message, print_diagnostic};
 
 /// Limits how long moved replicas are watched. A later exit is not reported.
 const MAX_MONITOR_PERIOD: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ pub(super) async fn monitor(
     let mut after = fetch(engine, host_id).await?;
     after.ended.retain(|id, _| moved.contains(id));
     for message in after.ended.values() {
-        eprint_line(message);
+        eprint_message(message);
     }
     Ok(after)
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{QUORUM_GRACE_SECONDS, require_quorum};
 use crate::exit::Failure;
-use crate::terminal::eprint_line;
+use crate::terminal::eprint_message;
 
 /// Allows for a reboot. After it, the drain reports what stays on the silent host.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(180);
@@ -36,7 +36,7 @@ pub(super) fn is_interruption(failure: &Failure) -> bool {
 /// Returns whether the host is ready again in time. Fails if its drain is undone meanwhile.
 pub(super) async fn wait_for_host(engine: &EngineClient, host: &HostDocument) -> Result<bool, Failure> {
     let (name, deadline) = (&host.name, Instant::now() + RESTART_TIMEOUT);
-    eprint_line(&format!(
+    eprint_message(&format!(
         "waiting up to {} s for {name} to respond again",
         RESTART_TIMEOUT.as_secs()
     ));

@@ -1,64 +1,28 @@
 //! The first half of `berth drain --volumes`: starts the drain, and reports where each volume goes.
 
 use berth_sdk::EngineClient;
-use serde::Deserialize;
+use berth_wire::operations::{DrainProgress, MovedVolume, MovingVolumes, StayingVolume};
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::{Drain, POLL_INTERVAL, QUORUM_GRACE_SECONDS, require_quorum};
 use crate::docker::output::format_size;
+use crate::documents;
 use crate::exit::Failure;
-use crate::terminal::{eprint_line, print_line};
+use crate::terminal::{eprint_message, print_line, print_message};
 
-/// The response of `GET /berth/drains/{host}`.
-#[derive(Debug, Deserialize)]
-pub(super) struct Progress {
-    #[serde(default)]
-    is_silent: bool,
-    is_draining: bool,
-    is_finished: bool,
-    moving: Option<Moving>,
-    moved: Vec<Moved>,
-    stays: Vec<Staying>,
+fn subject(moving: &MovingVolumes) -> String {
+    format!("volume {}", moving.volumes.join(", "))
 }
 
-#[derive(Debug, Deserialize)]
-struct Moving {
-    volumes: Vec<String>,
-    to: String,
-    phase: String,
-    copied_bytes: i64,
-    total_bytes: i64,
-    waits: String,
-}
-
-#[derive(Debug, Deserialize)]
-struct Moved {
-    volume: String,
-    to: String,
-    old_copy: String,
-}
-
-#[derive(Debug, Deserialize)]
-struct Staying {
-    volume: String,
-    reason: String,
-}
-
-impl Moving {
-    fn subject(&self) -> String {
-        format!("volume {}", self.volumes.join(", "))
-    }
-
-    /// `None` once the move is committed.
-    fn status(&self) -> Option<String> {
-        let (subject, to) = (self.subject(), &self.to);
-        let (copied, total) = (format_size(self.copied_bytes), format_size(self.total_bytes));
-        match self.phase.as_str() {
-            "copying" | "copied" => Some(format!("{subject}: copying to {to}, {copied} of {total}")),
-            "stopping" => Some(format!("{subject}: copying the last changes")),
-            _ => None,
-        }
+/// `None` once the move is committed.
+fn status(moving: &MovingVolumes) -> Option<String> {
+    let (subject, to) = (subject(moving), &moving.to);
+    let [copied, total] = [moving.copied_bytes, moving.total_bytes].map(|bytes| format_size(bytes.cast_signed()));
+    match moving.phase.as_str() {
+        "copying" | "copied" => Some(format!("{subject}: copying to {to}, {copied} of {total}")),
+        "stopping" => Some(format!("{subject}: copying the last changes")),
+        _ => None,
     }
 }
 
@@ -75,10 +39,10 @@ pub(super) async fn order(engine: &EngineClient, host_id: &str) -> Result<(), Fa
 }
 
 /// Reads the progress, and prints the volumes that have moved since the last call.
-pub(super) async fn report_moved(drain: &mut Drain<'_>) -> Result<Progress, Failure> {
+pub(super) async fn report_moved(drain: &mut Drain<'_>) -> Result<DrainProgress, Failure> {
     let (path, name) = (format!("/berth/drains/{}", drain.host.id), &drain.host.name);
-    let progress: Progress = serde_json::from_value(drain.engine.get_value(&path).await?)?;
-    for Moved { volume, to, old_copy } in &progress.moved {
+    let progress: DrainProgress = documents::get(drain.engine, &path).await?;
+    for MovedVolume { volume, to, old_copy } in &progress.moved {
         if drain.old_copies.insert(old_copy.clone()) {
             print_line(&format!(
                 "volume {volume} moved to {to}; its old copy stays on {name} as {old_copy}"
@@ -96,15 +60,15 @@ pub(super) async fn follow(drain: &mut Drain<'_>) -> Result<bool, Failure> {
         drain.check_silence(progress.is_silent)?;
         require_progress(&progress, &drain.host.name)?;
         if progress.is_finished {
-            for Staying { volume, reason } in &progress.stays {
-                print_line(&format!("volume {volume} stays: {reason}"))?;
+            for StayingVolume { volume, reason } in &progress.stays {
+                print_message(&format!("volume {volume} stays: {reason}"))?;
             }
             return Ok(progress.stays.is_empty());
         }
-        if let Some(status) = progress.moving.as_ref().and_then(Moving::status)
+        if let Some(status) = progress.moving.as_ref().and_then(status)
             && status != last_status
         {
-            eprint_line(&status);
+            eprint_message(&status);
             last_status = status;
         }
         require_quorum(&drain.engine.hosts().await?, QUORUM_GRACE_SECONDS)?;
@@ -113,20 +77,20 @@ pub(super) async fn follow(drain: &mut Drain<'_>) -> Result<bool, Failure> {
 }
 
 /// Fails if the drain was undone, or its move may wait indefinitely.
-fn require_progress(progress: &Progress, host: &str) -> Result<(), Failure> {
+fn require_progress(progress: &DrainProgress, host: &str) -> Result<(), Failure> {
     let moving = progress.moving.as_ref();
     if !progress.is_draining {
-        if let Some(moving) = moving.filter(|moving| moving.status().is_none()) {
-            eprint_line(&format!(
+        if let Some(moving) = moving.filter(|moving| status(moving).is_none()) {
+            eprint_message(&format!(
                 "{} had been copied, and continues to {}",
-                moving.subject(),
+                subject(moving),
                 moving.to
             ));
         }
         return Err(Failure::usage(format!("{host} is no longer drained with its volumes")));
     }
     if let Some(moving) = moving.filter(|moving| !moving.waits.is_empty()) {
-        let (subject, Moving { to, waits, .. }) = (moving.subject(), moving);
+        let (subject, MovingVolumes { to, waits, .. }) = (subject(moving), moving);
         return Err(Failure::usage(format!(
             "{subject} {waits}. Its move to {to} then continues by itself"
         )));

@@ -14,7 +14,7 @@ use super::{Machines, client_files, local, qemu};
 use crate::args::{DriverName, MachineCreateArgs};
 use crate::docker::cluster_network;
 use crate::hosts::NETWORK_REPORT_TIMEOUT;
-use crate::terminal::eprint_line;
+use crate::terminal::eprint_message;
 
 /// The oldest Linux with all system calls that the engine needs.
 const MIN_KERNEL_VERSION: (u32, u32) = (5, 12);
@@ -69,8 +69,8 @@ impl Machines {
             }
         }
         provisioned?;
-        eprint_line(&format!(
-            "{name} is a host of the cluster. To connect docker to it alone, run: eval $(berth machine env {name})"
+        eprint_message(&format!(
+            "{name} is a host of the cluster. To connect docker to it alone: `eval $(berth machine env {name})`"
         ));
         if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, self.engine.network_report(true)).await {
             report.hosts.retain(|host| host.id == machine.host);
@@ -94,24 +94,24 @@ impl Machines {
         match (&host, hosts.iter().find(|row| row.host.name == machine.name)) {
             (Some(host), Some(named)) if *host == named.host.id => {}
             (Some(_), _) => bail!(
-                "{} is a host of a cluster already: run berth leave there",
+                "{} is a host of a cluster already. First run there: `berth leave`",
                 machine.address
             ),
             (None, Some(_)) => bail!(
-                "the cluster has a host {0} already: choose another name, or berth hosts rm {0}",
+                "the cluster has a host {0} already. Choose another name, or remove that host: `berth hosts rm {0}`",
                 machine.name
             ),
             (None, None) => {}
         }
-        eprint_line(&format!("copying berth to {}", machine.address));
+        eprint_message(&format!("copying berth to {}", machine.address));
         shell.install()?;
         shell.run_service_action_with_secret(&["configure", SYSTEMD_UNIT], &settings)?;
         shell.run_service_action(&["name", &machine.name])?;
         shell.run_service_action(&["certify", &machine.names.join(",")])?;
         shell.run_service_action(&["restart"])?;
         if !has_systemd && args.driver != DriverName::Local {
-            eprint_line(
-                "the machine has no systemd: after a reboot, start there: berth serve --config /etc/berth/berth.toml",
+            eprint_message(
+                "the machine has no systemd. After a reboot, run there: `berth serve --config /etc/berth/berth.toml`",
             );
         }
         if host.is_none() {
@@ -195,8 +195,8 @@ pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
     ensure!(system == "Linux", "{name} runs {system}, and berth needs Linux");
     ensure!(
         processor == own,
-        "{name} has the architecture {processor}, and this berth is for {own}: install berth for {processor} there, and join with \
-         the line that berth cluster token prints"
+        "{name} has the architecture {processor}, and this berth is for {own}. Install berth for {processor} there, \
+         and join with the line from: `berth cluster token`"
     );
     let mut numbers = release
         .split(|character: char| !character.is_ascii_digit())
@@ -209,7 +209,7 @@ pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
     );
     ensure!(
         package == "free" || matches!(shell.machine.driver, MachineDriver::Local { .. }),
-        "{name} has berth's package: join there with the line that berth cluster token prints, or remove the package"
+        "{name} has berth's package. Remove it, or join there with the line from: `berth cluster token`"
     );
     Ok(manager == "systemd")
 }

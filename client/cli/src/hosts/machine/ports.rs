@@ -49,8 +49,8 @@ pub(super) fn cluster_url(machine: &Machine) -> anyhow::Result<String> {
     let free_port = DEFAULT_CLUSTER_PORT + u16::from(machine.engine_port == DEFAULT_CLUSTER_PORT);
     port.map(|port| client_url(machine, port)).with_context(|| {
         format!(
-            "{name} has no cluster port: set {CLUSTER_PORT_FLAG} = \"{}\" in {settings}/berth.toml there, \
-             then run: berth machine upgrade {name}",
+            "{name} has no cluster port. Set {CLUSTER_PORT_FLAG} = \"{}\" in {settings}/berth.toml there, then run: \
+             `berth machine upgrade {name}`",
             listen_url(machine, free_port)
         )
     })

@@ -10,7 +10,7 @@ use berth_wire::cluster::{Machine, MachineDriver, SshAccess};
 use super::shell::Shell;
 use super::{Machines, local};
 use crate::args::MachineCreateArgs;
-use crate::terminal::eprint_line;
+use crate::terminal::eprint_message;
 
 /// Timeout for VM boot or shutdown. An emulated VM takes minutes.
 const BOOT_OR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
@@ -73,7 +73,7 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
     let kvm = if *is_emulated { "" } else { "-accel kvm" };
     let args = format!("up {kvm} -accel tcg -cpu max -m {memory} -smp {cpus}");
     local::run_driver_script(machine, &args.split_whitespace().collect::<Vec<_>>())?;
-    eprint_line(&format!("waiting for {} to boot", machine.name));
+    eprint_message(&format!("waiting for {} to boot", machine.name));
     let started_at = Instant::now();
     loop {
         ensure!(
@@ -110,7 +110,7 @@ pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
     while local::main_pid(machine).is_some() {
         ensure!(
             started_at.elapsed() < BOOT_OR_SHUTDOWN_TIMEOUT,
-            "{0} does not shut down: berth machine kill {0}",
+            "{0} does not shut down. Switch it off: `berth machine kill {0}`",
             machine.name
         );
         std::thread::sleep(POLL_INTERVAL);

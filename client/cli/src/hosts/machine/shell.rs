@@ -95,7 +95,8 @@ fn ssh_command_with_options(access: &SshAccess, options: &[String], flags: &[&st
 impl<'a> Shell<'a> {
     pub(super) fn for_machine(machine: &'a Machine) -> anyhow::Result<Self> {
         let running = || {
-            local::main_pid(machine).with_context(|| format!("{0} is stopped: berth machine start {0}", machine.name))
+            local::main_pid(machine)
+                .with_context(|| format!("{0} is stopped. Start it: `berth machine start {0}`", machine.name))
         };
         let transport = match &machine.driver {
             MachineDriver::Generic { ssh } => ShellTransport::Ssh(ssh),
@@ -207,7 +208,7 @@ impl<'a> Shell<'a> {
         let stderr = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
             for warning in stderr.lines().filter(|line| line.starts_with("warning: ")) {
-                crate::terminal::eprint_line(&format!("{}: {warning}", self.machine.name));
+                crate::terminal::eprint_message(&format!("{}: {warning}", self.machine.name));
             }
             return Ok(strip_banner(&String::from_utf8_lossy(&output.stdout)).to_owned());
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_sdk::{Endpoint, KeysCall, SdkError};
 use berth_wire::grants::KEYS_PORT;
+use berth_wire::message::shell_word;
 use serde::Serialize;
 
 use super::StoreSession;
@@ -80,7 +81,8 @@ pub(crate) async fn lookup(session: &StoreSession, args: LookupArgs) -> Outcome 
             "registered"
         };
         return Err(Failure::usage(format!(
-            "no running container{tag}{port} is {found} as {service:?}: berth why says more"
+            "no running container{tag}{port} is {found} as {service:?}. See why: `berth why {}`",
+            shell_word(service)
         )));
     }
     print(&query.render(&endpoints)?)?;

@@ -6,11 +6,12 @@ use berth_sdk::{Endpoint, MembersError, Method, SdkError, key_path};
 use berth_wire::access::KEYS_URL;
 use berth_wire::etcd::{Health, Member, Standing, StandingsBody};
 use berth_wire::grants::KEYS_PORT;
+use berth_wire::message::shell_word;
 
 use super::{CliStyle, KeyFormat, StoreSession, failures};
 use crate::args::{HealthArgs, MemberCommand};
 use crate::exit::{CLUSTER_UNHEALTHY, Failure, Outcome, STORE_ERROR};
-use crate::terminal::{StopSignals, print, print_line};
+use crate::terminal::{StopSignals, print, print_line, print_message};
 
 /// Poll interval of `cluster-health --forever`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -269,7 +270,7 @@ async fn check_health_from_container(session: &StoreSession) -> Outcome {
     } else {
         ("unavailable", CLUSTER_UNHEALTHY)
     };
-    print_line("a container cannot check each member: run berth cluster-health on a host")?;
+    print_line("a container cannot check each member: run `berth cluster-health` on a host")?;
     print_line(&format!("cluster is {verdict}"))?;
     Ok(code)
 }
@@ -348,12 +349,12 @@ async fn check_member(session: &StoreSession, member: &Member, cluster: Option<&
         if result.is_ok()
             && let Some(other) = mismatched_cluster_id(session, url, cluster).await
         {
-            print_line(&format!(
-                "member {id} is unhealthy: {url} answers for another cluster ({other}), as after a restore of a backup: stop it, run \
-                 \"berth member remove {id}\" and \"berth member add {} {}\", delete its data directory, and start it as the last \
-                 command says",
-                member.name,
-                member.peer_urls.first().map_or("URL", String::as_str)
+            print_message(&format!(
+                "member {id} is unhealthy: {url} answers for another cluster ({other}), as after a restore of a \
+                 backup. Stop it, and add it anew: `berth member remove {id}` `berth member add {} {}`. Then delete \
+                 its data directory, and start it as the last command says",
+                shell_word(&member.name),
+                shell_word(member.peer_urls.first().map_or("URL", String::as_str))
             ))?;
             return Ok(false);
         }

@@ -123,7 +123,8 @@ impl Pool {
             .await?;
         ensure!(
             status.code() != Some(SSH_ERROR),
-            "ssh cannot forward to its store: upgrade Berth there, or use berth access grant"
+            "ssh cannot forward to its store. Upgrade Berth there, or use a grant: `berth access grant NAME --role \
+             ROLE`"
         );
         Ok(())
     }

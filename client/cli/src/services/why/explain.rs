@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::engine::ContainerLookup;
 use super::services::{Catalog, published_ports};
-use crate::terminal::escape_as_single_line;
+use crate::terminal::report_line;
 use berth_discovery::announce::{
     ChangeLogEntry, InstanceDocument, STATE_HEALTHY, STATE_IGNORED, key_segment_error, parse_endpoint_key,
     why_unreachable,
@@ -198,7 +198,7 @@ fn diagnose_services(evidence: &DiscoveryEvidence) -> impl Iterator<Item = Insta
         } else if published_ports(service).next().is_some() {
             (
                 STATE_RUNNING,
-                " by its hosts' last reports, but is not registered: see berth hosts",
+                " by its hosts' last reports, but is not registered. Check the hosts: `berth hosts`",
             )
         } else {
             (
@@ -379,7 +379,7 @@ impl Explanation {
     pub(super) fn render_text(&self, now: &str) -> String {
         let mut text = String::new();
         for verdict in &self.instances {
-            text.push_str(&escape_as_single_line(&verdict.render_line(&self.name, now)));
+            text.push_str(&report_line(&verdict.render_line(&self.name, now)));
         }
         if !self.changes.is_empty() {
             text.push_str("last changes (UTC):\n");
@@ -395,7 +395,7 @@ impl Explanation {
             let name = short_name(name, &change.id);
             let between = if reason.is_empty() { "" } else { ": " };
             let time = format_time(&change.time, now);
-            text.push_str(&escape_as_single_line(&format!(
+            text.push_str(&report_line(&format!(
                 "  {time} {name} on {host}: {state}{between}{reason}"
             )));
         }

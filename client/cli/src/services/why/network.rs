@@ -13,7 +13,7 @@ use crate::args::{GlobalFlags, Output};
 use crate::docker::cluster_network::local_note;
 use crate::docker::containers::engine_client;
 use crate::exit::{FAILED, Outcome};
-use crate::terminal::{escape_as_single_line, print, print_line};
+use crate::terminal::{print, print_line, report_line};
 
 /// Runs `berth why TO --from FROM`. Exits with 1 if there is an obstacle.
 pub(super) async fn explain_path(
@@ -60,7 +60,7 @@ pub(super) async fn explain_path(
     }
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&path)?)?,
-        Output::Text => print(&escape_as_single_line(&path.message))?,
+        Output::Text => print(&report_line(&path.message))?,
     }
     Ok(if path.reachable { 0 } else { FAILED })
 }
@@ -98,7 +98,7 @@ pub(super) fn local_notes(report: &NetworkReport, evidence: &DiscoveryEvidence) 
         let is_missed = report.hosts.iter().any(|other| other.unreachable.contains(&host.name));
         (is_missed || host.problem.is_some()).then(|| {
             format!(
-                "lookups on other hosts omit {}, unless no instance would remain: see berth network check",
+                "lookups on other hosts omit {}, unless no instance would remain. See why: `berth network check`",
                 host.name
             )
         })

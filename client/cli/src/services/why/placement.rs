@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use super::engine::ENGINE_TIMEOUT;
 use crate::args::GlobalFlags;
 use crate::docker::containers;
-use crate::terminal::{eprint_line, escape_as_single_line};
+use crate::terminal::{eprint_line, report_line};
 
 /// Fetches the cluster scheduler's record of where a container runs; `None` if no engine responds or the
 /// cluster has no such container.
@@ -27,7 +27,7 @@ pub(super) async fn fetch_placement(global: &GlobalFlags, name: &str) -> Option<
 pub(super) fn format_placement(row: &PlacementRow) -> String {
     let name = &row.name;
     if !row.refusal.is_empty() {
-        return escape_as_single_line(&format!("{name} was refused: {}", row.refusal));
+        return report_line(&format!("{name} was refused: {}", row.refusal));
     }
     let placement = if row.host.is_empty() {
         "has no host yet".to_owned()
@@ -46,5 +46,5 @@ pub(super) fn format_placement(row: &PlacementRow) -> String {
             .filter(|(_, detail)| !detail.is_empty())
             .map(|(prefix, detail)| format!("  {prefix}{detail}")),
     );
-    lines.iter().map(|text| escape_as_single_line(text)).collect()
+    lines.iter().map(|text| report_line(text)).collect()
 }

@@ -31,6 +31,10 @@ impl Causes {
                 ObstacleKind::Volume => causes.add_volume(summary, row, subject),
                 ObstacleKind::Constraint => causes.add_constraint(summary, row, subject),
                 ObstacleKind::Pin => causes.add_container_pin(row, subject),
+                ObstacleKind::Ports if row.service.workload == Workload::Containers => causes.add(
+                    &format!("each replica needs a host with {subject}"),
+                    "add a host, or run the project as a stack, whose replicas share their ports",
+                ),
                 ObstacleKind::Ports => causes.add(&format!("each replica needs a host with {subject}"), OPEN_PORT),
                 ObstacleKind::Capacity => causes.add(
                     &format!("too few hosts have {subject}"),

@@ -122,8 +122,8 @@ impl Attempt {
             self.save_volumes(agent, &repository).await?
         };
         let is_damaged = agent.store.snapshot().backups.is_damaged();
-        let doubt =
-            "the snapshot may be unreadable, since the repository had failed its check: see berth volume snapshots";
+        let doubt = "the snapshot may be unreadable, since the repository had failed its check. See why: `berth volume \
+             snapshots`";
         let warning = warning.or(is_damaged.then(|| doubt.to_owned()));
         Ok(BackupSuccess {
             snapshot: snapshot.id,

@@ -151,7 +151,7 @@ pub(in crate::agent) async fn wait_for_overlays(
             if Instant::now() >= deadline {
                 let name = state.network.overlays.get(id).map_or(id, |overlay| &overlay.name);
                 return Err(ClusterError::unavailable(format!(
-                    "{} does not have the overlay network {name}: run berth network check",
+                    "{} does not have the overlay network {name}. See why: `berth network check`",
                     agent.identity.name()
                 )));
             }

@@ -13,8 +13,8 @@ use berth_scheduler::volumes::backups::policy::{change_policy, is_known_volume, 
 use berth_scheduler::volumes::backups::saver::unreached_volumes;
 use berth_tasks::boxed;
 use berth_wire::backups::{ManualBackup, PolicyChange, SaveState, SaveStatus, check_volume_name};
+use berth_wire::operations::BackupOrder;
 use http::Method;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -34,15 +34,9 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/berth/backups/policies/{name}", get(inspect_policy).post(set_policy))
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Order {
-    volumes: BTreeSet<String>,
-}
-
 /// Asks every host, since the store may not yet list a new volume.
 async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
-    let Order { volumes: names } = parse(&body)?;
+    let BackupOrder { volumes: names } = parse(&body)?;
     for name in &names {
         check_volume_name(name)?;
     }
@@ -61,7 +55,7 @@ async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     for host in hosts {
         let (joined, names, target) = (Arc::clone(&joined), names.clone(), format!("/berth/backups/jobs/{id}"));
         calls.spawn(async move {
-            let body = json!({ "volumes": names });
+            let body = json!(BackupOrder { volumes: names.clone() });
             let response = joined
                 .engines
                 .send(&host, (Method::POST, &target), &body, LOCAL_TIMEOUT)
@@ -97,7 +91,7 @@ fn read_statuses(response: BufferedResponse) -> Result<Vec<SaveStatus>, ClusterE
 }
 
 async fn start_here(InCluster(joined): InCluster, Path(id): Path<String>, body: Bytes) -> ApiResult {
-    let Order { volumes } = parse(&body)?;
+    let BackupOrder { volumes } = parse(&body)?;
     joined.agent.request_backup(&id, &volumes).await?;
     json_response(&joined.agent.backup_progress(&id).await?)
 }
@@ -158,6 +152,7 @@ async fn require_volume(joined: &JoinedHost, name: &str) -> Result<(), ClusterEr
         return Ok(());
     }
     Err(ClusterError::Conflict(format!(
-        "no host has a volume {name}: berth volume snapshots lists the names, and --force sets a policy in advance"
+        "no host has a volume {name}. Add --force to set a policy in advance, or list the names: `berth volume \
+         snapshots`"
     )))
 }

@@ -125,8 +125,8 @@ async fn connect(
         let restic = Restic::new(access.clone(), joined.identity.dir.data_dir())?;
         if all_snapshots(&restic).await.is_ok_and(|all| !all.is_empty()) {
             warnings.push(
-                "the repository has snapshots of another cluster, which this one neither offers nor deletes. To bring \
-                 that cluster back, run berth recover on a host that is in no cluster"
+                "the repository has snapshots of another cluster, which this one neither offers nor deletes. To \
+                 bring that cluster back, use `berth recover` on a host that is in no cluster"
                     .to_owned(),
             );
         }

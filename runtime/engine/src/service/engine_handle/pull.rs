@@ -340,7 +340,7 @@ pub(super) fn pull_error(name: &Reference, error: &RegistryError) -> Failure {
             name.familiar_name()
         ),
         RegistryErrorKind::RateLimited => {
-            format!("{error} (log in for a higher pull limit: berth login, or docker login)")
+            format!("{error}. Log in for a higher pull limit: `berth login`")
         }
         RegistryErrorKind::Temporary | RegistryErrorKind::Other => error.to_string(),
     };

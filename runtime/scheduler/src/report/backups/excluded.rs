@@ -14,7 +14,7 @@ use crate::services::writers::{is_data_path, written_sources};
 
 /// Why binds and anonymous volumes are left out.
 pub(super) const UNNAMED: &str = "only named volumes are saved";
-const UNPLACED: &str = "created at its host's own socket, so berth recover omits it and its image";
+const UNPLACED: &str = "created at its host's own socket, so a recovery omits it and its image";
 
 pub(super) fn written_binds(spec: &TaskSpec) -> impl Iterator<Item = String> {
     written_sources(spec)
@@ -49,7 +49,7 @@ pub(super) fn list(state: &State) -> Vec<Exclusion> {
         if let Some(pin) = group.reason_to_stay_after_restore().filter(|_| group.fails_over()) {
             let (host, reason) = (
                 state.host_name(group.current_host()),
-                format!("berth recover omits it: {pin}"),
+                format!("a recovery omits it: {pin}"),
             );
             all.extend(
                 group

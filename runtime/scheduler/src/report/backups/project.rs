@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::backups::report::{BackupRow, RowState};
 use berth_wire::docker::{HostConfig, VolumeCreate, VolumeKind, is_anonymous_volume};
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
+use berth_wire::reasons::Unsaved;
 use serde::Deserialize;
 
 use super::excluded::{UNNAMED, written_binds};
 use super::rows;
+use crate::causes::{Cause, NotSaving};
 use crate::model::backups::{BackupMode, Exemption};
 use crate::model::{Request, State};
 use crate::report::forecast::DeployStep;
@@ -19,6 +21,14 @@ use crate::services::{Settings, TaskSpec};
 
 /// Keeps a line readable. Further volumes and binds are only counted.
 const MAX_LISTED: usize = 6;
+
+/// Why data has no backup.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Gap {
+    NotSaving(NotSaving),
+    Failing,
+    Exempt(&'static str),
+}
 
 /// The data that a project keeps on its hosts.
 #[derive(Default)]
@@ -108,21 +118,29 @@ pub fn unsaved_data(state: &State, project: &str, steps: &[DeployStep], new: &[N
     } else {
         rows::list(state, now)
     };
-    let mut by_reason = BTreeMap::<&str, Vec<String>>::new();
+    let mut by_reason = BTreeMap::<Gap, Vec<String>>::new();
     for (name, kind) in data.volumes {
         if let Some(reason) = why_unsaved(state, &rows, &name, kind) {
             by_reason.entry(reason).or_default().push(format!("volume {name}"));
         }
     }
     for path in data.binds {
-        by_reason.entry(UNNAMED).or_default().push(format!("bind {path}"));
+        by_reason
+            .entry(Gap::Exempt(UNNAMED))
+            .or_default()
+            .push(format!("bind {path}"));
     }
     let lines = by_reason.into_iter().map(|(reason, mut items)| {
         if items.len() > MAX_LISTED {
             let rest = items.split_off(MAX_LISTED - 1);
             items.push(format!("{} more", rest.len()));
         }
-        format!("not backed up: {} ({reason})", items.join(", "))
+        let data = &items.join(", ");
+        match reason {
+            Gap::NotSaving(why) => Cause::Unsaved { data, why }.to_string(),
+            Gap::Failing => Unsaved::Failing(data).to_string(),
+            Gap::Exempt(reason) => format!("not backed up: {data} ({reason})"),
+        }
     });
     lines.collect()
 }
@@ -141,7 +159,7 @@ pub fn data_of_services(state: &State, ids: &[&str]) -> (Vec<String>, usize) {
 }
 
 /// A new volume is about to be saved, so it has no reason.
-fn why_unsaved(state: &State, rows: &[BackupRow], name: &str, kind: VolumeKind) -> Option<&'static str> {
+fn why_unsaved(state: &State, rows: &[BackupRow], name: &str, kind: VolumeKind) -> Option<Gap> {
     let is_external = |reason| {
         state
             .backups
@@ -151,12 +169,12 @@ fn why_unsaved(state: &State, rows: &[BackupRow], name: &str, kind: VolumeKind) 
     if !kind.is_on_host() {
         None
     } else if kind == VolumeKind::HostPath || is_external(Exemption::HostPath) {
-        Some(Exemption::HostPath.describe())
+        Some(Gap::Exempt(Exemption::HostPath.describe()))
     } else if state.backups.policy(name).mode == BackupMode::Off {
-        Some(Exemption::Off.describe())
+        Some(Gap::Exempt(Exemption::Off.describe()))
     } else if rows.iter().any(|row| row.name == name && row.state >= RowState::Failed) {
-        Some("failed or overdue; see berth volume snapshots")
+        Some(Gap::Failing)
     } else {
-        rows::why_off(state).map(|(_, text)| text)
+        rows::why_off(state).map(|(_, why)| Gap::NotSaving(why))
     }
 }

@@ -4,26 +4,18 @@ use std::collections::BTreeSet;
 
 use berth_wire::backups::report::{BackupRow, ProblemKind, RowState};
 
+use crate::causes::{Cause, NotSaving};
 use crate::model::State;
 use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, CLUSTER, cluster_job_host};
 use crate::model::volumes::original_name;
 
 /// Why the cluster takes no snapshots.
-pub(super) fn why_off(state: &State) -> Option<(ProblemKind, &'static str)> {
+pub(super) fn why_off(state: &State) -> Option<(ProblemKind, NotSaving)> {
     Some(match state.backups.setting.as_deref() {
         Some(setting) if setting.is_saving => return None,
-        None => (
-            ProblemKind::Unset,
-            "backups are not set up; berth cluster set --backup-to starts them",
-        ),
-        Some(setting) if setting.ancestors.is_empty() => (
-            ProblemKind::Off,
-            "backups are switched off; berth cluster set --backup-to resumes them",
-        ),
-        Some(_) => (
-            ProblemKind::Recovered,
-            "backups are off in this recovered cluster; berth cluster set --backup-to resumes them",
-        ),
+        None => (ProblemKind::Unset, NotSaving::Unset),
+        Some(setting) if setting.ancestors.is_empty() => (ProblemKind::Off, NotSaving::SwitchedOff),
+        Some(_) => (ProblemKind::Recovered, NotSaving::Recovered),
     })
 }
 
@@ -122,28 +114,43 @@ fn failure(record: &BackupRecord) -> Option<&String> {
 
 fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
     let (host, name) = (&record.host_name, &record.volume);
-    let remedy = || {
-        let advice = state.restore_advice(&record.host, name);
-        advice.map(|advice| format!("; {advice}")).unwrap_or_default()
-    };
+    let offer = || state.restore_offer(&record.host, name);
     // Another host takes over the cluster's snapshot.
     if name != CLUSTER {
         if !state.hosts.contains_key(&record.host) {
             let abandon = state.abandon_command(&record.host, name);
-            return format!("{host} has left the cluster{}; {abandon} gives it up", remedy());
+            return Cause::HolderLeft {
+                host,
+                offer: offer().as_ref(),
+                abandon,
+            }
+            .to_string();
         } else if state.is_host_lost(&record.host) {
-            return format!("{host} is lost{}", remedy());
+            return Cause::HolderLost {
+                host,
+                offer: offer().as_ref(),
+            }
+            .to_string();
         } else if !state.is_host_ready(&record.host) {
             return format!("berth is stopped on {host}");
         } else if let Some(restore) = state
             .restore_of_volume(name)
             .filter(|one| one.source == record.host && one.is_committed())
         {
-            return state.describe_restoring(restore, name);
+            return state.restoring(restore, name).to_string();
         } else if let Some(point) = state.missing_disk(&record.host, name) {
-            return format!("its disk at {point} on {host} is not mounted: mount it{}", remedy());
+            return Cause::DiskUnmounted {
+                host,
+                point,
+                offer: offer().as_ref(),
+            }
+            .to_string();
         } else if state.is_copy_lost(&record.host, name) {
-            return format!("it has vanished from {host}{}", remedy());
+            return Cause::Vanished {
+                host,
+                offer: offer().as_ref(),
+            }
+            .to_string();
         }
     }
     match (verdict, failure(record)) {

@@ -4,6 +4,7 @@ use berth_wire::clock;
 use berth_wire::reasons::DeployFailure;
 use serde_json::{Value, json};
 
+use crate::causes::Cause;
 use crate::model::State;
 use crate::services::constraints::count_slots;
 use crate::services::parse::json::without_nulls;
@@ -60,10 +61,12 @@ pub(super) fn deploy_failure(state: &State, service: &Service, tasks: &[TaskRef<
         && !has_finished_tasks(status)
         && !matches!(service.change, Change::Update | Change::Unchanged);
     is_stuck.then(|| {
-        format!(
-            "only {} of {} tasks run: see docker service ps {}",
-            slots.up_to_date, slots.desired, service.name
-        )
+        let running = &format!("{} of {}", slots.up_to_date, slots.desired);
+        Cause::TasksMissing {
+            service: &service.name,
+            running,
+        }
+        .to_string()
     })
 }
 

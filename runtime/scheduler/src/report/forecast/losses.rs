@@ -8,6 +8,7 @@ use berth_wire::forecast::{HostLoss, Obstacle, ObstacleKind, ServiceForecast, Wo
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL};
 
 use super::Outcomes;
+use crate::causes::Cause;
 use crate::containers::group::GroupMember;
 use crate::model::data::CopyStatus;
 use crate::model::{Image, State};
@@ -150,8 +151,14 @@ impl<'a> Entry<'a> {
                         let mut silent = state.copies_of(name);
                         silent.retain(|copy| copy.status == CopyStatus::HostLost);
                         forecast.problems.extend(silent.iter().filter_map(|copy| {
-                            let advice = state.restore_advice(copy.host, name)?;
-                            Some(format!("without {}, {advice}", state.host_name(copy.host)))
+                            let offer = &state.restore_offer(copy.host, name)?;
+                            Some(
+                                Cause::WithoutHost {
+                                    host: state.host_name(copy.host),
+                                    offer,
+                                }
+                                .to_string(),
+                            )
                         }));
                     }
                     forecast.obstacles.extend(obstacles);

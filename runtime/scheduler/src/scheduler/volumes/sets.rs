@@ -23,7 +23,7 @@ const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// Why a set does not move now. The greater one counts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Obstacle {
+pub(super) enum SetHold {
     /// The cause passes by itself.
     Waits,
     /// The drain finishes without the set, for this reason.
@@ -42,7 +42,7 @@ pub(super) struct VolumeSet<'a> {
     pub(super) tasks: Vec<TaskRef<'a>>,
     /// The services without an active task whose next one will need the volumes.
     pub(super) idle_services: Vec<&'a Service>,
-    pub(super) obstacle: Option<Obstacle>,
+    pub(super) obstacle: Option<SetHold>,
 }
 
 impl<'a> VolumeSet<'a> {
@@ -80,7 +80,7 @@ impl<'a> VolumeSet<'a> {
         by_id.into_values().collect()
     }
 
-    fn add_obstacle(&mut self, obstacle: Option<Obstacle>) {
+    fn add_obstacle(&mut self, obstacle: Option<SetHold>) {
         self.obstacle = self.obstacle.take().max(obstacle);
     }
 
@@ -144,7 +144,7 @@ struct Partition<'a> {
     /// The volumes of stateless services, which move only if they have another user.
     disposable: BTreeSet<String>,
     /// The volumes of each user that does not follow them, and so joins no sets.
-    obstacles: Vec<(BTreeSet<String>, Obstacle)>,
+    obstacles: Vec<(BTreeSet<String>, SetHold)>,
 }
 
 impl<'a> Partition<'a> {
@@ -175,26 +175,26 @@ impl<'a> Partition<'a> {
         }
         let has_anonymous = |member: &GroupMember<'a>| !member.observed.anonymous_volumes.is_empty();
         if !set.volumes.is_empty() || group.members.iter().any(has_anonymous) {
-            set.add_obstacle(group.reason_to_stay_with_volumes().map(Obstacle::Stays));
+            set.add_obstacle(group.reason_to_stay_with_volumes().map(SetHold::Stays));
             set.groups.push(group.clone());
             self.sets.push(set);
         }
     }
 
-    fn member_obstacle(&self, member: &GroupMember<'a>) -> Option<Obstacle> {
+    fn member_obstacle(&self, member: &GroupMember<'a>) -> Option<SetHold> {
         let (container, name) = (member.container, &member.observed.name);
         if container.state() != ContainerState::Settled || member.placement.host != self.host {
             let failure = container.current_failure().filter(|_| !container.is_handing_over());
-            return Some(failure.map_or(Obstacle::Waits, |failure| {
-                Obstacle::Stays(format!("container {name} has failed: {}", failure.message))
+            return Some(failure.map_or(SetHold::Waits, |failure| {
+                SetHold::Stays(format!("container {name} has failed: {}", failure.message))
             }));
         }
         let Some(listed) = self.listed.get(member.id) else {
-            return Some(Obstacle::Waits);
+            return Some(SetHold::Waits);
         };
         let is_trimmed = !member.observed.anonymous_volumes.is_empty() && volume_mounts(listed).next().is_none();
         is_trimmed.then(|| {
-            Obstacle::Stays(format!(
+            SetHold::Stays(format!(
                 "its host has too many containers to report the volumes of {name}"
             ))
         })
@@ -214,7 +214,7 @@ impl<'a> Partition<'a> {
         let is_live = task.host == self.host && !one.has_ended();
         if is_live && service.current.settings.job.is_some() && !task.is_retired() {
             let reason = format!("job {} runs", service.name);
-            self.obstacles.push((volumes.clone(), Obstacle::Stays(reason)));
+            self.obstacles.push((volumes.clone(), SetHold::Stays(reason)));
         }
         if service.current.settings.is_stateless {
             if is_live && !volumes.is_empty() {
@@ -228,10 +228,10 @@ impl<'a> Partition<'a> {
         let is_reported = |name: &String| is_volume_reported(state, self.host, name);
         volumes.retain(|name| is_live || is_reported(name));
         if !task.is_retired() && !volumes.is_empty() {
-            let waits = (!volumes.iter().all(is_reported)).then_some(Obstacle::Waits);
+            let waits = (!volumes.iter().all(is_reported)).then_some(SetHold::Waits);
             self.sets.push(VolumeSet {
                 tasks: vec![one],
-                obstacle: task_pin(state, service, task).map(Obstacle::Stays).or(waits),
+                obstacle: task_pin(state, service, task).map(SetHold::Stays).or(waits),
                 ..VolumeSet::of(volumes)
             });
         }
@@ -273,7 +273,7 @@ impl<'a> Partition<'a> {
             if is_idle {
                 let reason = format!("service {} names its volume after the host", service.name);
                 self.obstacles
-                    .push((&volumes - &names(slot, ""), Obstacle::Stays(reason)));
+                    .push((&volumes - &names(slot, ""), SetHold::Stays(reason)));
             }
             self.sets.push(VolumeSet {
                 idle_services: is_idle.then_some(service).into_iter().collect(),
@@ -291,7 +291,7 @@ impl<'a> Partition<'a> {
             .filter(|one| one.host() == Some(host) && one.reported_status().is_none());
         for request in uncreated.filter_map(|one| one.request.as_ref()) {
             self.obstacles
-                .push((request.named_volumes().map(str::to_owned).collect(), Obstacle::Waits));
+                .push((request.named_volumes().map(str::to_owned).collect(), SetHold::Waits));
         }
         let volumes = |one: &ContainerSummary| -> BTreeSet<String> {
             volume_mounts(one).map(|mount| mount.name.clone()).collect()
@@ -301,14 +301,14 @@ impl<'a> Partition<'a> {
             .values()
             .filter(|one| state.eviction(host, &one.id).is_some())
         {
-            self.obstacles.push((volumes(one), Obstacle::Waits));
+            self.obstacles.push((volumes(one), SetHold::Waits));
         }
         for one in state.containers_listed_on(host) {
             let is_task = state.services.tasks.contains_key(&one.id) || one.labels.contains_key(TASK_LABEL);
             if !is_task && !state.containers.contains_key(&one.id) {
                 let name = one.names.first().unwrap_or(&one.id).trim_start_matches('/');
                 let reason = format!("container {name} of its own socket");
-                self.obstacles.push((volumes(one), Obstacle::Stays(reason)));
+                self.obstacles.push((volumes(one), SetHold::Stays(reason)));
                 // The inventory lacks anonymous volumes.
                 for volume in volumes(one) {
                     self.sets.push(VolumeSet::of([volume]));
@@ -330,7 +330,7 @@ impl<'a> Partition<'a> {
                 .iter()
                 .filter(|(volumes, _)| !volumes.is_disjoint(&set.volumes));
             let worst = relevant.map(|(_, obstacle)| obstacle).max().cloned();
-            let limit = set.exceeded_limit().map(Obstacle::Stays);
+            let limit = set.exceeded_limit().map(SetHold::Stays);
             set.add_obstacle(limit.or(worst));
         }
         sets.sort_by_cached_key(|set| (!set.is_used(), set.volumes.first().cloned()));
@@ -381,7 +381,7 @@ fn task_pin(state: &State, service: &Service, task: &Task) -> Option<String> {
 }
 
 /// The ordinary drain replaces a stateless task, unless the service's new tasks do not come up.
-fn stateless_obstacle(state: &State, service: &Service, task: &Task) -> Obstacle {
+fn stateless_obstacle(state: &State, service: &Service, task: &Task) -> SetHold {
     let active = state
         .services
         .tasks_where(|other| other.service == service.id && !other.is_retired());
@@ -390,8 +390,8 @@ fn stateless_obstacle(state: &State, service: &Service, task: &Task) -> Obstacle
         one.task.is_planned && !one.is_serving() && (has_failed || !one.task.pending_reason.is_empty())
     };
     if !task.is_retired() && active.iter().any(is_stuck) {
-        Obstacle::Stays(format!("service {} uses it, and cannot replace its task", service.name))
+        SetHold::Stays(format!("service {} uses it, and cannot replace its task", service.name))
     } else {
-        Obstacle::Waits
+        SetHold::Waits
     }
 }

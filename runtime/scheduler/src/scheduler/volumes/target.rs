@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 
-use super::sets::{Obstacle, VolumeSet};
+use super::sets::{SetHold, VolumeSet};
+use crate::causes::Cause;
 use crate::containers::host_selection::{HostCheck, PlacementQuery};
 use crate::model::State;
 use crate::scheduler::round::SchedulingRound;
@@ -18,13 +19,10 @@ impl<'a> SchedulingRound<'a, '_> {
         set: &VolumeSet<'a>,
         drain: &VolumeDrain,
         chosen: Option<&'a str>,
-    ) -> Result<&'a str, Obstacle> {
+    ) -> Result<&'a str, SetHold> {
         let state = self.state;
         if !state.is_host_ready(source) || state.restored.contains_key(source) {
-            return Err(Obstacle::Stays(format!(
-                "host {} is not ready",
-                state.host_name(source)
-            )));
+            return Err(SetHold::Stays(format!("host {} is not ready", state.host_name(source))));
         }
         if let Some(obstacle) = &set.obstacle {
             return Err(obstacle.clone());
@@ -32,12 +30,16 @@ impl<'a> SchedulingRound<'a, '_> {
         // A volume that reappears is being recovered, and may still be empty.
         let had_left = |name: &&String| drain.moved.contains_key(*name) || drain.departed.contains(*name);
         if let Some(name) = set.volumes.iter().find(had_left) {
-            return Err(Obstacle::Stays(format!(
-                "{name} was created or promoted after the drain; repeat berth drain --volumes to move it"
-            )));
+            return Err(SetHold::Stays(
+                Cause::NewSinceDrain {
+                    volume: name,
+                    host: state.host_name(source),
+                }
+                .to_string(),
+            ));
         }
         if set.groups.iter().any(|group| self.has_pending_member(group)) {
-            return Err(Obstacle::Waits);
+            return Err(SetHold::Waits);
         }
         let mut query = PlacementQuery::new(self.ledger(), set.members().map(|member| (member.id, member.container)));
         query.filters = self.volume_target_filters(source, set, drain);
@@ -46,7 +48,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .extend(chosen.map(|host| HostCheck::OneOf("has the copy".to_owned(), vec![host])));
         let tasks = set.live_tasks();
         let ranking = if !tasks.is_empty() {
-            let hosts = hosts_for_all(self.ledger(), &tasks).map_err(Obstacle::Stays)?;
+            let hosts = hosts_for_all(self.ledger(), &tasks).map_err(SetHold::Stays)?;
             query
                 .filters
                 .push(HostCheck::OneOf("fits its tasks".to_owned(), hosts.clone()));
@@ -67,24 +69,31 @@ impl<'a> SchedulingRound<'a, '_> {
         );
         let choice = query.select_host(self.ledger());
         choice.host.ok_or_else(|| {
-            let advice = set.volumes.iter().find_map(|name| self.namesake_advice(source, name));
-            Obstacle::Stays(choice.rejection_message() + &advice.unwrap_or_default())
+            let rejection = choice.rejection_message();
+            let namesake = set.volumes.iter().find_map(|volume| {
+                let host = self.host_with_namesake(source, volume)?;
+                Some(
+                    Cause::NamesakeOnTarget {
+                        rejection: &rejection,
+                        volume,
+                        host,
+                    }
+                    .to_string(),
+                )
+            });
+            SetHold::Stays(namesake.unwrap_or(rejection))
         })
     }
 
-    /// Explains a volume of the same name that excludes a host, although no replica has used it.
-    fn namesake_advice(&self, source: &str, name: &str) -> Option<String> {
+    /// The name of a host that a volume of the same name excludes, although no replica has used it.
+    fn host_with_namesake(&self, source: &str, name: &str) -> Option<&'a str> {
         let state = self.state;
         let host = state.hosts.values().find(|host| {
             host.id != source
                 && state.reports_volume(&host.id, name) == Some(true)
                 && state.recorded_copy(&host.id, name).is_none()
         })?;
-        Some(format!(
-            "; {0} has a separate volume {name}, as any container there creates by mounting that name: if it holds \
-             nothing that you need, run berth volume rm {name} at {0}'s own socket",
-            host.name
-        ))
+        Some(&host.name)
     }
 
     fn volume_target_filters(&self, source: &'a str, set: &VolumeSet<'a>, drain: &VolumeDrain) -> Vec<HostCheck<'a>> {

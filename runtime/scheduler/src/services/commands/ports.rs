@@ -44,7 +44,7 @@ impl Owner<'_> {
             Self::ContainerOnHost(host) => format!("a container on host {host}"),
             Self::Host(host) => format!("host {host} as its cluster port"),
             Self::Store => "Berth's store".to_owned(),
-            Self::Grants => "Berth, while berth access ls lists a grant".to_owned(),
+            Self::Grants => "Berth, while it has a grant".to_owned(),
         };
         error(400, format!("port '{number}' is already in use by {owner}"))
     }

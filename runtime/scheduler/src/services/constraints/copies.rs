@@ -3,6 +3,7 @@
 use berth_wire::reasons::Wait;
 
 use super::volumes::pinning_volumes;
+use crate::causes::Cause;
 use crate::model::State;
 use crate::model::data::CopyStatus;
 use crate::model::slot_volumes::{VolumeCopy, user_key};
@@ -152,10 +153,14 @@ impl<'a> SlotCopies<'_, 'a> {
                     notes.push(format!("{host} has another volume {name}, which no replica uses"));
                 } else if !has_own && self.task.host.is_empty() {
                     for old in state.old_copies_on(id, &name) {
-                        notes.push(format!(
-                            "{host} has only an old copy: berth volume promote {old} returns to it, and berth volume \
-                             create {name} there gives an empty one"
-                        ));
+                        notes.push(
+                            Cause::OnlyOldCopy {
+                                volume: &name,
+                                old_copy: old,
+                                host,
+                            }
+                            .to_string(),
+                        );
                     }
                 }
             }
@@ -170,18 +175,17 @@ impl<'a> SlotCopies<'_, 'a> {
         let own =
             own.find(|one| self.task.slot != 0 && state.is_host_lost(one.host) && state.hosts.contains_key(one.host))?;
         let host = state.host_name(own.host);
-        let restore = state.restore_advice(own.host, &own.name);
-        let restore = restore.map(|advice| format!("{advice}; or ")).unwrap_or_default();
-        Some(match state.successor_of(own.host) {
-            Some(new) => format!(
-                "{host} has joined again as {}: berth hosts rm {host} hands its volumes over",
-                new.name
-            ),
-            None => format!(
-                "{restore}start {host} again, or repair its links to the other hosts: its tasks may still run and take \
-                 writes. If it cannot return to the cluster: berth hosts rm --force {host}, after which the service \
-                 waits for berth join there, berth volume promote of an old copy, or berth volume abandon"
-            ),
-        })
+        let offer = state.restore_offer(own.host, &own.name);
+        let cause = match state.successor_of(own.host) {
+            Some(new) => Cause::HostRejoined {
+                host,
+                new_name: &new.name,
+            },
+            None => Cause::HostSilent {
+                host,
+                offer: offer.as_ref(),
+            },
+        };
+        Some(cause.to_string())
     }
 }

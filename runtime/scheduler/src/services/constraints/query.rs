@@ -166,7 +166,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         // Constraints cannot list alternatives, and excluding the other hosts would miss those that join later.
         if let Some(ids) = self.service.current.spec.labels.get(COMPOSE_HOSTS_LABEL) {
             candidates.about(ObstacleKind::Constraint, format_args!("node.id=={ids}"));
-            candidates.require("had the files of its binds at the last compose up", |usage| {
+            candidates.require("had the files of its binds at the last deploy", |usage| {
                 ids.split(',')
                     .any(|id| id == usage.host.id || former_ids(usage.host).any(|former| former == id))
             });

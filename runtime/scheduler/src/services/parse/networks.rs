@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::field::{check_limit, invalid, invalid_value};
 use super::json::{items, items_mut, remove};
+use crate::causes::Cause;
 use crate::model::State;
 use crate::services::{Port, ServiceError, error};
 
@@ -163,8 +164,7 @@ impl Networks {
             return Err(conflict("the host network"));
         }
         if state.network.active_range().is_none() {
-            let message =
-                "ingress ports need the cluster network, which is off: run berth cluster set --network encrypted";
+            let message = Cause::NetworkOff { users: "ingress ports" };
             return Err(error(409, message));
         }
         Ok(())

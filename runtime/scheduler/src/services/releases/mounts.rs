@@ -11,8 +11,9 @@ use berth_wire::host_paths::docker_data_subpath;
 use berth_wire::maps::CollectMap as _;
 
 use super::{Stack, is_unproven};
+use crate::causes::Cause;
 use crate::model::{Feature, State};
-use crate::services::binds::{RETURN_ADVICE, binds_of, check_return, current_record};
+use crate::services::binds::{binds_of, check_return, current_record};
 use crate::services::constraints::allows_host;
 use crate::services::writers::written_sources;
 use crate::services::{Deployment, Release, Service, Task, TaskState};
@@ -220,9 +221,8 @@ impl Stack<'_> {
                 } else {
                     then.as_str()
                 };
-                return Err(format!(
-                    "it has since written {target} in {now}, and that release would use {then}: {RETURN_ADVICE}"
-                ));
+                let change = &format!("it has since written {target} in {now}, and that release would use {then}");
+                return Err(Cause::NoReturn { change }.to_string());
             }
         }
         // The record follows even a move to another host that has failed.
@@ -242,7 +242,10 @@ impl Stack<'_> {
             on_all_hosts(state, earlier, hosts, lacks)
         };
         match host_paths(earlier).into_iter().find(is_gone) {
-            Some(path) => Err(format!("its host path {path} no longer exists: {RETURN_ADVICE}")),
+            Some(path) => Err(Cause::NoReturn {
+                change: &format!("its host path {path} no longer exists"),
+            }
+            .to_string()),
             None => Ok(()),
         }
     }
@@ -285,11 +288,6 @@ impl Stack<'_> {
                     && (is_inside || now.is_some_and(|now| now.name == "." || now.name.starts_with("./")))
             });
         let paths = Vec::from_iter(BTreeSet::from_iter(live.map(|bind| bind.source))).join(", ");
-        (!paths.is_empty()).then(|| {
-            format!(
-                "the files in {paths} are not rolled back, since they are live binds: up --copy-binds makes them part \
-                 of later releases"
-            )
-        })
+        (!paths.is_empty()).then(|| Cause::LiveBindsStay { paths: &paths }.to_string())
     }
 }

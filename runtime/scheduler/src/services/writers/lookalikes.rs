@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::labels::STACK_LABEL;
 
 use super::{allows_sharing, written_sources};
+use crate::causes::Cause;
 use crate::model::State;
 use crate::services::commands::live_service;
 use crate::services::constraints::meets_constraints;
@@ -102,11 +103,13 @@ impl<'a> Writer<'a> {
 
     fn describe(&self, source: &str, other: &Self) -> String {
         let (name, other, label) = (&self.service.name, &other.service.name, Switch::Overlap.label());
-        format!(
-            "service {other} writes {source} with the same image and command as {name}, and two databases would \
-             corrupt it: if {name} is its new name, remove {other} (stack deploy --prune, compose up \
-             --remove-orphans); otherwise use another volume, or allow both with the service label {label}=true"
-        )
+        Cause::SecondWriter {
+            service: name,
+            other,
+            source,
+            label,
+        }
+        .to_string()
     }
 }
 

@@ -6,6 +6,7 @@ use berth_wire::network::NetworkRejection;
 use berth_wire::transaction::Transaction;
 
 use super::retention::{DAY, HOUR};
+use crate::causes::Cause;
 use crate::model::backups::{Maintenance, Setting, key};
 use crate::model::{Feature, State, Stored, TransactionBuilder};
 
@@ -49,10 +50,7 @@ pub fn store_setting(
 /// 400 while backups are on, since they must not stop unnoticed.
 pub fn retire_repository(state: &State) -> Result<Transaction, NetworkRejection> {
     if state.backups.saving().is_some() {
-        let message = "nothing was changed: the next backup would give the new CA key to any removed host, which \
-                       knows the repository's key. First run berth cluster set --backup-to off. After the rotation, \
-                       backups need a new repository with a new --backup-key"
-            .to_owned();
+        let message = Cause::RepositoryWouldGetKey.to_string();
         return Err(NetworkRejection { status: 400, message });
     }
     let mut writes = TransactionBuilder::default();

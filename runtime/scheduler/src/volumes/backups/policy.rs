@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use berth_wire::backups::{PolicyChange, PolicyReport};
 use berth_wire::transaction::Transaction;
 
+use crate::causes::Cause;
 use crate::model::backups::{BackupMode, CLUSTER, Exemption, Policy, key};
 use crate::model::services::{ServiceError, error};
 use crate::model::{State, TransactionBuilder};
@@ -76,7 +77,7 @@ pub fn report_policy(state: &State, name: &str) -> PolicyReport {
         warnings.extend(reason.map(|reason| format!("{name} on {} is not backed up: {reason}", record.host_name)));
     }
     if state.backups.saving().is_none() {
-        warnings.push("backups are off until berth cluster set --backup-to".to_owned());
+        warnings.push(Cause::BackupsOff.to_string());
     }
     PolicyReport {
         volume: name.to_owned(),

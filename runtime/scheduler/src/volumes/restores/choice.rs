@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use berth_wire::clock::{NANOS_PER_SECOND, render};
 
+use crate::causes::Cause;
 use crate::model::State;
 use crate::model::backups::{SavedVolume, Snapshot};
 use crate::services::{ServiceError, error};
@@ -85,15 +86,11 @@ impl<'a> History<'a> {
         self.holders.iter().copied().find(|holder| holder.host == host)
     }
 
-    /// A remark for when the repository lacks a snapshot because it was changed; otherwise empty.
-    pub(super) fn why_none(&self) -> &'static str {
+    /// Whether the repository lacks a snapshot because it was changed.
+    pub(super) fn is_in_earlier_repository(&self) -> bool {
         let current = self.state.backups.setting.as_ref().map(|setting| &setting.repository);
         let mut saved = self.holders.iter().filter_map(|holder| holder.last_snapshot);
-        if saved.any(|last| current.is_some_and(|current| *current != last.repository)) {
-            " (the earlier repository has one: berth cluster set --backup-to returns to that)"
-        } else {
-            ""
-        }
+        saved.any(|last| current.is_some_and(|current| *current != last.repository))
     }
 
     /// The snapshot whose ID begins with `prefix`.
@@ -101,12 +98,7 @@ impl<'a> History<'a> {
         let name = &self.name;
         let mut found = self.versions.iter().filter(|one| one.snapshot.id.starts_with(prefix));
         let Some(first) = found.next().filter(|_| !prefix.is_empty()) else {
-            return Err(error(
-                409,
-                format!(
-                    "{name} has no snapshot {prefix:?} with a receipt of completion: see berth volume snapshots {name}"
-                ),
-            ));
+            return Err(error(409, Cause::UnknownSnapshot { volume: name, prefix }));
         };
         if found.any(|other| other.snapshot.id != first.snapshot.id) {
             return Err(error(
@@ -223,7 +215,13 @@ impl<'a> History<'a> {
             (Some(own), _) if is_lost || self.recently_removed(holder, own).is_none() => return Ok(own),
             (None, [only]) if !is_lost => return Ok(*only),
             (_, []) if self.versions.is_empty() => {
-                return Err(error(409, format!("{name} has no snapshot{}", self.why_none())));
+                return Err(error(
+                    409,
+                    Cause::NoSnapshot {
+                        volume: name,
+                        is_in_earlier_repository: self.is_in_earlier_repository(),
+                    },
+                ));
             }
             (_, [] | [_]) => "only snapshots of other or superseded copies".to_owned(),
             (_, several) => format!("snapshots of {} separate copies", several.len()),

@@ -8,6 +8,7 @@ use berth_wire::restores::{RestoreOrder, RestorePlan};
 use super::choice::{History, Version, holders};
 use super::target::Users;
 use super::{RestorePhase, RestoredVolume, VolumeRestore, check_form, check_restore};
+use crate::causes::Cause;
 use crate::containers::host_selection::HostCheck;
 use crate::model::State;
 use crate::model::backups::{CLUSTER, Snapshot};
@@ -156,28 +157,30 @@ impl<'a> Planner<'a> {
     fn leave_lost(&mut self, name: &str, host: &str) {
         let state = self.state;
         let (holder, last) = (state.host_name(host), state.last_backup(host, name));
-        let (cause, users) = (
-            self.history(name).why_none(),
-            Users::find(state, host, &[name.to_owned()].into()),
-        );
-        let line = format!("{name} of {holder} has no current snapshot{cause}, and stays lost");
-        let line = match self.history(name).versions.first() {
-            Some(other) => format!(
-                "{line} (--snapshot takes one of another copy, such as {})",
-                other.describe()
-            ),
-            None => line,
-        };
+        let (history, users) = (self.history(name), Users::find(state, host, &[name.to_owned()].into()));
+        let other = history.versions.first().map(|other| other.describe());
+        let line = Cause::StaysLost {
+            volume: name,
+            host: holder,
+            is_in_earlier_repository: history.is_in_earlier_repository(),
+            other: other.as_deref(),
+        }
+        .to_string();
         let is_needed = last.is_some() || users.placed().next().is_some();
         match state
             .recorded_copy(host, name)
             .filter(|copy| copy.has_replica() && copy.has_live_user(state))
         {
             Some(copy) => {
-                let (users, command) = (copy.describe_users(), state.abandon_command(host, name));
-                self.plan
-                    .errors
-                    .push(format!("{line}: {command} lets {users} start without it"));
+                let (users, abandon) = (copy.describe_users(), state.abandon_command(host, name));
+                self.plan.errors.push(
+                    Cause::ReplicaWaits {
+                        state: &line,
+                        users: &users,
+                        abandon,
+                    }
+                    .to_string(),
+                );
             }
             None if is_needed => self.plan.errors.push(line),
             None => self.plan.notes.push(line),
@@ -275,9 +278,7 @@ impl<'a> Planner<'a> {
             }
             if !state.is_host_lost(draft.source) {
                 let host = state.host_name(draft.source);
-                let message = format!(
-                    "its users also need volume {name} on {host}: omit --to, and then use berth drain --volumes"
-                );
+                let message = Cause::CompanionStays { volume: &name, host };
                 return Err(error(409, message));
             }
             if let Some(own) = history.own(holder) {
@@ -289,16 +290,10 @@ impl<'a> Planner<'a> {
             {
                 // If the host returned, no host would have all volumes of the replica.
                 let host = state.host_name(draft.source);
-                let message = format!(
-                    "its service also needs {name}, which has no snapshot: wait for {host}, or switch it off for good \
-                     and run berth hosts rm --force --abandon-volume {name} {host}"
-                );
+                let message = Cause::CompanionMayReturn { volume: &name, host };
                 return Err(error(409, message));
             } else {
-                draft.notes.insert(format!(
-                    "its users also need {name}, which has no snapshot: containers get an empty one, and services wait \
-                     for berth volume abandon"
-                ));
+                draft.notes.insert(Cause::CompanionLost { volume: &name }.to_string());
             }
         }
         Ok(draft.versions.len() > count)
@@ -324,9 +319,9 @@ impl<'a> Planner<'a> {
                 return Err(error(409, format!("volume {name} on {host} is another replica's")));
             }
             if let Err(reason) = users.select_host(ledger, HostCheck::OneOf("--to".to_owned(), vec![to]), Vec::new()) {
-                draft.notes.insert(format!(
-                    "{host} does not fit its users, which may wait there (see berth why): {reason}"
-                ));
+                draft
+                    .notes
+                    .insert(format!("{host} does not fit its users, which may wait there: {reason}"));
             }
             return Ok(to);
         }
@@ -367,11 +362,7 @@ impl<'a> Planner<'a> {
                 .map(|hosts| HostCheck::OneOf(String::new(), hosts)),
         );
         let selected = users.select_host(ledger, filter, preferences);
-        selected.map_err(|reason| {
-            let advice = "--to HOST restores it there anyway, in place of any volume of that name; --as NAME replaces \
-                          nothing; berth volume abandon gives up a lost one";
-            error(409, format!("{reason}; {advice}"))
-        })
+        selected.map_err(|reason| error(409, Cause::NoRestoreTarget { rejection: &reason }))
     }
 
     /// A Compose project that is no stack needs its volumes on one host. Only their names show the project.
@@ -491,14 +482,18 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
             ));
         }
         for volume in users.anonymous_volumes(&restore.source) {
-            let loss = format!("{volume} is an anonymous volume, and stays on {source}");
             if !restore.is_source_lost {
                 return Err(error(
                     409,
-                    format!("{loss}: omit --to, and then use berth drain --volumes"),
+                    Cause::AnonymousVolumeStays {
+                        volume: &volume,
+                        host: source,
+                    },
                 ));
             }
-            notes.push(format!("{loss}: the container gets an empty one"));
+            notes.push(format!(
+                "{volume} is an anonymous volume, and stays on {source}: the container gets an empty one"
+            ));
         }
         let placed = Vec::from_iter(users.placed().map(|member| member.observed.name.as_str())).join(", ");
         notes.extend(
@@ -507,10 +502,7 @@ fn describe_effects(state: &State, restore: &VolumeRestore, users: &Users<'_>) -
     }
     let time = restore.volumes.values().map(|volume| volume.time).min();
     for job in users.jobs_since(time.unwrap_or(0)) {
-        notes.push(format!(
-            "job {job} ran after the snapshot and still counts as done: docker service update --force {job} \
-             repeats it"
-        ));
+        notes.push(Cause::JobRanSince { job }.to_string());
     }
     Ok(notes)
 }

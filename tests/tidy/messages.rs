@@ -1,0 +1,113 @@
+//! Rules for the commands that messages advise (`client/wire/src/message.rs`).
+
+use std::path::PathBuf;
+
+use crate::{assert_no_violations, read_repository_file, repository_files};
+
+/// The subcommands that are no ordinary word after "berth".
+const SUBCOMMANDS: &str = "-H access ambassador auth backup cluster compose drain export hosts import join leave \
+                           login machine member network rebalance recover restore rm role serve store ui up user \
+                           volume why";
+
+/// The start of a literal that may name a command outside backticks, and why.
+const BARE_COMMANDS: [(&str, &str); 13] = [
+    ("berth -H ", "a part of an advised command"),
+    ("berth network create", "a part of an advised command"),
+    ("berth network check", "its caller adds the backticks"),
+    ("berth why", "its caller adds the backticks"),
+    ("berth join {token}", "output for scripts"),
+    ("berth store --name ", "output for scripts"),
+    ("# Run this command ", "Docker Machine's comment in a script"),
+    ("exec berth -H ", "runs through ssh"),
+    ("berth cluster\"", "the name in a certificate"),
+    ("berth access port", "the name in a certificate"),
+    ("the file is not a berth backup", "a noun"),
+    ("it was started after the drain; ", "stored, and parsed"),
+    ("its host was silent; ", "stored, and parsed"),
+];
+
+/// Code that prints no messages, or whose examples are not advice.
+const EXEMPT_PATHS: [&str; 7] = [
+    "tests",
+    "cluster-sim",
+    "server/sim",
+    "/examples/",
+    "/demo",
+    "cli/src/args",
+    "wire/src/remedy.rs",
+];
+
+/// The string literals before a file's tests, each with its closing quote and without line continuations.
+fn literals(code: &str) -> Vec<String> {
+    let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let code = Vec::from_iter(lines.map(str::trim_start)).join("\n");
+    let code = code.replace("\\\n", "").replace("'\"'", "").replace("'\\\"'", "");
+    let (mut all, mut rest) = (Vec::new(), code.as_str());
+    while let Some((before, text)) = rest.split_once('"') {
+        let mut is_escaped = false;
+        let end = match before {
+            _ if before.ends_with("r#") => text.find("\"#"),
+            _ if before.ends_with("(r") || before.ends_with(" r") => text.find('"'),
+            _ => text.find(|one: char| {
+                let is_end = one == '"' && !is_escaped;
+                is_escaped = one == '\\' && !is_escaped;
+                is_end
+            }),
+        };
+        let Some(end) = end else { break };
+        all.push(text[..=end].to_owned());
+        rest = &text[end + 1..];
+    }
+    all
+}
+
+fn shipped_literals() -> Vec<(PathBuf, String)> {
+    let mut all = Vec::new();
+    for path in repository_files() {
+        let name = path.to_string_lossy();
+        let is_shipped = ["client/", "runtime/", "server/"]
+            .iter()
+            .any(|dir| name.starts_with(dir));
+        if is_shipped && name.ends_with(".rs") && !EXEMPT_PATHS.iter().any(|part| name.contains(part)) {
+            let texts = literals(&read_repository_file(&path));
+            all.extend(texts.into_iter().map(|text| (path.clone(), text)));
+        }
+    }
+    all
+}
+
+fn names_command(text: &str) -> bool {
+    let words = Vec::from_iter(text.split([' ', '(', '\'', '`']));
+    words.windows(2).any(|pair| {
+        let next = pair[1].trim_end_matches(['"', ',', '.', ';', ':', ')']);
+        pair[0] == "berth" && SUBCOMMANDS.split(' ').any(|known| known == next)
+    })
+}
+
+#[test]
+fn advised_commands_stand_in_backticks() {
+    let mut violations = Vec::new();
+    for (path, text) in shipped_literals() {
+        let is_allowed = BARE_COMMANDS.iter().any(|(start, _)| text.starts_with(start));
+        if !is_allowed && text.split('`').step_by(2).any(names_command) {
+            violations.push(format!("{}: {text}", path.display()));
+        }
+    }
+    assert_no_violations("these texts name a command outside backticks", &violations);
+}
+
+#[test]
+fn the_scheduler_takes_its_commands_from_remedies() {
+    let mut violations = Vec::new();
+    for (path, text) in shipped_literals() {
+        let starts = ["`berth", "`compose", "docker service ", "docker node ", "compose up"];
+        let has_command = names_command(&text) || starts.iter().any(|start| text.contains(start));
+        let is_in_causes = path.to_string_lossy().starts_with("runtime/scheduler/src/causes");
+        let words_remedy = !is_in_causes && text.contains("{abandon}");
+        if path.starts_with("runtime/scheduler") && (has_command || words_remedy) {
+            violations.push(format!("{}: {text}", path.display()));
+        }
+    }
+    assert_no_violations("these texts need a `Cause` with a `Remedy`", &violations);
+}
