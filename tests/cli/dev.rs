@@ -261,7 +261,7 @@ fn dev_is_another_name_for_serve() {
     );
     // A bad flag value ends both after the point at which a warning about the name would appear.
     let [old, new] = ["dev", "serve"].map(|name| berth().run(&[name, "--discovery-fallback", "proxy"]));
-    old.assert_fails("only with berth store");
+    old.assert_fails("only with `berth store`");
     assert_eq!((old.code, old.stderr), (new.code, new.stderr));
 }
 

@@ -58,5 +58,5 @@ fn error_names_the_unreachable_store() {
 fn rm_suggests_leading_slash_for_a_key() {
     let removed = berth().run(&["rm", "services/api"]);
     assert_eq!(removed.code, 1);
-    assert!(removed.stderr.contains("berth rm /services/api"), "{}", removed.stderr);
+    assert!(removed.stderr.contains("rm /services/api"), "{}", removed.stderr);
 }

@@ -104,7 +104,7 @@ fn cluster_port_serves_all_hosts_to_clients_with_certificates() {
     hosts
         .lan
         .on_host(1, || laptop.shell("docker ps"))
-        .assert_fails("run berth cluster init or berth join");
+        .assert_fails("Create one there: berth cluster init");
     hosts.join_all();
     for (at, other) in [(0, 1), (1, 0)] {
         laptop.use_context(&format!("host{at}"), &endpoint(at));

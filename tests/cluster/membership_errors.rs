@@ -126,7 +126,7 @@ fn join_flags_that_mismatch_the_cluster_are_rejected() {
         &mut cluster,
         &format!("{listed},{own}"),
         &[],
-        &format!("add it first, with 'berth member add {}'", own.replace('=', " ")),
+        &format!("berth member add {}", own.replace('=', " ")),
     );
     let body = format!("{{\"peerURLs\":[\"http://{}\"]}}", cluster.members()[at].peer);
     assert_eq!(cluster.request_json(0, "POST", "/v2/members", &body).status, 201);

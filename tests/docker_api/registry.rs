@@ -218,8 +218,7 @@ fn token_authenticated_registry_requires_login() {
         reject_all: Some((429, "You have reached your pull rate limit.".to_owned())),
         ..ProxyRules::default()
     });
-    run_berth(&bench, &["pull", &name])
-        .assert_fails("You have reached your pull rate limit. (log in for a higher pull limit");
+    run_berth(&bench, &["pull", &name]).assert_fails("You have reached your pull rate limit.");
     drop(registry);
     bench.finish();
 }

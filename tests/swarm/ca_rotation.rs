@@ -82,7 +82,7 @@ fn ca_rotation_revokes_old_credentials_and_offline_host_gets_advice() {
         hosts
             .run_berth(0, &["hosts", "rm", "--force", "host2"])
             .stderr
-            .contains("berth cluster rotate-ca")
+            .contains("cluster rotate-ca")
     );
     hosts.run_berth(2, &["leave", "--force"]).ok();
     hosts

@@ -247,7 +247,7 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
     hosts.run_berth(2, &["leave"]).ok();
     expect_key(&hosts, 2, "shared", "x");
     let after_leave = hosts.run_berth(2, &["hosts"]);
-    assert!(after_leave.stderr.contains("berth cluster init"), "{after_leave:?}");
+    assert!(after_leave.stderr.contains("cluster init"), "{after_leave:?}");
     // After a restart, the host that left the cluster is still standalone and keeps its keys.
     assert!(hosts.process(2).stop().success());
     hosts.start_host(2, "host2");

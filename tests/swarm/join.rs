@@ -80,10 +80,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
         );
         assert!(host_list(&hosts, 1).is_empty(), "nothing has changed");
     };
-    refused(
-        &["join", "nonsense"],
-        "copy the whole line that berth cluster token prints",
-    );
+    refused(&["join", "nonsense"], "Copy the whole line");
     let old = join_token(&hosts, 0, &[]);
     let new = join_token(&hosts, 0, &["--new-token"]);
     refused(
@@ -115,7 +112,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     }
     hosts.run_berth(1, &["join", &new]).ok();
     let again = hosts.run_berth(1, &["join", &new]);
-    again.assert_fails("first run berth leave");
+    again.assert_fails("leave it first: berth leave");
     crate::cluster_docker_cli(&hosts, 1)
         .run(&["swarm", "join", "--token", &new, "192.0.2.1"])
         .assert_fails("already part of a swarm");

@@ -270,7 +270,10 @@ fn voter_with_a_full_disk_transfers_its_vote_on_forced_leave() {
         "{leave_output:?}"
     );
     put_key(&hosts, 1, "after", "1");
-    let has_hint = (leave_output.stdout + &leave_output.stderr).contains("berth hosts rm --force host0");
+    let has_hint = berth_harness::mentions(
+        &(leave_output.stdout + &leave_output.stderr),
+        "berth hosts rm --force host0",
+    );
     // The list comes from a watch, which resumes only after the change of leader.
     berth_harness::eventually("host0 to be unlisted", crate::TIMEOUT, || {
         (has_hint || host_list(&hosts, 1).len() == 1).then_some(())

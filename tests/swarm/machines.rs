@@ -130,7 +130,7 @@ fn expect_machine_create_errors(operator: &SimulatedUser<'_>, create: &str) {
         (
             "--generic-ssh-key i686",
             "the architecture i686",
-            "install berth for i686",
+            "Install berth for i686",
         ),
         ("--generic-ssh-key old", "has Linux 2.6", "upgrade its kernel"),
     ] {
@@ -232,7 +232,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
         hosts: &hosts,
         home: Scratch::new(),
     };
-    assert!(operator.shell("berth machine ls").stderr.contains("berth cluster init"));
+    assert!(operator.shell("berth machine ls").stderr.contains("cluster init"));
     hosts.run_berth(0, &["up"]).ok();
     let _sshd = start_sshd(&operator, &hosts.lan, 1);
     let cgroup = operator.home.name();
@@ -299,7 +299,7 @@ fn expect_stop_and_restart(operator: &SimulatedUser<'_>, docker: &DockerCli) {
     let stopped = operator.shell("berth machine stop host1; berth machine status host1; berth machine stop host1");
     assert_eq!(stopped.ok(), "Stopped");
     let refused = operator.shell("berth machine ssh host1 true");
-    assert!(refused.stderr.contains("berth machine start host1"), "{refused:?}");
+    assert!(refused.stderr.contains("machine start host1"), "{refused:?}");
     operator.shell("berth machine restart host1").ok();
     expect_log("started stopped started");
     operator.shell("berth machine restart host1").ok();

@@ -255,11 +255,7 @@ fn wait_until_ps_contains(docker: &DockerCli, flags: &[&str], expected: &[&str])
 /// Waits until the output of `berth why` for a container contains `expected`.
 fn expect_berth_why_contains(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
     until(&format!("{expected:?} in berth why {name}"), TIMEOUT, || {
-        hosts
-            .run_berth(host_index, &["why", name])
-            .stdout
-            .contains(expected)
-            .then_some(())
+        berth_harness::mentions(&hosts.run_berth(host_index, &["why", name]).stdout, expected).then_some(())
     });
 }
 

@@ -184,7 +184,7 @@ fn first_grant_opens_the_ports(hosts: &Hosts) {
     assert_eq!(warnings.lines().count(), 3, "{warnings}");
     drop(other_program);
     expect_ports(hosts, 1, true);
-    service("service update -d --publish-add 3377:80 web").assert_fails("lists a grant");
+    service("service update -d --publish-add 3377:80 web").assert_fails("has a grant");
     run_sleep_container(&hosts.docker(1)[0], "clash", "-p 3379:80").assert_fails("3379");
 
     let dir = copied_directory(hosts, "ops");

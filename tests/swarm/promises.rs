@@ -185,8 +185,8 @@ fn teardown_script(cluster: &mut Fixture) -> [CommandOutput; 2] {
 fn hosts_with_volumes_of_removed_services_go_with_a_warning() {
     let mut cluster = start(&berth());
     let [removal, leave] = teardown_script(&mut cluster);
-    assert_prints(&removal, 0, &["volume abandon --on host2 data2"]);
-    assert_prints(&leave, 0, &["volume abandon --on host1 data1"]);
+    assert_prints(&removal, 0, &["volume abandon data2 --on host2"]);
+    assert_prints(&leave, 0, &["volume abandon data1 --on host1"]);
     cluster
         .create("db1", &format!("--mount src=data1,dst=/data {IDLE}"))
         .ok();

@@ -55,7 +55,7 @@ fn survivors_keep_their_containers_and_lost_hosts_return() {
     expect_error(&hosts, 0, "the cluster has quorum");
     (1..3).for_each(|index| power::kill_host(&mut hosts, index));
 
-    expect_error(&hosts, 3, "run berth cluster restore-quorum on host0");
+    expect_error(&hosts, 3, "Run on host0:");
     let question = expect_error(&hosts, 0, "continues with host0, host3");
     for fragment in [
         "host2 does not respond",

@@ -175,5 +175,5 @@ fn inspect_port_and_other_commands_give_accurate_responses() {
         format!("unix://{}", hosts.path(0, "berth.sock").display()),
     );
     let listed = berth_harness::run(&mut compose, TIMEOUT);
-    assert!(listed.stderr.contains("berth -H cluster compose"), "{listed:?}");
+    assert!(listed.stderr.contains("add -H cluster"), "{listed:?}");
 }

@@ -194,7 +194,7 @@ fn lost_host_is_shown(browser: &Browser) {
     browser.navigate_to("services");
     for problem in [
         "1 host lost",
-        "silent in berth hosts",
+        "is lost (silent in ",
         "Service orders has no instance",
         "1 container waiting",
     ] {

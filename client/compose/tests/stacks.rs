@@ -101,7 +101,6 @@ fn a_project_is_a_stack_if_it_asks_for_one_and_keeps_its_kind() {
             .is_err()
     );
     for keys in [
-        "networks: [local]",
         "network_mode: none",
         "pid: 'container:other'",
         "volumes_from: ['container:other']",
@@ -134,9 +133,8 @@ fn a_service_with_a_schedule_does_not_start_as_a_plain_container() {
 }
 
 #[test]
-fn a_project_from_before_the_cluster_gets_instructions_to_become_a_stack() {
+fn a_project_from_before_the_cluster_becomes_a_stack() {
     let mut existing = ExistingResources::default();
-    existing.containers.push(ContainerSummary::default());
     existing.networks.push(NetworkResource {
         name: "shop_default".to_owned(),
         driver: "bridge".to_owned(),
@@ -144,14 +142,14 @@ fn a_project_from_before_the_cluster_gets_instructions_to_become_a_stack() {
         ..NetworkResource::default()
     });
     let kind = web_with("deploy: {replicas: 2}").kind(&status(&[]), &existing, None);
-    assert!(matches!(kind, Ok(ProjectKind::Plain(Some(reason))) if reason.contains("down and then up")));
+    assert_eq!(kind, Ok(ProjectKind::BecomingStack));
 }
 
 #[test]
-fn warning_for_a_bridge_advises_removing_the_driver() {
+fn a_boilerplate_bridge_does_not_keep_a_project_plain() {
     let project = web_with("deploy: {replicas: 2}, networks: [local]");
     let kind = project.kind(&status(&[]), &ExistingResources::default(), None);
-    assert!(matches!(kind, Ok(ProjectKind::Plain(Some(reason))) if reason.contains("remove its driver: bridge")));
+    assert_eq!(kind, Ok(ProjectKind::Stack));
 }
 
 #[test]

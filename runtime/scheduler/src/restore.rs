@@ -186,7 +186,7 @@ mod tests {
             service.current.spec = json!({ "Name": name, "Labels": labels }).try_into().unwrap();
             let backup = BTreeMap::from([(services::keys::service("s"), to_json(&service))]);
             assert_eq!(
-                restore_warnings(&backup).concat().contains("compose up reruns"),
+                restore_warnings(&backup).concat().contains("next deploy reruns"),
                 expected
             );
         }

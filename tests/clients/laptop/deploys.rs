@@ -89,7 +89,8 @@ fn lose_power(site: &mut Site, lost: u8) {
         "{summary}"
     );
     let stops = |service: &&str| {
-        let condition = line_of(&summary, service).split_once("stops if ");
+        let line = line_of(&summary, service);
+        let condition = line.split_once("stops if ");
         condition.is_some_and(|(_, rest)| rest.split(" is lost").next().unwrap().contains(&name))
     };
     let predicted: Vec<&str> = SERVICES
@@ -123,10 +124,15 @@ fn lose_power(site: &mut Site, lost: u8) {
     site.expect_all_but(&HOSTS, &[]);
 }
 
-/// A service's line in the summary of `up`.
-fn line_of<'a>(summary: &'a str, service: &str) -> &'a str {
-    let line = summary.lines().rfind(|line| line.starts_with(&format!("  {service} ")));
-    line.unwrap_or_else(|| panic!("{service} is missing in:\n{summary}"))
+/// A service's line in the summary of `up`, with the notes below it.
+fn line_of(summary: &str, service: &str) -> String {
+    let lines = Vec::from_iter(summary.lines());
+    let first = lines
+        .iter()
+        .rposition(|line| line.starts_with(&format!("  {service} ")));
+    let first = first.unwrap_or_else(|| panic!("{service} is missing in:\n{summary}"));
+    let notes = lines[first + 1..].iter().take_while(|line| line.starts_with("   "));
+    lines[first..=first + notes.count()].join("\n")
 }
 
 #[track_caller]

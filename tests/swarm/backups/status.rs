@@ -82,7 +82,7 @@ fn missing_backups_show_in_the_exit_code_and_in_notices() {
         let notice = r#""what":"backup","kind":"overdue","text":"the backup of data on host1 is overdue""#;
         fs::read_to_string(&notices).ok()?.contains(notice).then_some(())
     });
-    expect(&site, 1, &["is overdue: host1 is lost; berth volume restore data"]);
+    expect(&site, 1, &["is overdue: host1 is lost", "volume restore data"]);
     let repeated = site.switch_on();
     assert!(
         repeated.code == 0 && repeated.stderr.contains("host1 is down"),

@@ -7,7 +7,7 @@ use berth_harness::{
 use super::{App, SOCKET, expect_closed, next_event};
 use crate::{TIMEOUT, berth, put_key};
 
-const OFF: &str = "container access is off: run berth access containers on";
+const OFF: &str = "container access is off. Switch it on";
 
 fn expect_access(hosts: &Hosts, host: u8, app: &App, setting: &str) {
     assert_eq!(hosts.run_berth(host, &["access", "containers"]).ok(), setting);

@@ -151,7 +151,7 @@ fn deploy_another_service_alone(site: &mut Site) {
     site.lose(1);
     site.expect_waiting("start host1 again", &[1]);
     site.edit(&[("services:", WEB_SERVICE), ("RELEASE: first", "RELEASE: later")]);
-    assert_mentions(&site.fails(0, UP), "up --no-deps SERVICE");
+    assert_mentions(&site.fails(0, UP), "up -d --no-deps SERVICE");
     site.ok(0, &format!("{UP} --no-deps web"));
     site.repeat(0, "docker exec shop_web.1 busybox true");
     assert!(!site.ok(0, "docker service inspect shop_db").contains("RELEASE=later"));

@@ -59,7 +59,7 @@ fn try_any_of_two_old_copies(site: &mut Site) {
     site.ok(0, &format!("berth hosts rm --force host{spare}"));
     site.ok(0, &format!("berth drain --undo host{home}"));
     let promote = format!("berth volume promote {older}");
-    assert_mentions(&site.expect_waiting("try any of these", &[spare]), &promote);
+    assert_mentions(&site.expect_waiting("Try any of these", &[spare]), &promote);
     let message = site.fails(0, &promote);
     let (before, _) = message.split_once(&format!(" on host{home} is a newer")).unwrap();
     site.ok(

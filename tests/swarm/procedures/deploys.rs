@@ -49,14 +49,13 @@ fn change_the_secret(site: &mut Site) {
 }
 
 fn restart_and_stop_the_task(site: &mut Site) {
-    let message = site.fails(0, "docker restart shop-db-1");
-    site.replace_task(&command_in(&message, "docker service update"));
-    assert_mentions(&site.fails(0, "berth -H cluster compose kill"), "use stop or restart");
+    site.replace_task("docker restart shop-db-1");
+    assert_mentions(
+        &site.replace_task("berth -H cluster compose kill"),
+        "restarts killed replicas",
+    );
     site.replace_task("berth -H cluster compose restart");
     site.replace_task("berth -H cluster kill shop-db-1");
-    let message = site.fails(0, "docker pause shop-db-1");
-    site.follow(0, &message, "docker service scale");
-    site.ok(0, "docker service scale shop_db=1");
 }
 
 fn scale_to_zero_and_prune(site: &mut Site) {
@@ -100,8 +99,7 @@ fn change_the_mode(site: &mut Site) {
     let global = [("replicated", "global"), ("constraints: []", constraint.as_str())];
     for changes in [&global[..], &[]] {
         site.edit(changes);
-        let down = command_in(&site.fails(0, UP), "compose down");
-        site.ok(0, &format!("berth -H cluster {down}"));
+        site.follow(0, &site.fails(0, UP), "berth compose down");
         site.ok(0, UP);
         site.check();
     }
@@ -127,10 +125,7 @@ fn deploy_again_on_the_host_of_a_bind(site: &mut Site) {
     site.edit(&[(r#""data:/data""#, r#""data:/data", "./dumps:/dumps""#)]);
     site.ok(home, UP);
     site.check();
-    assert_mentions(
-        &site.down(),
-        &format!("stay on host{home}, where the next up uses them"),
-    );
+    assert_mentions(&site.down(), &format!("stay on host{home}. The next up uses them"));
     site.ok(0, UP);
     site.check();
     site.edit(&[]);

@@ -70,7 +70,7 @@ fn put_missing_stores_back(site: &mut Site) {
         for index in 1..3 {
             site.shell(index, script);
             site.resume(index, &[]);
-            assert_mentions(&site.hosts.log(index), "stop berth and put the directory back");
+            assert_mentions(&site.hosts.log(index), "put the directory back");
         }
         site.check();
     }

@@ -22,8 +22,8 @@ fn move_the_project_to_a_cluster(site: &mut Site) {
     site.ok(0, "berth cluster init");
     site.ok(0, UP);
     site.check();
-    let compose = command_in(&site.fails(0, "berth compose up -d"), "berth -H cluster compose");
-    assert_mentions(&site.ok(0, &format!("{compose} up -d")), "Unchanged");
+    assert_mentions(&site.fails(0, "berth compose up -d"), "-H cluster");
+    assert_mentions(&site.ok(0, UP), "Unchanged");
 }
 
 fn leave_as_the_last_host(site: &mut Site) {

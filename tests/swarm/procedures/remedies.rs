@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn advice_about_grants_releases_and_the_network_works() {
+fn advice_about_grants_releases_and_backups_works() {
     need_root();
     let site = Site::deploy_at(Hosts::start(&berth(), 1), 1, 0);
     site.follow(0, &site.fails(0, "berth access revoke nobody"), "berth access ls");

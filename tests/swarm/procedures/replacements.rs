@@ -84,7 +84,7 @@ fn assign_a_promoted_copy(site: &mut Site) {
     site.expect_waiting("--on", &[1, 2]);
     let promote = format!("berth volume promote {}", volume_names(&site.hosts, 0)[0]);
     assert_mentions(&site.ok(0, &promote), "--on HOST");
-    site.expect_waiting("switches to the volume of that name on host0", &[0, 1, 2]);
+    site.expect_waiting("switch to the volume of that name on host0", &[0, 1, 2]);
     site.ok(0, &format!("berth volume abandon {VOLUME} --on host{spare}"));
     let rows = check_second(site, 0, rows_before);
     let message = site.expect_waiting(&format!("is on host{home}, which has left"), &[0, 1, 2]);

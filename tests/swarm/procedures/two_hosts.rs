@@ -22,7 +22,7 @@ fn mount_a_volume_of_a_former_id(site: &mut Site) {
     site.replace_task(UP);
     rejoin(site, 1);
     site.expect_ready();
-    let message = site.expect_waiting("mount it by that exact name", &[1]);
+    let message = site.expect_waiting("Mount it by that exact name", &[1]);
     let name = message.split(' ').find(|token| token.starts_with("shop_on_")).unwrap();
     site.edit(&[constraint, ("data: {}", format!("data: {{name: {name}}}").as_str())]);
     site.ok(0, UP);

@@ -25,8 +25,8 @@ fn no_row_is_lost_by_following_warnings() {
 }
 
 fn set_a_grace_period_instead_of_a_timeout(site: &mut Site) {
-    let down = "berth -H cluster compose down --timeout 60";
-    assert_mentions(&site.fails(0, down), "stop_grace_period of 10 s: omit it");
+    let stop = "berth -H cluster compose stop --timeout 60";
+    assert_mentions(&site.ok(0, stop), "stop_grace_period of 10 s");
     site.edit(&[("    deploy:", "    stop_grace_period: 1m\n    deploy:")]);
     site.replace_task(UP);
     site.down();

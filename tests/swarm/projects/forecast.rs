@@ -32,7 +32,7 @@ fn expect_summary(project: &Project, command: &str, parts: &[&str]) {
         assert_prints(&output, 0, &[]);
         output.stderr
     };
-    expect_that(run, |text| parts.iter().all(|part| text.contains(part)));
+    expect_that(run, |text| parts.iter().all(|part| berth_harness::mentions(text, part)));
 }
 
 fn check_plain_project(cluster: &Fixture) {
@@ -48,13 +48,16 @@ fn check_plain_project(cluster: &Fixture) {
     }
     assert_eq!(cluster.get("/networks/plain_default").status, 404);
     plain.write("compose.yaml", PLAIN);
+    let advice = [
+        "a failover empties /cache",
+        "not backed up: volume plain_data (backups are not set up)",
+    ];
+    assert_prints(&plain.compose(commands[0]), 0, &advice);
     for command in commands.into_iter().chain(["up --dry-run --force-recreate -V"]) {
         let summary = [
             "stops if host0 is lost: constraint:node==host0, no restart policy",
-            "a failover empties /cache",
             "web   2/2  on host0, host",
             "is lost: volume plain_data, no restart policy",
-            "not backed up: volume plain_data (backups are not set up; ",
         ];
         expect_summary(&plain, command, &summary);
     }
@@ -88,11 +91,14 @@ fn up_refuses_the_impossible_and_predicts_a_power_loss() {
     let summary = [
         "  web    3/3  on host0, host1, host2\n",
         "stops if host2 is lost: volume site_data, constraint node.hostname==host2",
-        "drops to 2/3 if host0, host1 or host2 is lost: the image's VOLUME /cache",
-        "no health check in web: ",
-        "volume site_data (backups are not set up; ",
+        "losing a host leaves 2/3: the image's VOLUME /cache",
     ];
-    for command in ["up -d", "up -d", "up --dry-run"] {
+    assert_up(
+        &site,
+        0,
+        &["no health check in web: ", "volume site_data (backups are not set up)"],
+    );
+    for command in ["up -d", "up --dry-run"] {
         expect_summary(&site, command, &summary);
     }
     check_plain_project(&cluster);

@@ -123,10 +123,6 @@ impl RandomClusterTest {
         let starts = self.projects[index].may_be_stopped;
         let output = self.compose(host_index, index, &["scale", &format!("writer={}", u8::from(starts))]);
         self.projects[index].may_be_stopped = !starts || output.code != 0;
-        // After an `up` that timed out, only another one starts the writer again.
-        if output.stderr.contains("first deploy working files with up") {
-            self.compose(host_index, index, &["up", "-d"]);
-        }
     }
 
     pub(super) fn start_stopped_writers(&mut self) {

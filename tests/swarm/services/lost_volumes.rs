@@ -128,7 +128,7 @@ fn last_host_keeps_its_services_for_the_next_cluster() {
     assert!(
         berth(&cluster, 0, "leave")
             .stderr
-            .contains("they return when berth cluster init")
+            .contains("They return with a new cluster")
     );
     berth(&cluster, 0, "up").ok();
     assert_eq!(expect_starts(&cluster, "xx").read("/run/secrets/password"), "hidden");
@@ -191,7 +191,7 @@ fn interrupted_leave_of_the_last_host_says_how_to_finish() {
     for line in ["hosts", "up"] {
         expect_that(
             || berth(&cluster, 0, line).stderr,
-            |text| text.contains("run berth leave, then berth cluster init"),
+            |text| berth_harness::mentions(text, "berth leave berth cluster init"),
         );
     }
     berth(&cluster, 0, "leave").ok();

@@ -100,7 +100,8 @@ fn undo_after_the_commit(hosts: &Hosts) {
 fn remove_the_old_copy(hosts: &Hosts) {
     let old_copy = expect_old_copy(hosts, "data", 1, 2);
     let moved = format!(
-        "volume data has moved to another host, or was removed after a restore; berth volume promote {old_copy}"
+        "volume data has moved to another host, or was removed after a restore. Return to its old copy: \
+         berth volume promote {old_copy}"
     );
     docker_on(hosts, 1, LIST_FILES).assert_fails(&moved);
     assert_eq!(docker(hosts, LIST_FILES).ok(), "log");

@@ -88,7 +88,7 @@ replace_a_lost_directory() {
     check
     start 3 $join
     expect_exit 3 'add it first'
-    eventually $(advice "berth member add [^']+")
+    eventually $(advice 'berth member add [^`]+')
     start 3 $join
     expect_voter 3
 }

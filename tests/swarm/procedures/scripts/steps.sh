@@ -30,7 +30,11 @@ eventually() {
 
 same() { [ "$1" = "$2" ] || { printf 'got:\n%s\nexpected:\n%s\n' "$1" "$2" >&2; return 1; }; }
 
-has_message() { [[ $message == *"$1"* ]] || { echo "\"$1\" is missing in: $message" >&2; return 1; }; }
+# has_message FRAGMENT: $message has it, as it is or with the layout undone.
+has_message() {
+    [[ $message == *"$1"* || $(tr -d '`' <<< "$message" | tr -s ' \n' ' ') == *"$1"* ]] ||
+        { echo "\"$1\" is missing in: $message" >&2; return 1; }
+}
 
 # says FRAGMENT COMMAND...: it must succeed and print FRAGMENT. Sets $message.
 says() {

@@ -16,7 +16,7 @@ hash_of() { eventually v3 "$1" endpoint hashkv | cut -d , -f 2; }
 
 migrate_by_a_snapshot() {
     ln -s "$PROGRAM" etcd
-    fails "'berth restore' from an etcd snapshot" ./etcd --data-dir 2
+    fails 'from an etcd snapshot' ./etcd --data-dir 2
     v3 2 snapshot save etcd.db
     berth restore etcd.db --data-dir 1
     start 1

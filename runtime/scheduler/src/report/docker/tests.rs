@@ -184,7 +184,7 @@ fn the_clients_poll_fails_if_tasks_do_not_come() {
     put(&mut state, &keys::status("s1"), &json!(tolerated));
     assert_eq!(
         listed(&state, POLL),
-        "409 only 0 of 1 tasks run: see docker service ps web"
+        "409 only 0 of 1 tasks run. See why: `docker service ps web`"
     );
 }
 

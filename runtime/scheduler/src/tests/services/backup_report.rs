@@ -91,7 +91,7 @@ fn volume_of_a_removed_host_stays_in_the_report() {
     cluster.lose_hosts(&["b"]);
     cluster.put(&keys::document_key("hosts", "b"), None);
     let message = report(&cluster, 3 * HOUR).problems[0].message();
-    let expected = "the backup of data on b is overdue: b has left the cluster; berth volume restore data";
+    let expected = "the backup of data on b is overdue: b has left the cluster. Go back to the snapshot of ";
     assert!(message.starts_with(expected), "{message}");
     assert!(message.contains("berth volume abandon"), "{message}");
 }
@@ -200,7 +200,7 @@ fn data_that_is_left_out_is_named() {
         "volume data on b (its backup mode is off)",
         "volume nas on b (it is on a file server)",
         "volume x.moved-0123456789ab on c (it is an old copy)",
-        "container app on c (created at its host's own socket, so berth recover omits it and its image)",
+        "container app on c (created at its host's own socket, so a recovery omits it and its image)",
     ];
     assert_eq!(
         Vec::from_iter(report(&cluster, 0).excluded.iter().map(Exclusion::describe)),
@@ -232,7 +232,7 @@ fn deploy_names_the_pinned_data_without_a_backup() {
     record(&mut web.cluster, "db1", &json!({ "failure": {} }));
     web.cluster.put_json(&key("policies/db2"), &json!({ "mode": "off" }));
     let expected = [
-        "not backed up: volume db1 (failed or overdue; see berth volume snapshots)",
+        "not backed up: volume db1 (failed or overdue). See why: `berth volume snapshots`",
         "not backed up: volume db2 (its backup mode is off)",
         bind,
     ];

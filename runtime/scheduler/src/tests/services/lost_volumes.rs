@@ -86,7 +86,7 @@ fn volume_of_the_same_name_is_used_only_by_order() {
     remove_host(&mut web, "a");
     assert!(check_not_lost(&web.cluster.state, "data").is_err());
     report(&mut web, "c", &["data"]);
-    assert_waits(&web, "abandon data switches to the volume of that name on c");
+    assert_waits(&web, "name on c, which deletes nothing: `berth volume abandon data`");
     let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
     assert!(!reasons.concat().contains("no replica uses"), "{reasons:?}");
     web.cluster
@@ -105,7 +105,7 @@ fn volume_of_a_removed_service_only_warns_of_its_host_leaving() {
     let state = &web.cluster.state;
     assert_eq!(check_removal(state, "a", false, &[]), Ok(()));
     assert!(departing_volumes(state, "a", &["data"]).is_empty());
-    assert!(departing_volumes(state, "a", &[])[0].ends_with("`berth volume abandon --on a data`"));
+    assert!(departing_volumes(state, "a", &[])[0].ends_with("`berth volume abandon data --on a`"));
     remove_host(&mut web, "a");
     deploy_as(&mut web, "web");
     assert_waits(&web, HAS_LEFT);
@@ -210,7 +210,7 @@ fn old_copy_is_used_once_it_is_made_current() {
     report(&mut web, "c", &[OLD_COPY]);
     web.drain("c");
     remove_host(&mut web, "a");
-    assert_waits(&web, &format!("berth volume promote {OLD_COPY} on c"));
+    assert_waits(&web, &format!("on c: `berth volume promote {OLD_COPY}`"));
     report(&mut web, "c", &["data"]);
     assert_eq!(web.hosts(), ["c"]);
 }
@@ -492,7 +492,7 @@ fn old_copy_on_the_recorded_host_points_to_newer_data() {
     let mut web = database();
     report(&mut web, "a", &[OLD_COPY]);
     web.exit(1, "v1", 1);
-    assert_waits(&web, "has moved away from a: first bring back");
+    assert_waits(&web, "has moved away from a. First bring back");
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn every_old_copy_is_offered() {
     report(&mut web, "c", &copies);
     remove_host(&mut web, "a");
     for copy in copies {
-        assert_waits(&web, &format!("berth volume promote {copy} on c"));
+        assert_waits(&web, &format!("on c: `berth volume promote {copy}`"));
     }
     assert_waits(&web, "only the newest is accepted");
 }

@@ -488,7 +488,7 @@ fn a_lost_volume_without_a_snapshot_is_an_error_if_a_replica_waits() {
     remove_host(&mut site.web, "a");
     let RestorePlan { errors, notes, .. } = site.plan(&RestoreOrder::default()).unwrap();
     assert!(
-        errors.len() == 1 && errors[0].contains("abandon data lets web.1 start"),
+        errors.len() == 1 && errors[0].contains("let web.1 start without it: `berth volume abandon data`"),
         "{errors:?}"
     );
     assert_eq!(notes, ["unused of a has no current snapshot, and stays lost"]);
@@ -542,7 +542,7 @@ fn a_promotion_names_a_newer_snapshot() {
         promote(0)
             .unwrap_err()
             .message
-            .contains("a has saved newer data: berth volume restore data")
+            .contains("a has saved newer data. Go back to the snapshot")
     );
     promote(i64::MAX).unwrap();
 }
@@ -675,12 +675,7 @@ fn a_vanished_volume_that_is_still_listed_is_no_spare_for_itself() {
     let mut site = Site::new(0);
     site.create("a", "files", "f");
     let error = check_replacement(&site.web.cluster.state, "a", "files").unwrap_err();
-    assert!(
-        error
-            .message
-            .contains("has vanished from a: berth volume restore files"),
-        "{error:?}"
-    );
+    assert!(error.message.contains("`berth volume restore files`"), "{error:?}");
 }
 
 #[test]
