@@ -10,7 +10,7 @@ const SUBCOMMANDS: &str = "-H access ambassador auth backup cluster compose drai
                            volume why";
 
 /// The start of a literal that may name a command outside backticks, and why.
-const BARE_COMMANDS: [(&str, &str); 13] = [
+const BARE_COMMANDS: [(&str, &str); 14] = [
     ("berth -H ", "a part of an advised command"),
     ("berth network create", "a part of an advised command"),
     ("berth network check", "its caller adds the backticks"),
@@ -19,6 +19,7 @@ const BARE_COMMANDS: [(&str, &str); 13] = [
     ("berth store --name ", "output for scripts"),
     ("# Run this command ", "Docker Machine's comment in a script"),
     ("exec berth -H ", "runs through ssh"),
+    ("there is no command ", "a usage error, with its own layout"),
     ("berth cluster\"", "the name in a certificate"),
     ("berth access port", "the name in a certificate"),
     ("the file is not a berth backup", "a noun"),
