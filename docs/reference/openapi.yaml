@@ -392,7 +392,7 @@ paths:
         '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
-  /berth/log-options:
+  /berth/logging:
     post:
       operationId: setLogOptions
       tags: [engine]
@@ -818,6 +818,10 @@ paths:
               properties:
                 who: {type: string, description: The name of a grant replaces it.}
                 commit: {type: string, description: The git commit of the project's directory.}
+                returning:
+                  type: array
+                  items: {type: string}
+                  description: The services that return by themselves if their update leaves no replica.
                 restores: {type: [integer, 'null'], description: The target of a rollback.}
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/ReleaseNumber'}}}}

@@ -215,7 +215,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
     let stale = stale.to_str().unwrap();
     until("no quorum", TIMEOUT, || {
         let failed = berth().run(&["--endpoint", &urls[2], "backup", stale]);
-        (failed.code != 0 && failed.stderr.contains(": there is no quorum. ")).then_some(())
+        (failed.code != 0 && failed.stderr.contains(": there is no quorum.")).then_some(())
     });
     berth().run(&["--endpoint", &urls[2], "backup", "--stale", stale]).ok();
     old.kill(2);

@@ -23,7 +23,7 @@ fn check_removed(cluster: &mut Cluster, at: usize) {
     let (code, log) = cluster.wait_removed(at);
     assert_eq!(code, 1, "{log}");
     let expected = "this member was removed from the cluster permanently";
-    assert!(log.contains(expected), "{log}");
+    assert!(berth_harness::mentions(&log, expected), "{log}");
     cluster.restart(at);
     let (code, log) = cluster.wait_exit(at);
     assert_eq!(code, 1, "{log}");

@@ -119,7 +119,7 @@ fn join_flags_that_mismatch_the_cluster_are_rejected() {
         cluster.start_joining(at, list, more);
         let (code, log) = cluster.wait_exit(at);
         assert_eq!(code, 1, "{log}");
-        assert!(log.contains(expected), "{expected}\n{log}");
+        assert!(berth_harness::mentions(&log, expected), "{expected}\n{log}");
         assert!(!cluster.members()[at].data.exists());
     };
     assert_rejected(

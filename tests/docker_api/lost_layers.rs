@@ -125,7 +125,7 @@ fn a_pull_fetches_the_layers_that_are_missing() {
         std::fs::remove_dir_all(lost).unwrap();
         let refused = docker.run(&["start", "-a", "made"]);
         let again = refused.stderr.split("docker pull ").nth(1);
-        let again = again.and_then(|rest| rest.split(' ').next());
+        let again = again.and_then(|rest| rest.split('`').next());
         // The error message suggests the `docker pull` command to run.
         docker.ok(&["pull", again.unwrap_or_else(|| panic!("{}", refused.stderr))]);
         assert_eq!(docker.ok(&["start", "-a", "made"]), "there");

@@ -73,7 +73,7 @@ fn ca_rotation_revokes_old_credentials_and_offline_host_gets_advice() {
     restore(&after, 2).assert_fails("has no key");
 
     hosts.start_host(2, "host2");
-    let advice = "berth hosts rm --force host2 on another host";
+    let advice = "berth -H ssh://HOST hosts rm --force host2";
     assert!(hosts.run_berth(2, &["hosts"]).stderr.contains(advice));
     until("the advice in its log", TIMEOUT, || {
         hosts.log(2).contains(advice).then_some(())

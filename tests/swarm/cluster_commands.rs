@@ -94,7 +94,7 @@ fn check_changes(hosts: &Hosts) {
             // Warnings about a host's network depend on how far it has come.
             let mut lines: Vec<&str> = output.stderr.lines().collect();
             lines.retain(|line| !line.contains(&format!("host{index}")));
-            lines.join("\n")
+            berth_harness::without_targets(&lines.join("\n"))
         });
         assert_eq!(messages[0], messages[1], "{old}");
     }

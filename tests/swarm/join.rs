@@ -75,7 +75,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     let refused = |args: &[&str], expected: &str| {
         let refused = hosts.run_berth(1, args);
         assert!(
-            refused.code == 1 && refused.stderr.contains(expected),
+            refused.code == 1 && berth_harness::mentions(&refused.stderr, expected),
             "{args:?}: {refused:?}"
         );
         assert!(host_list(&hosts, 1).is_empty(), "nothing has changed");
@@ -83,10 +83,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     refused(&["join", "nonsense"], "Copy the whole line");
     let old = join_token(&hosts, 0, &[]);
     let new = join_token(&hosts, 0, &["--new-token"]);
-    refused(
-        &["join", &old],
-        "berth cluster token on a host of the cluster prints a new one",
-    );
+    refused(&["join", &old], "berth cluster token");
     // The right secret with another CA's fingerprint: the TLS handshake fails, so the secret is not sent.
     let mut foreign = BASE64_URL_SAFE_NO_PAD
         .decode(new.strip_prefix("berth-").unwrap())

@@ -221,7 +221,7 @@ fn admin_changes_everything(admin: &Laptop<'_>) {
         admin.expect(&format!("c -H '{header}' -XPOST $D/containers/web/kill"), "other sites");
     }
     for url in ["$K/v2/keys/a", "$D/info"] {
-        admin.expect(&format!("curl -s --cacert \"$1/ca.pem\" {url}"), "berth access grant");
+        admin.expect(&format!("curl -s --cacert \"$1/ca.pem\" {url}"), "access grant NAME");
     }
     let log = admin.hosts.log(admin.host);
     let line = r#"who=person:ops from=192.0.2.254 action=docker.post object="/containers/web/exec" result=ok"#;

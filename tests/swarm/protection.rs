@@ -12,7 +12,7 @@ fn run_line(hosts: &Hosts, host: u8, line: &str) -> CommandOutput {
 fn messages(hosts: &Hosts, host: u8, line: &str) -> String {
     let output = run_line(hosts, host, line);
     output.ok();
-    output.stderr
+    berth_harness::without_targets(&output.stderr)
 }
 
 fn assert_warns(hosts: &Hosts, host: u8, line: &str, expected: &str) {

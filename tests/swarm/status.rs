@@ -22,7 +22,7 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
         wait_until_host_is_lost(&hosts, 0, 2);
         assert_eq!(host_list(&hosts, 0).len(), 3);
         let listed = hosts.run_berth(0, &["hosts"]);
-        for part in ["no quorum: ", "cannot reach a majority"] {
+        for part in ["no quorum", "cannot reach a majority"] {
             assert!(listed.stderr.contains(part), "{listed:?}");
         }
         assert_eq!(listed.ok().matches("silent for").count(), 3, "{listed:?}");
@@ -36,7 +36,7 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
             .run(&command)
             .assert_fails("has not reached a majority");
     }
-    hosts.run_berth(0, &["cluster", "token"]).assert_fails("no quorum: ");
+    hosts.run_berth(0, &["cluster", "token"]).assert_fails("no quorum");
     assert_unloaded_state_is_unavailable(&hosts);
 }
 

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 /// The commands that act on the machine where they run, or that advice means for a particular one.
-const LOCAL_COMMANDS: [&str; 12] = [
+const LOCAL_COMMANDS: [&str; 11] = [
     "-H",
     "cluster init",
     "cluster restore-quorum",
@@ -13,7 +13,6 @@ const LOCAL_COMMANDS: [&str; 12] = [
     "restore",
     "serve",
     "store",
-    "volume create",
     "volume promote",
     "volume rm",
 ];
@@ -52,6 +51,9 @@ fn complete_with(command: &str, engine: Option<&str>, project: Option<&str>) -> 
         let mut further = LOCAL_COMMANDS.iter().filter_map(|local| rest.strip_prefix(local));
         further.any(|further| further.is_empty() || further.starts_with(' '))
     };
+    // Docker's client reads only these in the same way.
+    let flags = engine.and_then(|engine| engine.strip_prefix("berth "));
+    let docker_flags = flags.filter(|flags| flags.starts_with("-H ssh://") || flags.starts_with("--context "));
     if let Some(rest) = command.strip_prefix("berth -H cluster ") {
         format!("{} {}", engine.unwrap_or("berth -H cluster"), with_project(rest))
     } else if command.starts_with("compose ") {
@@ -60,6 +62,8 @@ fn complete_with(command: &str, engine: Option<&str>, project: Option<&str>) -> 
         format!("{} {}", engine.unwrap_or(unnamed), with_project(command))
     } else if let Some((engine, rest)) = engine.zip(command.strip_prefix("berth ").filter(|rest| !is_local(rest))) {
         format!("{engine} {rest}")
+    } else if let Some((flags, rest)) = docker_flags.zip(command.strip_prefix("docker ")) {
+        format!("docker {flags} {rest}")
     } else {
         command.to_owned()
     }
@@ -86,7 +90,7 @@ mod tests {
             ("berth hosts", ssh, None, "berth -H ssh://a hosts"),
             ("berth hosts", None, None, "berth hosts"),
             ("berth leave --force", ssh, None, "berth leave --force"),
-            ("docker service ps web", ssh, shop, "docker service ps web"),
+            ("docker service ps web", ssh, shop, "docker -H ssh://a service ps web"),
         ] {
             assert_eq!(complete_with(command, engine, project), wanted);
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// The attribute of the hosts that apply their cluster's options.
 pub const ATTRIBUTE: &str = "log-options";
 
-/// Values by name, and the request of `/berth/log-options`.
+/// Values by name, and the request of `/berth/logging`.
 pub type LogOptions = BTreeMap<String, String>;
 
 /// Parses the values of `--log-opt`, each a list of `NAME=VALUE` with commas. An item without `=` continues the value

@@ -9,7 +9,7 @@
 //!
 //! Nothing between double quotes is taken for a command or a sentence, so users' text belongs there.
 
-/// A longer line is broken at a clause, or else at a space.
+/// A longer sentence is broken at a clause, or else at a space, unless it has a path or URL, whose length is open.
 pub const WIDTH: usize = 120;
 
 /// A clause that is shorter than this does not get a line to itself.
@@ -167,6 +167,10 @@ pub fn lay_out(message: &str, complete: &dyn Fn(&str) -> String) -> String {
 
 fn wrap(text: &str, indent: &str, lines: &mut Vec<String>) {
     let mut line = text.to_owned();
+    let is_place = |word: &str| word.trim_start_matches(['"', '(']).starts_with('/') || word.contains("://");
+    if text.split(' ').any(is_place) {
+        return lines.push(line);
+    }
     while let Some((limit, _)) = line.char_indices().nth(WIDTH) {
         let end_after = |mark: &str| {
             let at = line[..limit]
@@ -175,7 +179,7 @@ fn wrap(text: &str, indent: &str, lines: &mut Vec<String>) {
             Some(at + mark.len() - 1)
         };
         let clause = ["; ", ": ", ", ", " "].into_iter().find_map(end_after);
-        // A word that fits no line, such as a path, stays whole.
+        // A word that fits no line, such as a token, stays whole.
         let Some(end) = clause.or_else(|| Some(limit + line[limit..].find(' ')?)) else {
             break;
         };
@@ -228,7 +232,9 @@ mod tests {
 
     #[test]
     fn long_lines_break_at_clauses_and_lose_no_word() {
-        let path = "/é".repeat(100);
+        let path = "é".repeat(200);
+        let with_path = format!("cannot read /{path}: it is missing");
+        assert_eq!(shown(&with_path), with_path);
         for separator in ["; ", ": ", ", ", " ", ". "] {
             let message = format!(
                 "{} {path} end",

@@ -85,6 +85,9 @@ pub struct Beginning {
     /// The git commit of the project's directory, with `-dirty` if files differ from it; empty if there is none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub commit: String,
+    /// The services whose files leave it open what a failed update does. A stored spec does not show that.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub returning: BTreeSet<String>,
 }
 
 /// The response to the beginning or the end of a release.

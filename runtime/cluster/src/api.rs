@@ -85,7 +85,7 @@ impl Api {
             .route("/berth/owned/{host}", get(ownership::inspect))
             .route("/berth/quorum", get(quorum::plan).post(quorum::restore))
             .route("/berth/strategy", post(placement::set_strategy))
-            .route("/berth/log-options", post(log_options::set))
+            .route("/berth/logging", post(log_options::set))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove))
             .merge(backups::routes())

@@ -333,11 +333,7 @@ fn a_drill_survives_power_cuts_leaves_production_alone_and_can_itself_be_recover
     assert_prints(
         &site.berth_on(1, &line),
         0,
-        &[
-            "do not return: once\n",
-            "HOST disk=ssd",
-            "the users of data, later wait",
-        ],
+        &["do not return: once", "HOST disk=ssd", "the users of data, later wait"],
     );
     site.berth_on(1, &line).assert_fails("in a cluster already");
     assert!(site.hosts.path(1, "data/store.before-join").exists());

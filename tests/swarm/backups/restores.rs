@@ -124,8 +124,11 @@ fn a_set_is_replaced_whole_and_each_user_returns_to_its_state() {
     site.docker("service rm db").ok();
     site.docker("rm -f placed held ended").ok();
     expect_eq(|| site.docker("ps -aq").stdout, String::new());
-    let (_, way_back) = output.lines().find_map(|line| line.split_once("run: berth ")).unwrap();
-    site.berth(way_back).ok();
+    let (_, way_back) = output
+        .lines()
+        .find_map(|line| line.split_once(" volume promote "))
+        .unwrap();
+    site.berth(&format!("volume promote {way_back}")).ok();
     assert_eq!(site.read(0, "data", "file"), "later");
     site.docker("volume rm trial").ok();
     expect_that(

@@ -59,7 +59,6 @@ fn restart_and_stop_the_task(site: &mut Site) {
 }
 
 fn scale_to_zero_and_prune(site: &mut Site) {
-    assert_mentions(&site.fails(0, "berth -H cluster compose pause"), "use stop");
     site.ok(0, "berth -H cluster compose scale db=0");
     let (home, _) = site.home_and_spare();
     for kind in ["container prune", "volume prune --all", "image prune --all"] {

@@ -62,7 +62,7 @@ fn every_report_names_the_cause() {
             |text| causes.iter().all(|cause| text.contains(cause)),
         );
         // A visitor of the web UI gets the cause, but not the check's output.
-        for (name, expected) in [("signal", "signal SIGSEGV"), ("check", "(berth why has the details)")] {
+        for (name, expected) in [("signal", "signal SIGSEGV"), ("check", "(`berth why` has the details)")] {
             let target = format!(
                 "/berth/hosts/containers/{}",
                 project.compose(&format!("ps -aq {name}")).ok()

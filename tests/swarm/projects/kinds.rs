@@ -57,7 +57,7 @@ fn plain_project_with_anonymous_volumes_becomes_a_stack_only_after_down() {
     assert_nothing_is_deployed(&cluster);
 
     project.compose("up -d --no-stack").ok();
-    assert_up(&project, 0, &["started with --no-stack"]);
+    assert_up(&project, 0, &["runs as plain containers"]);
     assert_eq!(cluster.get("/services").json(), json!([]));
     assert_eq!(project.compose("exec -T store ls /data").ok(), "note");
     check_stack_on_an_external_network(&cluster);

@@ -101,6 +101,7 @@ fn a_typo_leaves_the_service_serving() {
     shop.write("compose.yaml", &SHOP.replace("500ms}", "500ms, failure_action: pause}"));
     for (retry, replicas) in [("restart web", 1), ("scale web=2", 2)] {
         assert!(!assert_up(&shop, 1, &[]).stderr.contains("rolled back"));
+        assert_prints(&shop.compose("run --rm --no-build web env"), 0, &["ROOT=/www\n"]);
         assert_prints(&shop.compose(retry), 0, &["the version before it"]);
         cluster.expect_running("shop_web", replicas);
         cluster.expect_page(8080, &page);
@@ -149,7 +150,9 @@ fn adding_deploy_makes_a_plain_project_a_stack() {
 
     let impossible = "    deploy: {placement: {constraints: [node.labels.zone==none]}}\n";
     shop.write("compose.yaml", &format!("{plain}{impossible}"));
-    assert_up(&shop, 1, &["its containers return"]);
+    let before = shop.compose("ps -q").stdout;
+    assert_up(&shop, 1, &["no service was changed"]);
+    assert_eq!(shop.compose("ps -q").stdout, before);
     assert_eq!(shop.compose("exec web cat /data/index.html").ok(), "kept");
 
     let deploy = "    deploy: {replicas: 2, update_config: {monitor: 500ms}}\n";
@@ -158,4 +161,21 @@ fn adding_deploy_makes_a_plain_project_a_stack() {
     assert_up(&shop, 0, &["becomes a stack", "Service shop_web Running 2/2"]);
     cluster.expect_page(8080, "kept");
     assert!(!assert_up(&shop, 0, &["Unchanged"]).stderr.contains("warning"));
+}
+
+#[test]
+fn a_project_whose_stack_is_refused_gets_its_containers_again() {
+    let cluster = Fixture::start_berth();
+    let plain = "services:\n  web:\n    image: app\n    command: sleep 10000\n    stop_signal: SIGKILL\n    scale: 2\n";
+    let shop = Project::new(cluster.hosts(), "shop", plain);
+    assert_up(&shop, 0, &[]);
+    let invalid = "    deploy: {endpoint_mode: vip, labels: {berth.deadline: never}}\n";
+    shop.write("compose.yaml", &format!("{plain}{invalid}"));
+    assert_up(&shop, 1, &["berth.deadline", "gets plain containers again"]);
+    let containers = shop.compose("ps -q").stdout;
+    assert_up(&shop, 0, &["it already has containers"]);
+    assert_eq!(
+        (containers.lines().count(), &containers),
+        (2, &shop.compose("ps -q").stdout)
+    );
 }

@@ -40,10 +40,8 @@ fn an_unrelated_update_deploys_no_rolled_back_or_unreleased_build() {
     cluster.run_service("web", 1, "--stop-signal KILL web");
     cluster.swarm.build_app("web", "two");
 
-    for command in ["up -d -t 60", "restart -t 60", "down -t 60"] {
-        site.compose(command).assert_fails("stop_grace_period of 10 s");
-    }
-    assert_prints(&site.compose("restart -t 10"), 0, &["is not deployed"]);
+    let warnings = ["stop_grace_period of 10 s", "is not deployed"];
+    assert_prints(&site.compose("restart -t 60"), 0, &warnings);
     assert_eq!(page("site_web"), "one");
     site.compose("up -d").ok();
     assert_eq!(page("site_web"), "two");

@@ -27,11 +27,11 @@ fn volume_has_one_owner_when_a_move_is_rejected_undone_or_completed() {
 #[track_caller]
 fn expect_stay(hosts: &Hosts, volume: &str, reason: &str) {
     let prefix = format!("volume {volume} stays: ");
-    let has_reason = |line: &str| line.starts_with(&prefix) && line.contains(reason);
+    let has_reason = |text: &str| text.contains(&prefix) && berth_harness::mentions(text, reason);
     // Until a host has reported the obstacle, the move fails with the engine's error instead.
     let output = expect_that(
         || drain(hosts, 1),
-        |output| output.code == 0 || output.stdout.lines().any(has_reason),
+        |output| output.code == 0 || has_reason(&output.stdout),
     );
     assert_eq!(output.code, 1, "{output:?}");
     assert_eq!(read_log(hosts, 1, "data"), "start\n");

@@ -169,6 +169,9 @@ pub(crate) struct UpArgs {
     /// Print what would change and on which hosts, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// In a cluster, run plain containers even if the project has deploy keys
+    #[arg(long)]
+    pub(crate) no_stack: bool,
     /// Create the containers without starting them
     #[arg(long, conflicts_with = "detach")]
     pub(crate) no_start: bool,
@@ -231,9 +234,6 @@ pub(crate) struct ContainerCreationArgs {
     /// Build without showing the output
     #[arg(long)]
     pub(crate) quiet_build: bool,
-    /// In a cluster, run plain containers even if the project has deploy keys
-    #[arg(long)]
-    pub(crate) no_stack: bool,
     /// Accepted for docker-compose compatibility: nothing prompts
     #[arg(short = 'y', long = "yes", hide = true)]
     pub(crate) assumes_yes: bool,

@@ -93,8 +93,20 @@ impl ProjectContext {
         services: &[String],
         action: ContainerAction,
     ) -> Outcome {
-        let plan = Plan::for_existing_containers(&state.plain, self.project.as_ref(), services, action);
-        executor.execute(plan).await.map(|()| 0)
+        executor.execute(self.plan(state, services, action)?).await.map(|()| 0)
+    }
+
+    /// The hooks of plain containers are in their files, so those must load.
+    fn plan(&self, state: &ProjectState, services: &[String], action: ContainerAction) -> Result<Plan, Failure> {
+        match &self.load_error {
+            Some(error) if !state.stack.exists() => Err(error.clone().into()),
+            Some(_) | None => Ok(Plan::for_existing_containers(
+                &state.plain,
+                self.project.as_ref(),
+                services,
+                action,
+            )),
+        }
     }
 
     pub(super) async fn start(&self, args: &ComposeStartArgs) -> Outcome {
@@ -103,8 +115,8 @@ impl ProjectContext {
             if state.stack.exists() {
                 return stack::start(self, &state.stack, &args.services).await;
             }
-            let (project, executor) = (self.project.as_ref(), PlanExecutor::new(&self.client));
-            let mut plan = Plan::for_existing_containers(&state.plain, project, &args.services, ContainerAction::Start);
+            let executor = PlanExecutor::new(&self.client);
+            let mut plan = self.plan(&state, &args.services, ContainerAction::Start)?;
             for index in (0..plan.steps.len()).filter(|_| args.wait) {
                 if let EngineCall::Start(container) = &plan.steps[index].call {
                     let mut wait = plan.steps[index].clone();

@@ -1,22 +1,31 @@
 //! Replaces the plain containers of a project by a stack, once its files ask for one.
 
-use berth_compose::{DownOptions, Plan, UpOptions};
+use berth_compose::{DownOptions, EngineCall, Plan, UpOptions};
 
 use super::executor::PlanExecutor;
 use super::state::ProjectState;
 use super::{binds, stack, up};
+use crate::args::ContainerCreationArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{print_diagnostic, print_line};
 
-/// Removes the containers and networks, and keeps the volumes.
+/// Removes the containers, and the networks that services cannot join. It keeps the volumes.
 fn removal(request: &stack::Request<'_>, state: &ProjectState) -> Plan {
-    let project = request.project;
-    Plan::for_compose_down(&state.plain, &project.name, Some(project), &DownOptions::default())
+    let (project, mut existing) = (request.project, state.plain.clone());
+    existing.networks.retain(|network| network.driver != "overlay");
+    let mut plan = Plan::for_compose_down(&existing, &project.name, Some(project), &DownOptions::default());
+    for step in &mut plan.steps {
+        // A hook may be new in the files, and not suit the old container.
+        step.optional |= matches!(step.call, EngineCall::RunHooks { .. });
+    }
+    plan
 }
 
-/// `--dry-run`. The cluster cannot plan the services while the containers have their names and ports.
-pub(super) fn print(request: &stack::Request<'_>, state: &ProjectState) -> Outcome {
-    request.image_work(state)?.print()?;
+/// `--dry-run`. The cluster cannot choose hosts while the containers have their names and ports.
+pub(super) async fn print(request: &stack::Request<'_>, state: &ProjectState) -> Outcome {
+    let work = request.image_work(state)?;
+    request.check_before_conversion(state).await?;
+    work.print()?;
     for step in &removal(request, state).steps {
         print_line(&format!("{}: {}", step.subject, step.call.status_labels().0))?;
     }
@@ -26,72 +35,51 @@ pub(super) fn print(request: &stack::Request<'_>, state: &ProjectState) -> Outco
     Ok(0)
 }
 
-/// Builds first, so that the project is down only for one start. If the cluster refuses the stack, the containers
-/// return.
+/// Builds first, so that the project is down only for one start. If the cluster then refuses the stack, the files run
+/// as plain containers again.
 pub(super) async fn convert(
     request: &stack::Request<'_>,
     mut state: ProjectState,
     stop_timeout: Option<i64>,
 ) -> Result<(), Failure> {
     let (client, project, name) = (request.client, request.project, &request.project.name);
-    request
-        .image_work(&state)?
-        .run(client, &mut state, request.args)
-        .await?;
+    let work = request.image_work(&state)?;
+    work.run(client, &mut state, request.args).await?;
     let had_containers = state.plain.has_service_containers();
     if had_containers {
-        // Mistakes in the files show without the cluster.
-        let binds = binds::for_stack(client, project, &state, request.options, request.args).await?;
-        let mut without_networks = state.plain.clone();
-        without_networks
-            .networks
-            .retain(|network| project.is_external("networks", &network.name));
-        binds
-            .project
-            .plan_stack(&state.stack, &without_networks, &state.images, request.options)?;
+        request.check_before_conversion(&state).await?;
         print_diagnostic(&format!(
             "note: project {name} becomes a stack: its containers stop first, and its volumes stay"
         ));
     }
     binds::before_down(client, name, &state).await;
     let executor = PlanExecutor::new(client).with_stop_timeout(stop_timeout);
-    executor.execute(removal(request, &state)).await?;
-    let built = &crate::args::ContainerCreationArgs {
+    let args = &ContainerCreationArgs {
         build: false,
         pull: None,
         ..request.args.clone()
     };
-    let state = ProjectState::fetch(client, name, Some(project)).await?;
-    let Err(mut failure) = stack::up(
-        &stack::Request {
-            args: built,
-            ..*request
-        },
-        state,
-        true,
-    )
-    .await
-    else {
+    let deploy = async {
+        executor.execute(removal(request, &state)).await?;
+        let state = ProjectState::fetch(client, name, Some(project)).await?;
+        stack::up(&stack::Request { args, ..*request }, state, true).await
+    };
+    let Err(mut failure) = deploy.await else {
         return Ok(());
     };
-    let state = ProjectState::fetch(client, name, Some(project)).await?;
-    if had_containers && !state.stack.exists() {
+    let now = ProjectState::fetch(client, name, Some(project)).await?;
+    if had_containers && !now.stack.exists() {
         if let Some(error) = failure.error.take() {
             print_diagnostic(&format!("{error:#}"));
         }
         print_diagnostic(&format!(
-            "project {name} has not become a stack, so its containers return"
+            "project {name} has not become a stack, and gets plain containers again"
         ));
-        // Replicas of one published port may not fit.
-        let scale = project
-            .services
-            .iter()
-            .map(|(name, service)| (name.clone(), service.scale.min(1)));
         let options = &UpOptions {
-            scale: scale.collect(),
+            scale: state.replica_counts(),
             ..UpOptions::default()
         };
-        up::bring_services_up(&executor, client, project, state, options, built).await?;
+        up::bring_services_up(&executor, client, project, now, options, args).await?;
     }
     Err(failure)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_compose::stack::{ProjectKind, is_task};
+use berth_compose::stack::{ProjectKind, StackService, is_task};
 use berth_compose::{
     ContainerAction, DeployedVersion, OneOffOptions, Plan, Project, RecreatePolicy, Service, UpOptions, names,
     service_name_of,
@@ -55,7 +55,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     let resources = project.plan_for_one_off(&state.plain, name, is_stack)?;
     PlanExecutor::new(client).execute(resources).await?;
     one_off.choose_version(project, service, &mut options);
-    let lender = one_off.borrow_files(service, &mut options)?;
+    let lender = one_off.borrow_files(service, volumes.iter().any(|one| one.starts_with('/')), &mut options)?;
     let (name, mut request) = project.build_one_off_request(&state.plain, options)?;
     if state.stack.exists() {
         // A link needs a container of that name. A stack's services have the links' aliases instead.
@@ -72,6 +72,28 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     one_off.start(service, &name, request).await
 }
 
+/// What a service's replicas run, or what it ran before an update or a run that has failed. `None` from an older host.
+async fn deployed_version(
+    client: &EngineClient,
+    project: &str,
+    service: &StackService,
+) -> Result<Option<DeployedVersion>, Failure> {
+    if let Some(image) = stack::releases::image_before_failure(client, project, service).await? {
+        let document = client.get_value(&format!("/services/{}", service.id)).await?;
+        let spec = document.get("PreviousSpec").unwrap_or(&document["Spec"]);
+        return Ok(Some(DeployedVersion::new(
+            ServiceSpec::deserialize(spec)?.task_template,
+            image,
+        )));
+    }
+    let forecast = summary::fetch_forecast(client, project, &ForecastRequest::default()).await?;
+    let Some(found) = forecast.as_ref().and_then(|all| all.service(service.compose_name())) else {
+        return Ok(None);
+    };
+    let template = ServiceSpec::deserialize(&found.spec)?.task_template;
+    Ok(Some(DeployedVersion::new(template, found.image.clone())))
+}
+
 impl<'a> OneOff<'a> {
     async fn new(client: &'a EngineClient, project: &Project, args: &'a ComposeRunArgs) -> Result<Self, Failure> {
         let state = ProjectState::fetch(client, &project.name, Some(project)).await?;
@@ -81,18 +103,10 @@ impl<'a> OneOff<'a> {
         };
         print_warnings(project, is_stack);
         let mut deployed = None;
-        if state.stack.service(args.service()).is_some() {
-            let forecast = summary::fetch_forecast(client, &project.name, &ForecastRequest::default()).await;
+        if let Some(service) = state.stack.service(args.service()) {
+            let found = deployed_version(client, &project.name, service).await;
             // Without quorum the checkout's version still runs.
-            let forecast = if args.no_build {
-                forecast?
-            } else {
-                forecast.ok().flatten()
-            };
-            if let Some(service) = forecast.as_ref().and_then(|all| all.service(args.service())) {
-                let template = ServiceSpec::deserialize(&service.spec)?.task_template;
-                deployed = Some(DeployedVersion::new(template, service.image.clone()));
-            }
+            deployed = if args.no_build { found? } else { found.ok().flatten() };
         }
         Ok(Self {
             client,
@@ -133,6 +147,10 @@ impl<'a> OneOff<'a> {
     async fn remove_orphans(&self, project: &Project) -> Result<(), Failure> {
         let names = self.state.plain.containers.iter().map(service_name_of);
         let orphans = Vec::from_iter(names.filter(|name| !project.defines(name)).map(str::to_owned));
+        let mut services = self.state.stack.services();
+        if self.args.remove_orphans && services.any(|one| !project.defines(one.compose_name())) {
+            print_diagnostic("note: run removes no service of a stack. For that: `compose up -d --remove-orphans`");
+        }
         if !self.args.remove_orphans || orphans.is_empty() {
             return Ok(());
         }
@@ -156,16 +174,10 @@ impl<'a> OneOff<'a> {
         if self.is_stack {
             stack::provide(client, project, state, &needed, creation).await?;
         } else {
-            let count = |name: &String| {
-                let is_replica = |one: &&berth_wire::docker::ContainerSummary| {
-                    let one_off = one.labels.get(names::ONE_OFF_LABEL);
-                    service_name_of(one) == name && !one_off.is_some_and(|text| text.eq_ignore_ascii_case("true"))
-                };
-                let count = u32::try_from(state.plain.containers.iter().filter(is_replica).count()).ok()?;
-                (count > 0).then(|| (name.clone(), count))
-            };
+            let mut scale = state.replica_counts();
+            scale.retain(|name, _| needed.contains(name));
             let options = &UpOptions {
-                scale: needed.iter().filter_map(count).collect_map(),
+                scale,
                 services: Vec::from_iter(needed),
                 recreate: RecreatePolicy::Never,
                 ..UpOptions::default()
@@ -193,18 +205,27 @@ impl<'a> OneOff<'a> {
         }
     }
 
-    /// Shares a replica's external secrets and configs, which exist only on its host. Returns that host.
-    fn borrow_files(&self, service: &Service, options: &mut OneOffOptions) -> Result<Option<String>, Failure> {
+    /// Shares a replica's external secrets and configs, which exist only on its host. Returns that host. A path on
+    /// the command line means one of the host that was asked.
+    fn borrow_files(
+        &self,
+        service: &Service,
+        has_path: bool,
+        options: &mut OneOffOptions,
+    ) -> Result<Option<String>, Failure> {
         let paths = BTreeSet::from_iter(service.external_files());
         if paths.is_empty() || !self.state.stack.exists() {
             return Ok(None);
         }
         let mut tasks = self.state.containers();
-        tasks.retain(is_task);
+        let stack = &self.state.stack;
+        let all = Vec::from_iter(stack.services().flat_map(|one| &one.tasks));
+        let is_here = |id: &String| all.iter().any(|task| task.id == *id && task.host_id == stack.host_id);
+        tasks.retain(|task| is_task(task) && (!has_path || is_here(&task.id)));
         let task = running_container(&tasks, &service.name, None).map_err(|_| {
-            let name = &service.name;
+            let (name, place) = (&service.name, if has_path { " on the host of -v" } else { "" });
             Failure::usage(format!(
-                "service {name} has no running replica to share its external secrets or configs"
+                "service {name} has no running replica{place} to share its external secrets or configs"
             ))
         })?;
         for mount in task

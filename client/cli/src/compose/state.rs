@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_compose::stack::{StackStatus, is_task};
-use berth_compose::{ExistingResources, Project, names};
+use berth_compose::{ExistingResources, Project, names, service_name_of};
 use berth_sdk::{EngineClient, ListOptions, SdkError};
 use berth_wire::docker::{ContainerSummary, ImageInspect};
 use berth_wire::maps::CollectMap as _;
@@ -85,6 +85,18 @@ impl ProjectState {
         let mut containers = self.stack.current_containers(&self.tasks);
         containers.extend_from_slice(&self.plain.containers);
         containers
+    }
+
+    /// How many plain containers each service has, apart from one-off ones.
+    pub(super) fn replica_counts(&self) -> BTreeMap<String, u32> {
+        let mut counts = BTreeMap::new();
+        for container in &self.plain.containers {
+            let one_off = container.labels.get(names::ONE_OFF_LABEL);
+            if !one_off.is_some_and(|text| text.eq_ignore_ascii_case("true")) {
+                *counts.entry(service_name_of(container).to_owned()).or_default() += 1;
+            }
+        }
+        counts
     }
 
     /// Refuses a command that would work against the scheduler.

@@ -49,7 +49,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     };
     match (choose_kind(project, &mut state, args)?, args.dry_run) {
         (ProjectKind::Stack, true) => stack::dry_run(request, &state).await,
-        (ProjectKind::BecomingStack, true) => conversion::print(request, &state),
+        (ProjectKind::BecomingStack, true) => conversion::print(request, &state).await,
         (kind @ (ProjectKind::Stack | ProjectKind::BecomingStack), false) => {
             up_stack(request, state, &kind, args).await
         }
@@ -63,11 +63,7 @@ fn plain_only_flag(args: &UpArgs) -> Option<(&'static str, &'static str)> {
     let for_exit_code = "For an exit code: `compose run --rm SERVICE`";
     let making = &args.making;
     let plain_flags = [
-        (
-            making.no_stack,
-            "up --no-stack",
-            "Remove the stack first: `compose down`",
-        ),
+        (args.no_stack, "up --no-stack", "Remove the stack first: `compose down`"),
         (
             args.no_start,
             "up --no-start",
@@ -111,7 +107,7 @@ fn choose_kind(project: &Project, state: &mut ProjectState, args: &UpArgs) -> Re
         // The kind must not depend on a passing fault.
         return Err(error.into());
     }
-    let mut kind = if args.making.no_stack {
+    let mut kind = if args.no_stack {
         ProjectKind::Plain(None)
     } else {
         project.kind(&state.stack, &state.plain, plain_flag.map(|(flag, _)| flag))?
@@ -330,8 +326,8 @@ pub(super) async fn bring_services_up(
     let binds = binds::for_containers(client, project, &state, options, args).await?;
     binds.print_warnings();
     let mut plan = binds.project.plan_up(&state.plain, options)?;
-    if args.no_stack {
-        plan.mark_as_plain();
+    if state.stack.is_cluster_socket && !project.asks_for_stack() {
+        plan.mark_as_convertible();
     }
     // Containers that stay as they are need no quorum, and show their binds themselves.
     let creates = binds::creates_containers(&plan);

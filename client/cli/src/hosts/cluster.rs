@@ -174,7 +174,7 @@ fn chosen_log_options(args: &ClusterSettingFlags) -> Result<Option<LogOptions>, 
 
 async fn configure_logs(engine: &EngineClient, options: Option<LogOptions>) -> Result<(), Failure> {
     let Some(options) = options else { return Ok(()) };
-    documents::post::<()>(engine, "/berth/log-options", &options).await?;
+    documents::post::<()>(engine, "/berth/logging", &options).await?;
     eprint_message("new containers and tasks get these log options; existing ones keep theirs");
     for row in engine.hosts().await.unwrap_or_default() {
         if !row.host.supports(log_options::ATTRIBUTE) {

@@ -125,9 +125,18 @@ impl Project {
         );
         let mut copies = request.host_config.mounts.iter().flatten().filter(|one| one.is_image());
         let is_other = |own: &Mount| from.copy_at(&own.target).is_some_and(|copy| copy.source != own.source);
+        // A spec writes that in another way.
+        let config = &request.config;
+        let has_no_entrypoint = config.entrypoint.as_ref().is_some_and(|words| words.0.is_empty());
         let all = [
             ("image", state.images.get(&service.image) != Some(&container.image)),
-            ("environment", request.config.env != container.env),
+            ("environment", config.env != container.env),
+            (
+                "command",
+                !has_no_entrypoint && (&config.entrypoint, &config.cmd) != (&container.command, &container.args),
+            ),
+            ("user", config.user != container.user),
+            ("working directory", config.working_dir != container.dir),
             ("copied files", copies.any(is_other)),
         ];
         all.into_iter()

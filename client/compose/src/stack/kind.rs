@@ -24,11 +24,12 @@ const STACK_KEYS: [&str; 6] = [
     "endpoint_mode",
 ];
 
-/// Marks the containers of `up --no-stack`, which a later `up` does not replace by a stack.
-const PLAIN_LABEL: &str = "berth.no-stack";
+/// Marks containers that are plain only because their files asked for no stack. Others, such as those of `--no-stack`,
+/// are never replaced by one.
+const CONVERTIBLE_LABEL: &str = "berth.compose.convertible";
 
 /// How the user makes a stack of a project that `up` leaves as it is.
-const BY_HAND: &str = "`compose down` `compose up -d`";
+const BY_HAND: &str = "`compose down --remove-orphans` `compose up -d`";
 
 /// How a project runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,11 +43,14 @@ pub enum ProjectKind {
 }
 
 impl Plan {
-    /// Keeps a later `up` from replacing the new containers by a stack.
-    pub fn mark_as_plain(&mut self) {
+    /// Lets a later `up`, whose files ask for a stack, replace the new containers by one.
+    pub fn mark_as_convertible(&mut self) {
         for step in &mut self.steps {
             if let EngineCall::CreateContainer { request, .. } = &mut step.call {
-                request.config.labels.insert(PLAIN_LABEL.to_owned(), "true".to_owned());
+                request
+                    .config
+                    .labels
+                    .insert(CONVERTIBLE_LABEL.to_owned(), "true".to_owned());
             }
         }
     }
@@ -117,12 +121,10 @@ impl Project {
             kept.networks.retain(|network| !is_own(network));
             let unsupported = Some(status.unsupported.clone()).filter(|text| !text.is_empty());
             let reason = self.obstacle(&kept).or(unsupported);
-            return Ok(
-                match reason.or_else(|| existing.containers.iter().find_map(|one| self.keeps_plain(one))) {
-                    Some(reason) => ProjectKind::Plain(Some(reason)),
-                    None => status.refuse_docker_stack(name).map(|()| ProjectKind::BecomingStack)?,
-                },
-            );
+            return Ok(match reason.or_else(|| self.keeps_plain(&existing.containers)) {
+                Some(reason) => ProjectKind::Plain(Some(reason)),
+                None => status.refuse_docker_stack(name).map(|()| ProjectKind::BecomingStack)?,
+            });
         }
         status.refuse_docker_stack(name)?;
         let flag = plain_flag.map(|flag| format!("{flag} does not work on a stack"));
@@ -140,31 +142,32 @@ impl Project {
         }
     }
 
-    /// What a stack could not take over from a container.
-    fn keeps_plain(&self, container: &ContainerSummary) -> Option<String> {
-        let name = service_name_of(container);
-        let is_one_off = container.labels.get(names::ONE_OFF_LABEL);
+    /// Why `up` does not replace these containers by a stack.
+    fn keeps_plain(&self, containers: &[ContainerSummary]) -> Option<String> {
         let is_declared = |volume: &str| self.volumes.values().any(|known| known.create.name == volume);
-        let mut volumes = container.mounts.iter().filter(|mount| mount.kind == "volume");
-        if container.labels.contains_key(PLAIN_LABEL) {
-            Some(format!("it was started with --no-stack. To make it a stack: {BY_HAND}"))
-        } else if is_one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            let id = &container.id;
-            Some(format!(
-                "it has a container of compose run. Remove that first: `berth -H cluster rm {id:.12}`"
-            ))
-        } else if !self.services.contains_key(name) {
-            Some(format!(
-                "service {name} has a container, but the active files lack it. Remove that first: `compose down {}`",
-                shell_word(name)
-            ))
-        } else {
-            let path = &volumes.find(|mount| !is_declared(&mount.name))?.destination;
-            Some(format!(
-                "service {name} has an anonymous volume at {path}, which a stack would leave behind. If you do not need \
-                 its data: {BY_HAND}"
-            ))
-        }
+        let loss = |container: &ContainerSummary| {
+            let (name, one_off) = (service_name_of(container), container.labels.get(names::ONE_OFF_LABEL));
+            let mut volumes = container.mounts.iter().filter(|mount| mount.kind == "volume");
+            if one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+                Some(format!("a stack would remove a container of {name} that run has left"))
+            } else if !self.services.contains_key(name) {
+                Some(format!(
+                    "a stack would remove service {name}, which the active files lack"
+                ))
+            } else {
+                let path = &volumes.find(|mount| !is_declared(&mount.name))?.destination;
+                Some(format!(
+                    "a stack would leave the anonymous volume at {path} of {name} behind"
+                ))
+            }
+        };
+        let is_convertible =
+            containers.is_empty() || containers.iter().any(|one| one.labels.contains_key(CONVERTIBLE_LABEL));
+        let reason = containers.iter().find_map(loss);
+        let reason = reason.or_else(|| (!is_convertible).then(|| "it already has containers".to_owned()))?;
+        Some(format!(
+            "{reason}. To make it a stack, which keeps the named volumes: {BY_HAND}"
+        ))
     }
 
     /// The first thing that the project needs and a stack lacks.

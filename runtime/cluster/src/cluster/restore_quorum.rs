@@ -373,7 +373,7 @@ mod tests {
             assert_eq!(obstacle(&own, &[report("b", log), report("learner", log)]), "");
         }
         for log in [(2, 11), (3, 1)] {
-            assert!(obstacle(&own, &[report("b", Some(log))]).ends_with("restore-quorum on b"));
+            assert!(obstacle(&own, &[report("b", Some(log))]).ends_with("on b: `berth cluster restore-quorum`"));
         }
         let majority = ["b", "c"].map(|name| report(name, Some((1, 1))));
         assert!(obstacle(&own, &majority).starts_with("a majority"));

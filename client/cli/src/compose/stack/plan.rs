@@ -90,6 +90,16 @@ impl<'a> DeployPlan<'a> {
         steps.map(|step| step.target.name.clone()).collect()
     }
 
+    /// The names in the cluster of the services whose files do not say what a failed update does.
+    pub(super) fn without_failure_action(&self) -> BTreeSet<String> {
+        let is_open =
+            |step: &&Step| matches!(&step.write, Write::Spec(spec) if spec["UpdateConfig"]["FailureAction"].is_null());
+        let steps = self.steps.iter().filter(is_open);
+        steps
+            .map(|step| format!("{}_{}", self.project, step.target.name))
+            .collect()
+    }
+
     /// Succeeds once all services are well. Without `timeout`, their own deadlines end the wait.
     pub(super) async fn apply(self, timeout: Option<Duration>) -> Result<Released, Failure> {
         let recording = releases::Recording::begin(&self).await?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use berth_compose::stack::{DeployAction, StackPlan, StackStatus};
 use berth_compose::{Project, UpOptions};
 use berth_sdk::EngineClient;
-use berth_wire::forecast::ForecastRequest;
+use berth_wire::forecast::{ForecastRequest, ObstacleKind};
 
 use super::changes::{action_of, plan_changes, read_changes};
 use super::feasibility::{Proposal, Verdict};
@@ -95,6 +95,27 @@ impl<'a> Request<'a> {
             waited: Duration::ZERO,
             question,
         })
+    }
+
+    /// Fails for what would still keep the stack from being deployed once the project's plain containers are gone.
+    pub(in crate::compose) async fn check_before_conversion(&self, state: &ProjectState) -> Result<(), Failure> {
+        let binds = binds::for_stack(self.client, self.project, state, self.options, self.args).await?;
+        let (project, mut state) = (&binds.project, state.clone());
+        let is_own = |name: &str| !project.is_external("networks", name);
+        state
+            .plain
+            .networks
+            .retain(|one| one.driver == "overlay" || !is_own(&one.name));
+        let specs = project.plan_stack(&state.stack, &state.plain, &state.images, self.options)?;
+        let proposal = Proposal::new(project, &state, &specs, self.options, None);
+        // An error may be about a name or port of those containers.
+        let forecast = fetch_forecast(self.client, &project.name, &proposal.request()).await;
+        let mut forecast = forecast.ok().flatten();
+        for service in forecast.iter_mut().flat_map(|all| &mut all.placement.services) {
+            let is_lasting = |kind| matches!(kind, ObstacleKind::Constraint | ObstacleKind::MaxReplicas);
+            service.obstacles.retain(|obstacle| is_lasting(obstacle.kind));
+        }
+        proposal.judge(forecast).refuse_impossible()
     }
 
     /// Like [`Self::prepare`], but fails if the deploy is impossible, whatever images the `pending` work yields. With a

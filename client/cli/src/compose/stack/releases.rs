@@ -104,6 +104,7 @@ impl Recording {
                     return Ok(Self::Unchanged(list.unwrap_or_default()));
                 }
                 request.commit.clone_from(commit);
+                request.returning = plan.without_failure_action();
                 *is_whole
             }
         };
@@ -233,6 +234,19 @@ pub(in crate::compose) async fn are_files_rejected(client: &EngineClient, projec
         .releases
         .last()
         .is_some_and(|last| last.restores.is_some() || has_failed(last)))
+}
+
+/// The ID of the image that a service has in the last good release, if its stored spec is not one that has worked.
+pub(in crate::compose) async fn image_before_failure(
+    client: &EngineClient,
+    project: &str,
+    service: &StackService,
+) -> Result<Option<String>, Failure> {
+    let list = fetch(client, project).await?.unwrap_or_default();
+    let is_good = |row: &&ReleaseRow| matches!(row.outcome, ReleaseOutcome::Succeeded | ReleaseOutcome::Found);
+    let is_unproven = list.rejected.contains(&service.name) || service.is_job() && !service.is_well();
+    let good = list.releases.iter().rfind(is_good).filter(|_| is_unproven);
+    Ok(good.and_then(|row| row.images.get(&service.name).cloned()))
 }
 
 /// Those of `services` whose stored spec is that of a failed update. Fails for a job that a rollback has left behind.

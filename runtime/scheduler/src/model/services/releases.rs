@@ -31,6 +31,9 @@ pub struct Release {
     /// The git commit that its client has reported; may be empty. An older host drops it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub commit: String,
+    /// The services that return by themselves if their update leaves no replica, while that update may still do so.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub returning: BTreeSet<String>,
     /// How it has ended.
     pub outcome: ReleaseOutcome,
     /// The target of a rollback.

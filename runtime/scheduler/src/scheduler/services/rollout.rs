@@ -239,11 +239,14 @@ impl<'a> Rollout<'a> {
         format!("no progress for {seconds}s{detail}")
     }
 
-    /// Whether a failed update of a Compose service has left nothing that serves, and undoing it risks no data: the
+    /// Whether a failed update by Compose has left nothing that serves, and undoing it risks no data: the
     /// old version could not read what the new one has migrated.
     fn returns_by_itself(&self, slots: &[&Slot<'_>]) -> bool {
         let (state, service) = (self.state, self.service);
-        let config = service.current.spec.update_config.as_ref();
+        let history = service
+            .compose_project()
+            .and_then(|name| state.services.histories.get(name));
+        let release = history.and_then(|history| history.releases.last());
         let has_served = |one: TaskRef<'_>| {
             service
                 .previous
@@ -255,8 +258,7 @@ impl<'a> Rollout<'a> {
         };
         let revision = state.services.revision(&service.current.revision);
         self.can_be_undone()
-            && service.compose_project().is_some()
-            && config.is_none_or(|config| config.failure_action.as_deref().unwrap_or_default().is_empty())
+            && release.is_some_and(|release| release.returning.contains(&service.name))
             && !slots.is_empty()
             && !slots.iter().flat_map(|slot| slot.active()).any(|task| task.serves)
             && revision.is_some_and(|revision| written_sources(&revision.spec).is_empty())

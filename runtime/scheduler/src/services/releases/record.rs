@@ -76,10 +76,15 @@ pub fn begin(state: &State, name: &str, request: &Beginning, now: i64) -> Result
             ..release
         });
     }
+    let deployed = stack.services.keys().copied();
     let number = history.push(Release {
         time: now,
         who: short_line(&request.who),
         commit: short_line(&request.commit),
+        returning: deployed
+            .filter(|name| request.returning.contains(*name))
+            .map(str::to_owned)
+            .collect(),
         restores: request.restores,
         ..Release::default()
     });
@@ -113,6 +118,7 @@ pub fn finish(state: &State, name: &str, number: u64, ending: &Ending) -> Result
     }
     let ended = Release {
         outcome: stack.judge(ending),
+        returning: &begun.returning & &release.unsettled,
         services: release.services,
         unsettled: release.unsettled,
         earlier_jobs: release.earlier_jobs,

@@ -52,6 +52,7 @@ impl Shop {
     fn begin(&mut self, restores: Option<u64>) -> u64 {
         let request = Beginning {
             commit: String::new(),
+            returning: std::collections::BTreeSet::new(),
             who: "ann\n\u{1b}".to_owned(),
             restores,
         };

@@ -631,7 +631,7 @@ fn a_lost_volume_whose_snapshot_is_in_an_earlier_repository_is_an_error() {
         site.plan(&RestoreOrder::default()).unwrap().errors.concat(),
         check_not_lost(&site.web.cluster.state, "data").unwrap_err().message,
     ] {
-        assert!(message.contains("the earlier repository"), "{message}");
+        assert!(message.contains("earlier repository"), "{message}");
     }
 }
 
