@@ -8,6 +8,7 @@ mod locks;
 mod outages;
 mod recover;
 mod released;
+mod remedies;
 mod repository;
 mod restores;
 mod saving;

@@ -1,7 +1,7 @@
 //! The procedures that the manual and Berth's messages prescribe, each with a PostgreSQL whose rows are checked.
 //! A test runs several on one cluster. `CASE=NAME,…` selects them by the names of their functions.
 
-mod advice;
+pub(crate) mod advice;
 mod alternatives;
 mod copies;
 mod data;

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use berth_harness::{CommandOutput, Repository, need_root, until};
 
 use super::{BACKUP_TIMEOUT, Site};
+use crate::procedures::advice::follow;
 use crate::start_cluster;
 
 /// Before the first check, kills a restic that has its lock.
@@ -109,7 +110,14 @@ fn maintenance_reports_damage_and_outlives_a_stale_lock() {
     assert_fails(&site.berth("volume backup (cluster)"), "may be unreadable");
 
     site.wrap_restic(0, LEAVE_STALE_LOCK);
-    site.berth("cluster set --backup-keep 0h,0d,0w").ok();
+    follow(
+        &site.hosts,
+        0,
+        &site.berth("volume snapshots"),
+        "berth cluster set --backup-keep",
+        &[],
+    )
+    .ok();
     wait_for_status(&site, "the repository is damaged", false);
     let check = fs::read_to_string(site.hosts.path(0, "bin/restic.killed")).unwrap();
     assert!(check.contains("--read-data-subset=1/30"), "{check}");
@@ -153,8 +161,14 @@ fn a_new_ca_key_is_not_saved_where_removed_hosts_can_read_it() {
     site.berth("volume policy data --max-pause 5m --force").ok();
     site.docker("volume create data").ok();
     let snapshot = site.back_up("data");
-    site.berth("cluster rotate-ca").assert_fails("--backup-to off");
-    site.berth("cluster set --backup-to off").ok();
+    follow(
+        &site.hosts,
+        0,
+        &site.berth("cluster rotate-ca"),
+        "berth cluster set --backup-to off",
+        &[],
+    )
+    .ok();
     site.berth("cluster rotate-ca").ok();
     assert!(
         site.snapshot_ids("data").contains(&snapshot),

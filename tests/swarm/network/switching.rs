@@ -17,7 +17,9 @@ fn routing(hosts: &Hosts, index: u8) -> String {
 fn repair_routes(hosts: &Hosts, script: &str) {
     let has_problem = || stored_documents(hosts, "tunnels")[0]["problem"].is_string();
     expect_eq(has_problem, true);
-    docker_on(hosts, 0, "network create -d overlay early").assert_fails("works on no host");
+    let refusal = docker_on(hosts, 0, "network create -d overlay early");
+    refusal.assert_fails("works on no host");
+    crate::procedures::advice::follow(hosts, 0, &refusal, "berth network check", &[]).assert_fails("");
     run_shell_on_host(hosts, 0, script);
     expect_healthy(hosts);
     expect_eq(has_problem, false);

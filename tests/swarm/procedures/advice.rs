@@ -1,7 +1,13 @@
 //! Reads the commands out of a message, so that a test runs what Berth prints.
 
-use berth_harness::without_targets;
+use std::process::Stdio;
+use std::time::Duration;
+
+use berth_harness::{CommandOutput, Hosts, run, without_targets};
 use berth_wire::message::{PROGRAMS, commands};
+
+/// Allows for a restore on a busy machine.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The commands in a message, in their order. Berth's client prints each on an indented line, and Docker's leaves it
 /// in backticks.
@@ -26,6 +32,34 @@ pub(super) fn command_in(message: &str, start: &str) -> String {
     let found = commands_in(message).into_iter().find(is_wanted);
     assert!(found.is_some(), "no {start:?} is advised in:\n{message}");
     found.unwrap()
+}
+
+/// Runs the advised command that begins with `start` on a host, with `values` for its placeholders.
+#[track_caller]
+pub(crate) fn follow(
+    hosts: &Hosts,
+    index: u8,
+    message: &CommandOutput,
+    start: &str,
+    values: &[(&str, &str)],
+) -> CommandOutput {
+    let mut line = command_in(&format!("{}{}", message.stdout, message.stderr), start);
+    for (placeholder, value) in values {
+        line = line.replace(&format!(" {placeholder}"), &format!(" {value}"));
+    }
+    let words = words_of(&line);
+    let mut command = match Vec::from_iter(words.iter().map(String::as_str)).as_slice() {
+        ["docker", rest @ ..] => crate::cluster_docker_cli(hosts, index).command(rest),
+        ["berth", "-H", socket, rest @ ..] if !socket.starts_with("unix://") => {
+            hosts.command(index, "cluster.sock", rest)
+        }
+        ["berth", "-H", socket, rest @ ..] => hosts.command(index, socket.trim_start_matches("unix://"), rest),
+        ["berth", rest @ ..] => hosts.command(index, "berth.sock", rest),
+        _ => panic!("unknown program: {line}"),
+    };
+    hosts
+        .lan
+        .on_host(index, || run(command.stdin(Stdio::null()), COMMAND_TIMEOUT))
 }
 
 /// The words that a shell makes of a command line.

@@ -67,7 +67,10 @@ fn scale_to_zero_and_prune(site: &mut Site) {
             site.ok(index, &format!("berth {kind} --force"));
         }
     }
-    assert_mentions(&site.fails(0, "berth -H cluster compose start db"), "use up");
+    assert_mentions(
+        &site.fails(0, "berth -H cluster compose start db"),
+        "compose scale db=1",
+    );
     site.ok(0, UP);
 }
 

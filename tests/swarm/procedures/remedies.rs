@@ -15,6 +15,10 @@ fn advice_about_grants_releases_and_backups_works() {
     let unknown = site.fails(0, "berth -H cluster compose rollback 99");
     site.follow(0, &unknown, "berth compose releases");
 
+    let labels = "-l com.docker.compose.project=shop -l com.docker.compose.service=db";
+    let copy = site.fails(0, &format!("berth run --rm {labels} -v {VOLUME}:/data app true"));
+    site.follow(0, &copy, "berth compose up");
+
     let saved = site.ok(0, &format!("berth backup {VOLUME}"));
     assert_mentions(&saved, "no volume");
     let refusal = site.fails(0, &command_in(&saved, "berth volume backup"));

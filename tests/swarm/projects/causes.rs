@@ -94,14 +94,18 @@ fn check_open_health_check(cluster: &Fixture) {
 
 fn check_crash_loop(cluster: &Fixture) {
     let shop = Project::new(cluster.hosts(), "shop", CRASH_LOOP);
-    assert_up(&shop, 1, &["compose logs worker): task: non-zero exit (3)"]);
+    assert_up(
+        &shop,
+        1,
+        &["non-zero exit (3). That log is kept: berth compose logs worker"],
+    );
     let log = "x\nxxx\nxxxx\nxxxxx\nxxxxxx\n";
     let why = || cluster.hosts().run_berth(0, &["why", "shop_worker"]).stdout;
     let text = expect_that(why, |text| text.contains("is not restarted"));
     assert!(!text.contains("healthy"), "{text}");
-    let (_, rest) = text.split_once("exit (3); docker ").unwrap();
-    let (command, _) = rest.split_once(" shows").unwrap();
-    assert!(cluster.docker(command).ok().ends_with("| x"));
+    let why = cluster.hosts().run_berth(0, &["why", "shop_worker"]);
+    let first = crate::procedures::advice::follow(cluster.hosts(), 0, &why, "docker service logs", &[]);
+    assert!(first.ok().ends_with("| x"));
     for flags in ["", "--tail 1"] {
         expect_eq(|| shop.compose(&format!("logs --no-log-prefix {flags}")).stdout, log);
         expect_eq(

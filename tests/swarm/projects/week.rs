@@ -101,7 +101,6 @@ fn a_typo_leaves_the_service_serving() {
     shop.write("compose.yaml", &SHOP.replace("500ms}", "500ms, failure_action: pause}"));
     for (retry, replicas) in [("restart web", 1), ("scale web=2", 2)] {
         assert!(!assert_up(&shop, 1, &[]).stderr.contains("rolled back"));
-        assert_prints(&shop.compose("run --rm --no-build web env"), 0, &["ROOT=/www\n"]);
         assert_prints(&shop.compose(retry), 0, &["the version before it"]);
         cluster.expect_running("shop_web", replicas);
         cluster.expect_page(8080, &page);
@@ -113,7 +112,7 @@ fn a_typo_leaves_the_service_serving() {
 fn a_service_that_writes_data_does_not_return_by_itself() {
     let cluster = Fixture::start_berth();
     let file = "volumes: {data: }\nservices: {db: {image: app, command: sleep 10000, stop_signal: SIGKILL, \
-                volumes: ['data:/data'], deploy: {update_config: {monitor: 500ms}}}}";
+                volumes: ['data:/data'], environment: [V=10000], deploy: {update_config: {monitor: 500ms}}}}";
     let shop = Project::new(cluster.hosts(), "shop", file);
     assert_up(&shop, 0, &["to free it"]);
     shop.write("compose.yaml", &file.replace("10000", "10001"));
@@ -121,6 +120,7 @@ fn a_service_that_writes_data_does_not_return_by_itself() {
     shop.write("compose.yaml", &file.replace("10000", "typo"));
     assert_up(&shop, 1, &["compose rollback 2\n"]);
     cluster.expect_update_state("shop_db", "paused");
+    assert_prints(&shop.compose("run --rm --no-build db env"), 0, &["V=10001"]);
 }
 
 #[test]
@@ -178,4 +178,22 @@ fn a_project_whose_stack_is_refused_gets_its_containers_again() {
         (containers.lines().count(), &containers),
         (2, &shop.compose("ps -q").stdout)
     );
+}
+
+#[test]
+fn the_advice_at_the_limit_of_remembered_projects_makes_space() {
+    let cluster = Fixture::start_berth();
+    let bind = json!({ "service": "db", "source": "/srv/data", "target": "/data", "usage": "written" });
+    let store = |number: usize| cluster.post(&format!("/berth/binds/p{number}"), &json!({ "binds": [bind] }));
+    for number in 0..berth_wire::binds::MAX_RECORDS {
+        assert_eq!(store(number).status, 200);
+    }
+    let refusal = CommandOutput {
+        code: 1,
+        stdout: String::new(),
+        stderr: store(usize::MAX).json()["message"].as_str().unwrap().to_owned(),
+    };
+    let start = "berth compose down --forget-binds";
+    crate::procedures::advice::follow(cluster.hosts(), 0, &refusal, start, &[("NAME", "p0")]).ok();
+    assert_eq!(store(usize::MAX).status, 200);
 }

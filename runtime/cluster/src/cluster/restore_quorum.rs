@@ -377,7 +377,7 @@ mod tests {
         }
         let majority = ["b", "c"].map(|name| report(name, Some((1, 1))));
         assert!(obstacle(&own, &majority).starts_with("a majority"));
-        assert!(obstacle(&report("gateway", None), &[own]).ends_with("restore-quorum on a"));
+        assert!(obstacle(&report("gateway", None), &[own]).ends_with("on a: `berth cluster restore-quorum`"));
         assert!(obstacle(&report("gateway", None), &[]).contains("berth recover"));
     }
 

@@ -108,8 +108,12 @@ impl<'a> Request<'a> {
             .retain(|one| one.driver == "overlay" || !is_own(&one.name));
         let specs = project.plan_stack(&state.stack, &state.plain, &state.images, self.options)?;
         let proposal = Proposal::new(project, &state, &specs, self.options, None);
-        // An error may be about a name or port of those containers.
-        let forecast = fetch_forecast(self.client, &project.name, &proposal.request()).await;
+        let mut question = proposal.request();
+        for service in &mut question.services {
+            service.spec["EndpointSpec"] = serde_json::Value::Null;
+        }
+        // An error may still be about a name or port of those containers.
+        let forecast = fetch_forecast(self.client, &project.name, &question).await;
         let mut forecast = forecast.ok().flatten();
         for service in forecast.iter_mut().flat_map(|all| &mut all.placement.services) {
             let is_lasting = |kind| matches!(kind, ObstacleKind::Constraint | ObstacleKind::MaxReplicas);
