@@ -553,6 +553,7 @@ paths:
                       after: {type: array, items: {type: string}, description: The services that it waits for.}
                       is_forced: {type: boolean, description: Replace its tasks even if the spec is unchanged.}
                 without: {type: array, items: {type: string}, description: IDs of services to treat as removed.}
+                replaces: {type: array, items: {type: string}, description: IDs of containers to treat as removed.}
                 networks: {type: array, items: {type: string}, description: Overlays to treat as existing.}
                 secrets: {type: array, items: {type: string}, description: Secrets to treat as existing.}
                 configs: {type: array, items: {type: string}, description: Configs to treat as existing.}
@@ -2161,6 +2162,7 @@ components:
       required: [host_id, former_host_ids, is_cluster_socket, has_network, unsupported, services]
       properties:
         host_id: {type: string}
+        abilities: {type: array, items: {type: string}, description: What an older host would ignore.}
         former_host_ids: {type: array, items: {type: string}}
         is_cluster_socket: {type: boolean}
         has_network: {type: boolean}

@@ -30,7 +30,7 @@ pub(crate) async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> a
     let tcp = slots.tcp.with_limit(settings.max_connections);
     let mut ports = Vec::new();
     for wanted in &settings.services {
-        for (port, address, rule) in listen(wanted, &services).await? {
+        for (port, address, rule) in listen(wanted, &services, settings.remote.is_some()).await? {
             let (slots, engine) = match &port {
                 Port::Tcp(_) => (tcp.for_port(), settings.remote.clone()),
                 Port::Udp(_) => (slots.udp.for_port(), None),
@@ -69,6 +69,7 @@ fn target_of(wanted: &ForwardedService, port: PortRule) -> TargetService {
 async fn listen(
     wanted: &ForwardedService,
     services: &SharedServiceCache,
+    is_remote: bool,
 ) -> anyhow::Result<Vec<(Port, SocketAddr, PortRule)>> {
     let name = wanted.name.as_str();
     let (lowest, projects) = target_of(wanted, PortRule::Preferred(0)).lowest_port_and_projects(services);
@@ -79,7 +80,14 @@ async fn listen(
             shell_word(&format!("{first}_{name}"))
         )
     });
+    let missing = format!(
+        "{name} has no healthy instance with an exposed port. See why: `berth why {}`",
+        shell_word(name)
+    );
     if let Some(text) = &wanted.listen {
+        if is_remote && lowest.is_none() {
+            print_diagnostic(&format!("warning: {missing}"));
+        }
         if let Some(ambiguity) = ambiguity {
             print_diagnostic(&format!("warning: {ambiguity}"));
         }
@@ -97,10 +105,7 @@ async fn listen(
         bail!("{ambiguity}");
     }
     let Some(own) = wanted.port.or(lowest) else {
-        bail!(
-            "{name} has no healthy instance with an exposed port. See why: `berth why {}`",
-            shell_word(name)
-        );
+        bail!("{missing}");
     };
     // A laptop may run a database of its own, and its user cannot bind a low port.
     let (port, address) = match bind((Ipv4Addr::LOCALHOST, own).into(), wanted.protocol).await {

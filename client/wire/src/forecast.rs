@@ -17,6 +17,9 @@ pub struct ForecastRequest {
     pub services: Vec<PlannedService>,
     /// The IDs of the services that it removes first.
     pub without: Vec<String>,
+    /// The IDs of the project's plain containers, which the services replace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replaces: Vec<String>,
     /// The names of the overlays that it creates first, if they are missing.
     pub networks: Vec<String>,
     /// Likewise for secrets.

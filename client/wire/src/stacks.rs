@@ -7,10 +7,19 @@ use serde::{Deserialize, Serialize};
 use crate::binds::BindRecord;
 use crate::cluster::ServiceState;
 
+/// The ability to run `post_start` and `pre_stop`, or to refuse them while another host cannot.
+pub const HOOKS: &str = "hooks";
+
+/// The ability to plan a stack in place of plain containers.
+pub const CONVERSION: &str = "conversion";
+
 /// The services under a stack's name or of all stacks, and whether the cluster can run a stack.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackStatus {
+    /// What the responding host can do, of the things that an older one would ignore.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub abilities: BTreeSet<String>,
     /// What the cluster remembers of the project's binds.
     pub binds: Option<BindRecord>,
     /// The IDs that the responding host had before it last joined.

@@ -96,6 +96,8 @@ fn a_typo_leaves_the_service_serving() {
         &["update rolled back", "web  | httpd: ", "release 2 has failed"],
     );
     cluster.expect_page(8080, &page);
+    let why = cluster.hosts().run_berth(0, &["why", "shop_web"]).stdout;
+    assert!(why.contains("the last deploy of shop_web has failed"), "{why}");
 
     // The file's own choice stands, and a script's retry then uses the spec that worked.
     shop.write("compose.yaml", &SHOP.replace("500ms}", "500ms, failure_action: pause}"));
@@ -115,6 +117,7 @@ fn a_service_that_writes_data_does_not_return_by_itself() {
                 volumes: ['data:/data'], environment: [V=10000], deploy: {update_config: {monitor: 500ms}}}}";
     let shop = Project::new(cluster.hosts(), "shop", file);
     assert_up(&shop, 0, &["to free it"]);
+    assert_prints(&shop.compose("run -d db"), 0, &["db runs already"]);
     shop.write("compose.yaml", &file.replace("10000", "10001"));
     assert!(!assert_up(&shop, 0, &["stops if"]).stderr.contains("to free it"));
     shop.write("compose.yaml", &file.replace("10000", "typo"));
@@ -152,6 +155,11 @@ fn adding_deploy_makes_a_plain_project_a_stack() {
     shop.write("compose.yaml", &format!("{plain}{impossible}"));
     let before = shop.compose("ps -q").stdout;
     assert_up(&shop, 1, &["no service was changed"]);
+    let secret = "    secrets: [x]\n    deploy: {replicas: 1}\nsecrets: {x: {external: true}}\n";
+    shop.write("compose.yaml", &format!("{plain}{secret}"));
+    for line in ["up --dry-run", "up -d"] {
+        shop.compose(line).assert_fails("secret not found");
+    }
     assert_eq!(shop.compose("ps -q").stdout, before);
     assert_eq!(shop.compose("exec web cat /data/index.html").ok(), "kept");
 
@@ -164,14 +172,17 @@ fn adding_deploy_makes_a_plain_project_a_stack() {
 }
 
 #[test]
-fn a_project_whose_stack_is_refused_gets_its_containers_again() {
+fn a_project_whose_network_cannot_be_replaced_gets_its_containers_again() {
     let cluster = Fixture::start_berth();
-    let plain = "services:\n  web:\n    image: app\n    command: sleep 10000\n    stop_signal: SIGKILL\n    scale: 2\n";
+    let plain = "networks: {default: {driver: bridge}}\nservices:\n  web:\n    image: app\n    command: sleep 10000\n    \
+                 stop_signal: SIGKILL\n    scale: 2\n";
     let shop = Project::new(cluster.hosts(), "shop", plain);
     assert_up(&shop, 0, &[]);
-    let invalid = "    deploy: {endpoint_mode: vip, labels: {berth.deadline: never}}\n";
-    shop.write("compose.yaml", &format!("{plain}{invalid}"));
-    assert_up(&shop, 1, &["berth.deadline", "gets plain containers again"]);
+    cluster
+        .docker("run -d --network shop_default --stop-signal KILL app sleep 10000")
+        .ok();
+    shop.write("compose.yaml", &format!("{plain}    deploy: {{endpoint_mode: vip}}\n"));
+    assert_up(&shop, 1, &["has not become a stack"]);
     let containers = shop.compose("ps -q").stdout;
     assert_up(&shop, 0, &["it already has containers"]);
     assert_eq!(

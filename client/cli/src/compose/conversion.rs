@@ -1,6 +1,7 @@
 //! Replaces the plain containers of a project by a stack, once its files ask for one.
 
-use berth_compose::{DownOptions, EngineCall, Plan, UpOptions};
+use berth_compose::{DownOptions, EngineCall, Plan, UpOptions, names};
+use berth_wire::docker::NetworkResource;
 
 use super::executor::PlanExecutor;
 use super::state::ProjectState;
@@ -21,21 +22,26 @@ fn removal(request: &stack::Request<'_>, state: &ProjectState) -> Plan {
     plan
 }
 
-/// `--dry-run`. The cluster cannot choose hosts while the containers have their names and ports.
+/// The state for which the stack is planned while the containers still run.
+fn after_removal(request: &stack::Request<'_>, state: &ProjectState) -> ProjectState {
+    let mut state = state.clone();
+    let stays = |one: &NetworkResource| {
+        one.driver == "overlay" || one.labels.get(names::PROJECT_LABEL) != Some(&request.project.name)
+    };
+    state.plain.networks.retain(stays);
+    state.is_converting = true;
+    state
+}
+
+/// `--dry-run`.
 pub(super) async fn print(request: &stack::Request<'_>, state: &ProjectState) -> Outcome {
-    let work = request.image_work(state)?;
-    request.check_before_conversion(state).await?;
-    work.print()?;
     for step in &removal(request, state).steps {
         print_line(&format!("{}: {}", step.subject, step.call.status_labels().0))?;
     }
-    for name in request.project.services.keys() {
-        print_line(&format!("create {}_{name}", request.project.name))?;
-    }
-    Ok(0)
+    stack::dry_run(request, &after_removal(request, state)).await
 }
 
-/// Builds first, so that the project is down only for one start. If the cluster then refuses the stack, the files run
+/// Builds and plans first, so that the project is down only for one start. If the stack is refused nevertheless, the files run
 /// as plain containers again.
 pub(super) async fn convert(
     request: &stack::Request<'_>,
@@ -47,7 +53,7 @@ pub(super) async fn convert(
     work.run(client, &mut state, request.args).await?;
     let had_containers = state.plain.has_service_containers();
     if had_containers {
-        request.check_before_conversion(&state).await?;
+        request.check(&after_removal(request, &state)).await?;
         print_diagnostic(&format!(
             "note: project {name} becomes a stack: its containers stop first, and its volumes stay"
         ));
@@ -73,7 +79,7 @@ pub(super) async fn convert(
             print_diagnostic(&format!("{error:#}"));
         }
         print_diagnostic(&format!(
-            "project {name} has not become a stack, and gets plain containers again"
+            "project {name} has not become a stack, so its files are started as plain containers"
         ));
         let options = &UpOptions {
             scale: state.replica_counts(),

@@ -43,6 +43,8 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     project.check_names(&[name.to_owned()])?;
     let mut options = one_off_container_options(args)?;
     let mut one_off = OneOff::new(client, project, args).await?;
+    let has_path = options.volumes.iter().any(|one| one.starts_with('/'));
+    let lender = one_off.borrow_files(&project.services[name], has_path, &mut options)?;
     one_off.get_image(project).await?;
     one_off.remove_orphans(project).await?;
     if !args.no_deps {
@@ -55,7 +57,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     let resources = project.plan_for_one_off(&state.plain, name, is_stack)?;
     PlanExecutor::new(client).execute(resources).await?;
     one_off.choose_version(project, service, &mut options);
-    let lender = one_off.borrow_files(service, volumes.iter().any(|one| one.starts_with('/')), &mut options)?;
+    one_off.warn_of_second_writer(service);
     let (name, mut request) = project.build_one_off_request(&state.plain, options)?;
     if state.stack.exists() {
         // A link needs a container of that name. A stack's services have the links' aliases instead.
@@ -205,6 +207,24 @@ impl<'a> OneOff<'a> {
         }
     }
 
+    /// Without a command, a database would start a second time on the files of its replica.
+    fn warn_of_second_writer(&self, service: &Service) {
+        let mut tasks = self.state.containers();
+        tasks.retain(is_task);
+        let replica = running_container(&tasks, &service.name, None).ok();
+        let mut mounts = replica.into_iter().flat_map(|one| &one.mounts);
+        if let Some(mount) = mounts.find(|mount| mount.kind == "volume" && mount.rw)
+            && self.args.command().is_empty()
+            && self.args.entrypoint.is_none()
+        {
+            let (name, path) = (shell_word(&service.name), &mount.destination);
+            print_diagnostic(&format!(
+                "warning: {name} runs already, and two databases would corrupt {path}. To enter it instead: `compose \
+                 exec {name} sh`"
+            ));
+        }
+    }
+
     /// Shares a replica's external secrets and configs, which exist only on its host. Returns that host. A path on
     /// the command line means one of the host that was asked.
     fn borrow_files(
@@ -223,9 +243,13 @@ impl<'a> OneOff<'a> {
         let is_here = |id: &String| all.iter().any(|task| task.id == *id && task.host_id == stack.host_id);
         tasks.retain(|task| is_task(task) && (!has_path || is_here(&task.id)));
         let task = running_container(&tasks, &service.name, None).map_err(|_| {
-            let (name, place) = (&service.name, if has_path { " on the host of -v" } else { "" });
+            let (name, place) = (
+                shell_word(&service.name),
+                if has_path { " on the host of -v" } else { "" },
+            );
             Failure::usage(format!(
-                "service {name} has no running replica{place} to share its external secrets or configs"
+                "service {name} has no running replica{place} to share its external secrets or configs. Start one: \
+                 `compose up -d {name}`"
             ))
         })?;
         for mount in task

@@ -27,6 +27,8 @@ pub(super) struct ProjectState {
     pub(super) images: Images,
     /// Empty except at the cluster socket.
     pub(super) stack: StackStatus,
+    /// Whether a stack is planned in place of the plain containers.
+    pub(super) is_converting: bool,
     /// Why the cluster did not report on the stack. A plain project works without it.
     pub(super) stack_error: Option<Arc<SdkError>>,
 }
@@ -69,6 +71,7 @@ impl ProjectState {
             tasks,
             images,
             stack,
+            is_converting: false,
             stack_error,
         })
     }

@@ -54,6 +54,12 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         for row in &placements {
             print(&placement::format_placement(row))?;
         }
+        for service in catalog.named(&args.service) {
+            if service.state == berth_wire::cluster::ServiceState::Failed {
+                let (name, cause) = (&service.name, &service.message);
+                print(&report_line(&format!("the last deploy of {name} has failed: {cause}")))?;
+            }
+        }
         print_open_checks(global, catalog.named(&args.service)).await?;
         for line in catalog.named(&args.service).into_iter().flat_map(published_ports) {
             print(&report_line(&line))?;

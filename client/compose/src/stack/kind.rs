@@ -4,6 +4,7 @@ use berth_wire::docker::service::{MAX_NAME_BYTES, is_service_name};
 use berth_wire::docker::{ContainerSummary, EndpointSettings, NetworkResource};
 use berth_wire::labels::{CRON_LABEL, SWARM_EXPRESSION_KINDS};
 use berth_wire::message::shell_word;
+use berth_wire::stacks::CONVERSION;
 
 use super::status::StackStatus;
 use crate::definitions::Network;
@@ -121,10 +122,12 @@ impl Project {
             kept.networks.retain(|network| !is_own(network));
             let unsupported = Some(status.unsupported.clone()).filter(|text| !text.is_empty());
             let reason = self.obstacle(&kept).or(unsupported);
-            return Ok(match reason.or_else(|| self.keeps_plain(&existing.containers)) {
-                Some(reason) => ProjectKind::Plain(Some(reason)),
-                None => status.refuse_docker_stack(name).map(|()| ProjectKind::BecomingStack)?,
-            });
+            return Ok(
+                match reason.or_else(|| self.keeps_plain(status, &existing.containers)) {
+                    Some(reason) => ProjectKind::Plain(Some(reason)),
+                    None => status.refuse_docker_stack(name).map(|()| ProjectKind::BecomingStack)?,
+                },
+            );
         }
         status.refuse_docker_stack(name)?;
         let flag = plain_flag.map(|flag| format!("{flag} does not work on a stack"));
@@ -143,7 +146,7 @@ impl Project {
     }
 
     /// Why `up` does not replace these containers by a stack.
-    fn keeps_plain(&self, containers: &[ContainerSummary]) -> Option<String> {
+    fn keeps_plain(&self, status: &StackStatus, containers: &[ContainerSummary]) -> Option<String> {
         let is_declared = |volume: &str| self.volumes.values().any(|known| known.create.name == volume);
         let loss = |container: &ContainerSummary| {
             let (name, one_off) = (service_name_of(container), container.labels.get(names::ONE_OFF_LABEL));
@@ -161,8 +164,8 @@ impl Project {
                 ))
             }
         };
-        let is_convertible =
-            containers.is_empty() || containers.iter().any(|one| one.labels.contains_key(CONVERTIBLE_LABEL));
+        let is_marked = containers.iter().any(|one| one.labels.contains_key(CONVERTIBLE_LABEL));
+        let is_convertible = containers.is_empty() || is_marked && status.abilities.contains(CONVERSION);
         let reason = containers.iter().find_map(loss);
         let reason = reason.or_else(|| (!is_convertible).then(|| "it already has containers".to_owned()))?;
         Some(format!(

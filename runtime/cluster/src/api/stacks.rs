@@ -8,7 +8,7 @@ use axum::routing::get;
 use berth_scheduler::Feature;
 use berth_scheduler::report::stacks;
 use berth_scheduler::services::binds::current_record;
-use berth_wire::stacks::StackStatus;
+use berth_wire::stacks::{CONVERSION, HOOKS, StackStatus};
 use serde::Deserialize;
 
 use super::{ApiResult, BoolQueryParam, InCluster, json_response};
@@ -59,6 +59,7 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     let former_ids = own.flat_map(|host| berth_scheduler::former_ids(host));
     let unsupported = Feature::ServicesV2.check(&view, "a Compose stack").err();
     json_response(&StackStatus {
+        abilities: [CONVERSION, HOOKS].map(str::to_owned).into(),
         host_id: joined.identity.id.clone(),
         former_host_ids: former_ids.map(str::to_owned).collect(),
         is_cluster_socket: query.is_cluster_socket.0,

@@ -116,6 +116,9 @@ pub fn state_before_deploy(state: &State, request: &ForecastRequest) -> State {
             }
         }
     }
+    for id in request.replaces.iter().filter(|id| state.containers.contains_key(*id)) {
+        writes.delete(crate::model::keys::document_key("containers", id));
+    }
     let mut before = without_services(state, request.without.iter().map(String::as_str));
     before.preview(&writes.build());
     before

@@ -118,7 +118,9 @@ impl<'a> Proposal<'a> {
                 networks.push(network.name.clone());
             }
         }
+        let plain = self.state.plain.containers.iter().filter(|_| self.state.is_converting);
         ForecastRequest {
+            replaces: plain.map(|container| container.id.clone()).collect(),
             services: self.plan.services.iter().map(planned).collect(),
             without: self
                 .state

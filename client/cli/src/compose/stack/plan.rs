@@ -14,8 +14,8 @@ use super::removal::remove_services;
 use crate::exit::Failure;
 use crate::terminal::print_diagnostic;
 
-/// The changes that leave a service's placement and availability as they are.
-const ROUTINE_CHANGES: [&str; 5] = ["image", "Env", "Args", "ForceUpdate", "secret or config data"];
+/// The changes that may alter where a service can run, besides those of its data.
+const PLACEMENT_CHANGES: [&str; 6] = ["replicas", "Constraints", "MaxReplicas", "Ports", "Resources", "Labels"];
 
 /// The changes of one command, in the order of the fields.
 pub(super) struct DeployPlan<'a> {
@@ -83,8 +83,12 @@ impl<'a> DeployPlan<'a> {
     /// The services for which the summary may have new advice.
     pub(super) fn reshaped_services(&self) -> BTreeSet<String> {
         let is_reshaped = |step: &&Step| {
-            let mut changes = step.change.changes.iter();
-            step.target.action == DeployAction::Create || changes.any(|one| !ROUTINE_CHANGES.contains(&one.as_str()))
+            let Write::Spec(spec) = &step.write else { return false };
+            // Each edit of a copied file changes the mounts.
+            let mounts = spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array();
+            let has_data = mounts.into_iter().flatten().any(|mount| mount["Type"] != "image");
+            let matters = |one: &String| PLACEMENT_CHANGES.contains(&one.as_str()) || one == "Mounts" && has_data;
+            step.target.action == DeployAction::Create || step.change.changes.iter().any(matters)
         };
         let steps = self.steps.iter().filter(is_reshaped);
         steps.map(|step| step.target.name.clone()).collect()

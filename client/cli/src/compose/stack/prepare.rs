@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use berth_compose::stack::{DeployAction, StackPlan, StackStatus};
+use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, StackStatus};
 use berth_compose::{Project, UpOptions};
 use berth_sdk::EngineClient;
-use berth_wire::forecast::{ForecastRequest, ObstacleKind};
+use berth_wire::forecast::ForecastRequest;
+use berth_wire::stacks::HOOKS;
 
 use super::changes::{action_of, plan_changes, read_changes};
 use super::feasibility::{Proposal, Verdict};
@@ -81,6 +82,15 @@ impl<'a> Request<'a> {
         let binds = binds::for_stack(self.client, self.project, state, options, self.args).await?;
         let project = &binds.project;
         let specs = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
+        let has_hooks = |one: &&ServicePlan| project.services[&one.target.name].hooks.label().is_some();
+        if let Some(service) = specs.services.iter().find(has_hooks)
+            && !state.stack.abilities.contains(HOOKS)
+        {
+            let name = &service.target.name;
+            return Err(Failure::usage(format!(
+                "service {name}: post_start and pre_stop need a newer berth on every host"
+            )));
+        }
         project.check_stack_renames(&state.stack, &state.tasks, options)?;
         let proposal = Proposal::new(project, state, &specs, options, pending);
         let question = proposal.request();
@@ -97,29 +107,9 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Fails for what would still keep the stack from being deployed once the project's plain containers are gone.
-    pub(in crate::compose) async fn check_before_conversion(&self, state: &ProjectState) -> Result<(), Failure> {
-        let binds = binds::for_stack(self.client, self.project, state, self.options, self.args).await?;
-        let (project, mut state) = (&binds.project, state.clone());
-        let is_own = |name: &str| !project.is_external("networks", name);
-        state
-            .plain
-            .networks
-            .retain(|one| one.driver == "overlay" || !is_own(&one.name));
-        let specs = project.plan_stack(&state.stack, &state.plain, &state.images, self.options)?;
-        let proposal = Proposal::new(project, &state, &specs, self.options, None);
-        let mut question = proposal.request();
-        for service in &mut question.services {
-            service.spec["EndpointSpec"] = serde_json::Value::Null;
-        }
-        // An error may still be about a name or port of those containers.
-        let forecast = fetch_forecast(self.client, &project.name, &question).await;
-        let mut forecast = forecast.ok().flatten();
-        for service in forecast.iter_mut().flat_map(|all| &mut all.placement.services) {
-            let is_lasting = |kind| matches!(kind, ObstacleKind::Constraint | ObstacleKind::MaxReplicas);
-            service.obstacles.retain(|obstacle| is_lasting(obstacle.kind));
-        }
-        proposal.judge(forecast).refuse_impossible()
+    /// Fails unless the cluster could run the stack now.
+    pub(in crate::compose) async fn check(&self, state: &ProjectState) -> Result<(), Failure> {
+        self.prepare_possible(state, None).await.map(drop)
     }
 
     /// Like [`Self::prepare`], but fails if the deploy is impossible, whatever images the `pending` work yields. With a

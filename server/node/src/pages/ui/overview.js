@@ -65,7 +65,7 @@ function releaseFacts(stack) {
     last && line(last),
     current && current !== last && line(current),
     isDrifted && el('p', { class: 'dim' }, `${pluralize(changed.length, 'service')} changed since`),
-    runsFailedRelease(stack) && target && [`Go back to release ${target}:`, advice('compose rollback', stack.name)],
+    runsFailedRelease(stack) && target && [`Go back to release ${target}:`, advice(`compose rollback ${target}`, stack.name)],
   ];
   return last && detail('Release', lines);
 }
