@@ -55,7 +55,11 @@ fn complete_with(command: &str, engine: Option<&str>, project: Option<&str>) -> 
     let flags = engine.and_then(|engine| engine.strip_prefix("berth "));
     let docker_flags = flags.filter(|flags| flags.starts_with("-H ssh://") || flags.starts_with("--context "));
     if let Some(rest) = command.strip_prefix("berth -H cluster ") {
-        format!("{} {}", engine.unwrap_or("berth -H cluster"), with_project(rest))
+        // A host's cluster socket is beside its own.
+        let cluster = engine
+            .unwrap_or("berth -H cluster")
+            .replace("/berth.sock", "/cluster.sock");
+        format!("{cluster} {}", with_project(rest))
     } else if command.starts_with("compose ") {
         // Only a command on a project knows that it is not in the cluster.
         let unnamed = if project.is_some() { "berth" } else { "berth -H cluster" };
@@ -86,6 +90,12 @@ mod tests {
                 None,
                 shop,
                 "berth -H cluster compose -f x.yml ps",
+            ),
+            (
+                "berth -H cluster ps",
+                Some("berth -H unix:///a/berth.sock"),
+                None,
+                "berth -H unix:///a/cluster.sock ps",
             ),
             ("berth hosts", ssh, None, "berth -H ssh://a hosts"),
             ("berth hosts", None, None, "berth hosts"),

@@ -116,11 +116,12 @@ pub fn state_before_deploy(state: &State, request: &ForecastRequest) -> State {
             }
         }
     }
-    for id in request.replaces.iter().filter(|id| state.containers.contains_key(*id)) {
-        writes.delete(crate::model::keys::document_key("containers", id));
-    }
     let mut before = without_services(state, request.without.iter().map(String::as_str));
     before.preview(&writes.build());
+    for id in request.replaces.iter().filter(|id| state.containers.contains_key(*id)) {
+        let key = crate::model::keys::document_key("containers", id);
+        before.apply(&key, None, before.index + 1);
+    }
     before
 }
 
