@@ -31,6 +31,7 @@ fn the_advice_of_a_recovery_brings_everything_back() {
         ("HOST", "host2"),
         ("NAME", "web"),
         ("PROJECT", "shop"),
+        ("--lost", "--lost --yes"),
         (
             "--backup-to LOCATION --backup-key FILE",
             &format!("--backup-to {arguments}"),
