@@ -192,6 +192,13 @@ impl<'a> OneOff<'a> {
 
     /// Takes the deployed version for `--no-build`. Otherwise it says so if the checkout's is another.
     fn choose_version(&self, project: &Project, service: &Service, options: &mut OneOffOptions) {
+        let stack = &self.state.stack;
+        if self.args.no_build && stack.exists() && stack.service(&service.name).is_none() {
+            let name = shell_word(&service.name);
+            print_diagnostic(&format!(
+                "note: the release lacks {name}, so this runs it from your checkout"
+            ));
+        }
         let Some(deployed) = &self.deployed else { return };
         if self.args.no_build {
             options.deployed = Some(deployed.clone());
