@@ -124,6 +124,12 @@ fn a_service_that_writes_data_does_not_return_by_itself() {
     assert_up(&shop, 1, &["compose rollback 2\n"]);
     cluster.expect_update_state("shop_db", "paused");
     assert_prints(&shop.compose("run --rm --no-build db env"), 0, &["V=10001"]);
+    shop.write("compose.yaml", &file.replace("{db:", "{tool: {image: app}, db:"));
+    assert_prints(
+        &shop.compose("run --rm --no-build tool true"),
+        0,
+        &["the release lacks tool"],
+    );
 }
 
 #[test]
@@ -171,17 +177,40 @@ fn adding_deploy_makes_a_plain_project_a_stack() {
     assert!(!assert_up(&shop, 0, &["Unchanged"]).stderr.contains("warning"));
 }
 
+const BRIDGED: &str = "networks: {default: {driver: bridge}}\nservices:\n  web:\n    image: app\n    \
+                       command: sleep 10000\n    stop_signal: SIGKILL\n    scale: 2\n";
+
 #[test]
-fn a_project_whose_network_cannot_be_replaced_gets_its_containers_again() {
+fn a_project_stays_plain_while_another_container_uses_its_network() {
     let cluster = Fixture::start_berth();
-    let plain = "networks: {default: {driver: bridge}}\nservices:\n  web:\n    image: app\n    command: sleep 10000\n    \
-                 stop_signal: SIGKILL\n    scale: 2\n";
-    let shop = Project::new(cluster.hosts(), "shop", plain);
+    let shop = Project::new(cluster.hosts(), "shop", BRIDGED);
     assert_up(&shop, 0, &[]);
     cluster
-        .docker("run -d --network shop_default --stop-signal KILL app sleep 10000")
+        .docker("run -d --name guest --network shop_default --stop-signal KILL app sleep 10000")
         .ok();
-    shop.write("compose.yaml", &format!("{plain}    deploy: {{endpoint_mode: vip}}\n"));
+    let before = shop.compose("ps -q").stdout;
+    shop.write(
+        "compose.yaml",
+        &format!("{BRIDGED}    deploy: {{endpoint_mode: vip}}\n"),
+    );
+    let warning = assert_up(&shop, 0, &["container guest also uses"]);
+    assert_eq!(shop.compose("ps -q").stdout, before);
+
+    crate::procedures::advice::follow(cluster.hosts(), 0, &warning, "docker network disconnect", &[]).ok();
+    let broken = BRIDGED.replace("sleep 10000", "sleep typo");
+    shop.write("compose.yaml", &format!("{broken}    deploy: {{endpoint_mode: vip}}\n"));
+    assert_up(&shop, 1, &["becomes a stack", "no release to return to"]);
+}
+
+#[test]
+fn a_project_whose_stack_is_refused_late_gets_its_containers_again() {
+    let cluster = Fixture::start_berth();
+    let shop = Project::new(cluster.hosts(), "shop", BRIDGED);
+    assert_up(&shop, 0, &[]);
+    // Only the cluster limits the size of a secret.
+    shop.write("large", &"x".repeat(600 << 10));
+    let stack = "    secrets: [x]\n    deploy: {endpoint_mode: vip}\nsecrets: {x: {file: large}}\n";
+    shop.write("compose.yaml", &format!("{BRIDGED}{stack}"));
     assert_up(&shop, 1, &["has not become a stack"]);
     let containers = shop.compose("ps -q").stdout;
     assert_up(&shop, 0, &["it already has containers"]);

@@ -1,14 +1,28 @@
 //! Replaces the plain containers of a project by a stack, once its files ask for one.
 
-use berth_compose::{DownOptions, EngineCall, Plan, UpOptions, names};
-use berth_wire::docker::NetworkResource;
+use berth_compose::{DownOptions, EngineCall, Plan, Project, UpOptions};
+use berth_sdk::EngineClient;
 
 use super::executor::PlanExecutor;
 use super::state::ProjectState;
 use super::{binds, stack, up};
 use crate::args::ContainerCreationArgs;
-use crate::exit::{Failure, Outcome};
-use crate::terminal::{print_diagnostic, print_line};
+use crate::exit::{self, Failure, Outcome};
+use crate::terminal::{StopSignals, print_diagnostic, print_line};
+
+/// Inspects the networks that a stack would replace, since their list does not say who uses them.
+pub(super) async fn find_users_of_networks(client: &EngineClient, project: &Project, state: &mut ProjectState) {
+    if !state.stack.is_cluster_socket || state.stack.exists() || !project.asks_for_stack() {
+        return;
+    }
+    for network in &mut state.plain.networks {
+        if project.replaces_network(network)
+            && let Ok(mut inspected) = client.inspect_network(&network.id).await
+        {
+            network.containers = serde_json::from_value(inspected["Containers"].take()).unwrap_or_default();
+        }
+    }
+}
 
 /// Removes the containers, and the networks that services cannot join. It keeps the volumes.
 fn removal(request: &stack::Request<'_>, state: &ProjectState) -> Plan {
@@ -25,10 +39,10 @@ fn removal(request: &stack::Request<'_>, state: &ProjectState) -> Plan {
 /// The state for which the stack is planned while the containers still run.
 fn after_removal(request: &stack::Request<'_>, state: &ProjectState) -> ProjectState {
     let mut state = state.clone();
-    let stays = |one: &NetworkResource| {
-        one.driver == "overlay" || one.labels.get(names::PROJECT_LABEL) != Some(&request.project.name)
-    };
-    state.plain.networks.retain(stays);
+    state
+        .plain
+        .networks
+        .retain(|one| !request.project.replaces_network(one));
     state.is_converting = true;
     state
 }
@@ -70,14 +84,29 @@ pub(super) async fn convert(
         let state = ProjectState::fetch(client, name, Some(project)).await?;
         stack::up(&stack::Request { args, ..*request }, state, true).await
     };
-    let Err(mut failure) = deploy.await else {
+    let mut signals = StopSignals::new()?;
+    let result = tokio::select! {
+        result = deploy => result,
+        _ = signals.next() => {
+            let text = format!("project {name} may be down until it has become a stack. To finish that: `compose up -d`");
+            return Err(Failure::new(exit::INTERRUPTED, anyhow::anyhow!(text)));
+        }
+    };
+    let Err(mut failure) = result else {
         return Ok(());
     };
+    if !had_containers {
+        return Err(failure);
+    }
     let now = ProjectState::fetch(client, name, Some(project)).await?;
-    if had_containers && !now.stack.exists() {
-        if let Some(error) = failure.error.take() {
-            print_diagnostic(&format!("{error:#}"));
-        }
+    if let Some(error) = failure.error.take() {
+        print_diagnostic(&format!("{error:#}"));
+    }
+    if now.stack.exists() {
+        print_diagnostic(&format!(
+            "project {name} has become a stack, and has no release to return to. Correct its files, then: `compose up -d`"
+        ));
+    } else {
         print_diagnostic(&format!(
             "project {name} has not become a stack, so its files are started as plain containers"
         ));

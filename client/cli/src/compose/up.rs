@@ -36,6 +36,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     }
     project.check_names(&[args.attach.as_slice(), &args.no_attach].concat())?;
     let mut state = ProjectState::fetch(client, &project.name, Some(project)).await?;
+    conversion::find_users_of_networks(client, project, &mut state).await;
     let request = &stack::Request {
         client,
         project,

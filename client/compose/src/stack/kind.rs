@@ -122,6 +122,7 @@ impl Project {
             kept.networks.retain(|network| !is_own(network));
             let unsupported = Some(status.unsupported.clone()).filter(|text| !text.is_empty());
             let reason = self.obstacle(&kept).or(unsupported);
+            let reason = reason.or_else(|| self.guest(existing));
             return Ok(
                 match reason.or_else(|| self.keeps_plain(status, &existing.containers)) {
                     Some(reason) => ProjectKind::Plain(Some(reason)),
@@ -143,6 +144,26 @@ impl Project {
                 status.unsupported
             ))),
         }
+    }
+
+    /// Whether a stack needs an overlay in the place of this network.
+    #[must_use]
+    pub fn replaces_network(&self, network: &NetworkResource) -> bool {
+        network.driver != "overlay" && network.labels.get(names::PROJECT_LABEL) == Some(&self.name)
+    }
+
+    /// Names another's container that keeps a network from being replaced.
+    fn guest(&self, existing: &ExistingResources) -> Option<String> {
+        let is_own = |id: &String| existing.containers.iter().any(|one| one.id == *id);
+        let mut networks = existing.networks.iter().filter(|one| self.replaces_network(one));
+        networks.find_map(|network| {
+            let (_, guest) = network.containers.iter().find(|(id, _)| !is_own(id))?;
+            let (network, guest) = (shell_word(&network.name), shell_word(&guest.name));
+            Some(format!(
+                "a stack would replace its network, which container {guest} also uses. To let the next up do that: \
+                 `docker network disconnect {network} {guest}`"
+            ))
+        })
     }
 
     /// Why `up` does not replace these containers by a stack.
