@@ -1,5 +1,4 @@
-//! Compares three-member Berth and etcd clusters on one machine: writes, quorum reads, and write downtime
-//! after the leader is killed.
+//! Compares the write downtime of three-member Berth and etcd clusters after the leader is killed.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -7,13 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, reference_version, request, request_within};
 
-use crate::load::{TABLE_HEADER, comparison_row, create_benchmark_key, measure_best_of_two_runs, measurement_seconds};
 use crate::stats::print_table;
 
 /// The number of members in each benchmarked cluster.
 const MEMBER_COUNT: usize = 3;
-/// The connection counts to measure.
-const CONNECTION_COUNTS: [u32; 2] = [64, 256];
 /// How many times each cluster's leader is killed.
 pub(crate) const LEADER_KILL_COUNT: usize = 50;
 /// The default election timeout of both Berth and etcd.
@@ -24,55 +20,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 const STABLE_PERIOD: Duration = Duration::from_millis(500);
 /// The downtime after which a cluster is considered dead.
 const MAX_DOWNTIME: Duration = Duration::from_secs(60);
-
-/// The requests to measure: method, query, label, and whether to send to the leader.
-const BENCHMARKED_REQUESTS: [(&str, &str, &str, bool); 3] = [
-    ("PUT", "", "PUT to the leader", true),
-    ("PUT", "", "PUT to a follower", false),
-    ("GET", "?quorum=true", "quorum GET from the leader", true),
-];
-
-pub(crate) fn run() -> anyhow::Result<()> {
-    println!(
-        "# cluster: {MEMBER_COUNT} members of Berth beside {MEMBER_COUNT} of etcd {} --enable-v2=true on one machine, \
-         64-byte values, {} s each, load by wrk -t1, CPU time of all members",
-        reference_version("etcd"),
-        measurement_seconds()
-    );
-    let berth = Berth::new(crate::berth_program()?);
-    let mut rows = Vec::new();
-    let mut batches = Vec::new();
-    for (method, query, name, leader) in BENCHMARKED_REQUESTS {
-        for connections in CONNECTION_COUNTS {
-            let scratch = Scratch::new();
-            let etcd = EtcdCluster::start(&scratch, MEMBER_COUNT);
-            let cluster = Cluster::start(&berth, &scratch, MEMBER_COUNT, &[]);
-            cluster.wait_all_healthy();
-            let pick = |at: usize| if leader { at } else { (at + 1) % MEMBER_COUNT };
-            let ours = cluster.client(pick(cluster.leader()));
-            let theirs = etcd.client(pick(etcd.leader()));
-            create_benchmark_key(ours)?;
-            create_benchmark_key(theirs)?;
-            let before = fetch_wal_counters(cluster.client(cluster.leader()))?;
-            let [mine, other] = measure_best_of_two_runs(
-                [(ours, &cluster.pids()), (theirs, &etcd.pids())],
-                (method, query),
-                connections,
-                scratch.path(),
-            )?;
-            let name = format!("{name}, {connections} connections");
-            rows.push(comparison_row(&name, &mine, &other));
-            let after = fetch_wal_counters(cluster.client(cluster.leader()))?;
-            if method == "PUT" {
-                let per_flush = (after.0 - before.0) / (after.1 - before.1).max(1.0);
-                batches.push(vec![name, format!("{per_flush:.1}")]);
-            }
-        }
-    }
-    print_table(&TABLE_HEADER, &rows);
-    print_table(&["entries per fsync of the leader's log", "entries"], &batches);
-    Ok(())
-}
 
 /// A member's counts of Raft log entries written and of log fsyncs.
 pub(crate) fn fetch_wal_counters(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
@@ -101,7 +48,7 @@ pub(crate) fn measure_leader_failover(kills: usize) -> anyhow::Result<()> {
     for _ in 0..kills {
         let leader = ours.leader();
         let clients = ours.clients();
-        gaps.push(measure_downtime(try_put_key, &clients, leader, || ours.kill(leader))?);
+        gaps.push(measure_downtime(&clients, leader, || ours.kill(leader))?);
         ours.restart(leader);
         ours.wait_healthy(leader);
     }
@@ -111,9 +58,9 @@ pub(crate) fn measure_leader_failover(kills: usize) -> anyhow::Result<()> {
     let mut their_gaps = Vec::new();
     for _ in 0..kills {
         let leader = theirs.leader();
-        their_gaps.push(measure_downtime(try_put_key, &clients, leader, || theirs.kill(leader))?);
+        their_gaps.push(measure_downtime(&clients, leader, || theirs.kill(leader))?);
         theirs.restart(leader);
-        wait_until_stable(try_put_key, &clients, leader)?;
+        wait_until_stable(&clients, leader)?;
     }
     let quantile = |gaps: &mut Vec<Duration>, percent: usize| {
         gaps.sort_unstable();
@@ -130,8 +77,6 @@ pub(crate) fn measure_leader_failover(kills: usize) -> anyhow::Result<()> {
 }
 
 /// Writes to a member and returns whether the write was acknowledged.
-type WriteFn = fn(SocketAddr) -> bool;
-
 fn try_put_key(address: SocketAddr) -> bool {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request_within(address, "PUT", "/v2/keys/gap", &form, b"value=1", WRITE_TIMEOUT)
@@ -139,11 +84,11 @@ fn try_put_key(address: SocketAddr) -> bool {
 }
 
 /// Writes to one member until writes have succeeded for `STABLE_PERIOD`.
-pub(crate) fn wait_until_stable(write: WriteFn, clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
+pub(crate) fn wait_until_stable(clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
     let started = Instant::now();
     let mut since = Instant::now();
     while since.elapsed() < STABLE_PERIOD {
-        if !write(clients[at]) {
+        if !try_put_key(clients[at]) {
             since = Instant::now();
         }
         ensure!(started.elapsed() < MAX_DOWNTIME, "member {at} does not accept writes");
@@ -152,17 +97,12 @@ pub(crate) fn wait_until_stable(write: WriteFn, clients: &[SocketAddr], at: usiz
 }
 
 /// The time from killing the leader to the first write acknowledged by another member.
-pub(crate) fn measure_downtime(
-    write: WriteFn,
-    clients: &[SocketAddr],
-    leader: usize,
-    kill: impl FnOnce(),
-) -> anyhow::Result<Duration> {
-    wait_until_stable(write, clients, leader)?;
+pub(crate) fn measure_downtime(clients: &[SocketAddr], leader: usize, kill: impl FnOnce()) -> anyhow::Result<Duration> {
+    wait_until_stable(clients, leader)?;
     kill();
     let killed = Instant::now();
     for at in (0..clients.len()).cycle().filter(|at| *at != leader) {
-        if write(clients[at]) {
+        if try_put_key(clients[at]) {
             break;
         }
         ensure!(killed.elapsed() < MAX_DOWNTIME, "no member accepts writes");

@@ -1,4 +1,4 @@
-//! Runs wrk with one kind of request, and formats the result as a table row.
+//! Runs wrk with one kind of request.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,20 +16,8 @@ pub(crate) fn measurement_seconds() -> u32 {
     parse_env_var("BERTH_BENCH_SECONDS").unwrap_or(DEFAULT_DURATION_SECS)
 }
 
-/// The default size of the values that the benchmark writes.
+/// The size of the value that [`create_benchmark_key`] writes.
 const VALUE_BYTES: usize = 64;
-
-/// The column headings of the result table.
-pub(crate) const TABLE_HEADER: [&str; 8] = [
-    "metric",
-    "Berth req/s",
-    "etcd req/s",
-    "ratio",
-    "p50 ms (B / e)",
-    "p99 ms (B / e)",
-    "CPU s per 10 000 (B / e)",
-    "CPU ratio",
-];
 
 /// The result of one load run.
 pub(crate) struct LoadResult {
@@ -37,17 +25,6 @@ pub(crate) struct LoadResult {
     pub(crate) p50: f64,
     pub(crate) p99: f64,
     pub(crate) cpu_per_ten_thousand: f64,
-}
-
-/// Runs wrk against one address. CPU time is summed over `processes`.
-pub(crate) fn run_wrk(
-    address: SocketAddr,
-    processes: &[u32],
-    operation: (&str, &str),
-    connections: u32,
-    directory: &Path,
-) -> anyhow::Result<LoadResult> {
-    run_wrk_with_value_size(address, processes, operation, VALUE_BYTES, connections, directory)
 }
 
 /// Runs wrk with values of the given size.
@@ -128,38 +105,4 @@ pub(crate) fn create_benchmark_key(address: SocketAddr) -> anyhow::Result<()> {
     let response = request(address, "PUT", "/v2/keys/bench", &form, body.as_bytes())?;
     ensure!(response.status == 201, "the first write: {}", response.text());
     Ok(())
-}
-
-/// Runs the same workload twice on each of Berth and etcd, alternating, and keeps each server's faster run to
-/// offset drift in machine speed.
-pub(crate) fn measure_best_of_two_runs(
-    sides: [(SocketAddr, &[u32]); 2],
-    operation: (&str, &str),
-    connections: u32,
-    directory: &Path,
-) -> anyhow::Result<[LoadResult; 2]> {
-    let once = || -> anyhow::Result<[LoadResult; 2]> {
-        let [ours, theirs] = sides;
-        // Run etcd first, so that any advantage of starting on an idle machine goes to etcd rather than Berth.
-        let theirs = run_wrk(theirs.0, theirs.1, operation, connections, directory)?;
-        let ours = run_wrk(ours.0, ours.1, operation, connections, directory)?;
-        Ok([ours, theirs])
-    };
-    let ([a, b], [c, d]) = (once()?, once()?);
-    let faster = |one: LoadResult, two: LoadResult| if two.per_second > one.per_second { two } else { one };
-    Ok([faster(a, c), faster(b, d)])
-}
-
-/// A table row that compares Berth with etcd under the same load.
-pub(crate) fn comparison_row(label: &str, ours: &LoadResult, theirs: &LoadResult) -> Vec<String> {
-    vec![
-        label.to_owned(),
-        format!("{:.0}", ours.per_second),
-        format!("{:.0}", theirs.per_second),
-        format!("{:.2}x", ours.per_second / theirs.per_second),
-        format!("{:.2} / {:.2}", ours.p50, theirs.p50),
-        format!("{:.2} / {:.2}", ours.p99, theirs.p99),
-        format!("{:.2} / {:.2}", ours.cpu_per_ten_thousand, theirs.cpu_per_ten_thousand),
-        format!("{:.2}", ours.cpu_per_ten_thousand / theirs.cpu_per_ten_thousand),
-    ]
 }

@@ -23,6 +23,7 @@ mod fanout;
 mod growth;
 mod images;
 mod images_pull;
+mod keys;
 mod load;
 mod million;
 mod network;
@@ -45,10 +46,10 @@ use std::process::ExitCode;
 use containers::BenchSelection;
 use stats::configured_rounds;
 
-const USAGE: &str = "usage: berth-bench [release [PART..]|store|watches|v3|cluster|cluster-run|network [tunnel]|services|\
+const USAGE: &str = "usage: berth-bench [release [PART..]|store|watches|cluster-run|network [tunnel]|services|\
  projects [copies]|backups [pause|transfer|changes]|\
  kills|soak MINUTES|containers [bytes|start]|images|builds|discovery [keys|catalog|port]|growth [PART]|--plot FOLDER] \
- (default: store, including watches, and containers)";
+ (default: store and containers)";
 
 fn main() -> ExitCode {
     let peers_dir = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
@@ -57,13 +58,11 @@ fn main() -> ExitCode {
         berth_harness::set_reference_root(directory);
     }
     let result = match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [] => store::run().and_then(|()| containers::run(BenchSelection::All)),
+        [] => release::run(&release::STORE_PARTS).and_then(|()| containers::run(BenchSelection::All)),
         ["release", parts @ ..] => release::run(parts),
         [release::PART_SUBCOMMAND, part] => release::run_part(part),
-        ["store"] => store::run(),
+        ["store"] => release::run(&release::STORE_PARTS),
         ["watches"] => store::run_watch_benchmark(),
-        ["v3"] => v3::run(),
-        ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
         ["network"] => network::run(),
         ["network", "tunnel"] => older::compare_tunnel(),

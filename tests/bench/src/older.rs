@@ -1,7 +1,7 @@
 //! Compares `berth dev` with an older build of it, both with default settings: container starts, the client port and
 //! the tunnel.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use berth_harness::{Berth, Hosts};
@@ -9,17 +9,15 @@ use serde_json::json;
 
 use crate::cluster_run::api_request;
 use crate::containers::{Daemon, PAUSE_BETWEEN_STARTS, measure_interleaved};
-use crate::load::{create_benchmark_key, measurement_seconds, run_wrk};
+use crate::keys::load::{Load, fill, per_second};
+use crate::keys::{Api, KEY_COUNT, Operation};
+use crate::load::measurement_seconds;
 use crate::network::traffic::measure_throughput;
 use crate::network::{STORE, create_overlay, start_pair, wait_until_healthy};
 use crate::stats::{compare_in_turns, print_table};
-use crate::v3::{SingleMember, measure_put_requests, measure_range_requests};
 
 /// Names the older binary. `BERTH_TEST_OLDER` would also put it into the clusters of the other benchmarks.
 const OLDER_BINARY_ENV: &str = "BERTH_BENCH_OLDER";
-/// As many as the v3 load uses.
-const CONNECTION_COUNT: u32 = 64;
-
 /// The build to compare with, if one is named.
 pub(crate) fn older_build() -> anyhow::Result<Option<Berth>> {
     let path = std::env::var_os(OLDER_BINARY_ENV).map(std::fs::canonicalize);
@@ -74,49 +72,32 @@ pub(crate) fn compare_starts() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[derive(Clone, Copy)]
-enum Workload {
-    V2(&'static str),
-    V3(fn(&SingleMember) -> anyhow::Result<Vec<f64>>),
-}
-
-const WORKLOADS: [(&str, Workload); 4] = [
-    ("v2 GET", Workload::V2("GET")),
-    ("v2 PUT", Workload::V2("PUT")),
-    ("v3 Range", Workload::V3(measure_range_requests)),
-    ("v3 Put", Workload::V3(measure_put_requests)),
-];
-
-impl Workload {
-    fn requests_per_second(self, hosts: &mut Hosts, host: u8) -> anyhow::Result<f64> {
-        let (process, directory) = (hosts.process(host).id(), hosts.path(host, ""));
-        hosts.lan.on_host(host, || match self {
-            Self::V2(method) => Ok(run_wrk(STORE.into(), &[], (method, ""), CONNECTION_COUNT, &directory)?.per_second),
-            Self::V3(measure) => Ok(measure(&SingleMember::running_at(STORE.into(), process))?[0]),
-        })
-    }
-}
-
 /// Of two hosts, the first is the only member and the second a gateway.
 pub(crate) fn compare_client_port() -> anyhow::Result<()> {
-    let Some(mut builds) = start_both_builds("port 2379", 2)? else {
+    let Some(builds) = start_both_builds("port 2379", 2)? else {
         return Ok(());
     };
     for hosts in &builds {
         hosts.join_all();
-        hosts.lan.on_host(0, || create_benchmark_key(STORE.into()))?;
-    }
-    let mut rows = Vec::new();
-    for (name, workload) in WORKLOADS {
-        for (host, role) in [(0, "member"), (1, "gateway")] {
-            let measure = |side: usize| workload.requests_per_second(&mut builds[side], host);
-            rows.push(compare_in_turns(&format!("{name} at a {role}"), measure)?);
+        for api in [Api::V2, Api::V3] {
+            hosts.lan.on_host(0, || fill(STORE.into(), api, KEY_COUNT))?;
         }
     }
-    let title = format!(
-        "requests per second, {CONNECTION_COUNT} connections, {} s each",
-        measurement_seconds()
-    );
+    let (mut rows, duration) = (Vec::new(), Duration::from_secs(measurement_seconds().into()));
+    let operations = [Operation::Read, Operation::Write];
+    let loads =
+        [Api::V2, Api::V3].map(|api| operations.map(|operation| Load::new(api, operation, KEY_COUNT, duration)));
+    for load in loads.into_iter().flatten() {
+        for (host, role) in [(0, "member"), (1, "gateway")] {
+            let measure = |side: usize| {
+                let started = Instant::now();
+                let latencies = builds[side].lan.on_host(host, || load.run(STORE.into()))?;
+                Ok(per_second(latencies.len(), started.elapsed()))
+            };
+            rows.push(compare_in_turns(&format!("{} at a {role}", load.name()), measure)?);
+        }
+    }
+    let title = format!("requests per second, {KEY_COUNT} keys, {} s each", duration.as_secs());
     print_table(&[&title, "this build", "older build", "ratio"], &rows);
     Ok(())
 }

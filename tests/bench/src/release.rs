@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use berth_harness::{Berth, RESTIC, reference_client_path, reference_command};
 
 use crate::clients::{PLUGIN_DIR, printed_version};
-use crate::{backups, builds, containers, discovery, images, network, projects, services};
+use crate::{backups, builds, containers, discovery, images, keys, network, projects, services};
 
 /// The hidden subcommand that runs one part, so that not even an abort stops the others.
 pub(crate) const PART_SUBCOMMAND: &str = "__part";
@@ -18,14 +18,17 @@ pub(crate) const PART_SUBCOMMAND: &str = "__part";
 type Part = (&'static str, &'static str, fn() -> anyhow::Result<()>);
 
 /// The most important come first. The rounds are odd, so that a median is a sample.
-const PARTS: [Part; 14] = [
-    ("writes", "5", stores::report_writes),
+const PARTS: [Part; 17] = [
+    ("keys", "3", keys::report_keys),
+    ("members", "3", keys::report_three_members),
     ("network", "5", network::report),
-    ("reads", "3", stores::report_reads),
     ("containers", "15", containers::report),
     ("services", "3", services::report),
     ("backups", "1", backups::report_transfers),
-    ("memory", "1", stores::report_memory),
+    ("million", "3", keys::report_million),
+    ("renewals", "1", keys::report_renewals),
+    ("skewed", "3", keys::report_skewed),
+    ("limits", "3", keys::report_limits),
     ("leader", "3", stores::report_leader_loss),
     ("watches", "3", stores::report_watches),
     ("builds", "5", builds::report),
@@ -36,11 +39,16 @@ const PARTS: [Part; 14] = [
     ("copies", "9", projects::report_copies),
 ];
 
-/// Defaults that keep the whole run within a quarter of an hour on two cores.
+/// The parts that measure the store.
+pub(crate) const STORE_PARTS: [&str; 8] = [
+    "keys", "million", "members", "skewed", "renewals", "limits", "watches", "leader",
+];
+
+/// Defaults that keep the whole run within 40 minutes on two cores.
 const SIZES: [(&str, &str); 2] = [("BERTH_BENCH_SECONDS", "2"), ("BERTH_BENCH_MEBIBYTES", "512")];
 
 /// Several times what the longest part needs. Then it is killed, and fails.
-const PART_TIMEOUT: &str = "7m";
+const PART_TIMEOUT: &str = "30m";
 
 /// Runs as PID 1 of a part's namespaces, so its exit ends all that a failed part has left running. The harness names
 /// cgroups by process ID, so those start after `$0`.

@@ -43,6 +43,24 @@ pub(crate) fn anonymous_mebibytes(process: u32) -> f64 {
     proc_status_mebibytes(process, "RssAnon:")
 }
 
+/// The highest resident memory of a process so far, in MiB.
+pub(crate) fn peak_mebibytes(process: u32) -> f64 {
+    proc_status_mebibytes(process, "VmHWM:")
+}
+
+/// The bytes written to this machine's disks so far. A process's own counter takes each small write for a whole folio.
+pub(crate) fn bytes_written() -> f64 {
+    let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let disks = devices
+        .map(|device| device.path())
+        .filter(|path| path.join("device").exists());
+    let sectors = disks.filter_map(|disk| {
+        let counters = std::fs::read_to_string(disk.join("stat")).ok()?;
+        counters.split_whitespace().nth(6)?.parse::<f64>().ok()
+    });
+    sectors.sum::<f64>() * 512.0
+}
+
 /// The files that a process has mapped: its program and its libraries.
 pub(crate) fn mapped_executable_files(process: u32) -> std::io::Result<Vec<std::fs::File>> {
     let maps = std::fs::read_to_string(format!("/proc/{process}/maps"))?;

@@ -1,270 +1,163 @@
-//! Benchmarks the v3 API against the newest packaged etcd: request throughput, watch events, memory and
-//! leader failover.
-
-mod grpc;
+//! Measures v3 events delivered to many watchers of one key.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use berth_etcd3::Message;
-use berth_etcd3::kv::{PutRequest, RangeRequest};
-use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3JsonClient, reference_version};
+use berth_etcd3::kv::{PutRequest, PutResponse};
+use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
+use berth_etcd3::{Bytes, Message};
+use berth_grpc::{MessageReader, encode_framed_message};
+use futures_util::future::try_join_all;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::DecodeError;
+use prost::bytes::{Buf, BufMut};
+use prost::encoding::{DecodeContext, WireType, skip_field};
 
-use crate::load::measurement_seconds;
-use crate::stats::{
-    anonymous_mebibytes, configured_rounds, cpu_seconds, drop_page_cache, mapped_executable_files, median, print_table,
-    resident_mebibytes,
-};
+/// The number of watcher connections, watches per connection, and writes delivered to all of them.
+const WATCH_CONNS_AND_WATCHES_EACH: (usize, usize) = (100, 10);
+const WATCHED_KEY_WRITE_COUNT: usize = 2_000;
+/// The number of concurrent writers of the watched key.
+const WRITER_COUNT: usize = 16;
+const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
+/// The protobuf field number of `WatchResponse.events`.
+const EVENTS_FIELD: u32 = 11;
 
-const CONNECTION_COUNT: &str = "64";
-const PUT_VALUE: [u8; 64] = [b'v'; 64];
-const KEY_COUNT: usize = 100_000;
-/// How many times each workload is run; the best result is reported.
-const ROUNDS_PER_WORKLOAD: usize = 5;
-/// How many times the leader is killed, and the timeout for one write before trying the next member.
-const LEADER_KILL_COUNT: usize = 9;
-const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+#[derive(Clone)]
+struct Connection(http2::SendRequest<Full<Bytes>>);
 
-const MEASUREMENT_LABELS: [&str; 9] = [
-    "Range, requests per second",
-    "Range, CPU µs",
-    "Put, requests per second",
-    "Put, CPU µs",
-    "events per second to 1,000 watchers",
-    "MiB with 100,000 keys",
-    "MiB excluding file-backed pages",
-    "MiB after listing all keys",
-    "median write downtime after a leader kill, ms",
-];
-
-/// A single-member server, stopped on drop.
-pub(crate) struct SingleMember {
-    address: SocketAddr,
-    process: u32,
-    _member: Box<dyn std::any::Any>,
-    scratch: Scratch,
-}
-
-impl SingleMember {
-    /// A server that the caller keeps running.
-    pub(crate) fn running_at(address: SocketAddr, process: u32) -> Self {
-        Self {
-            address,
-            process,
-            _member: Box::new(()),
-            scratch: Scratch::new(),
-        }
-    }
-}
-
-/// A server being benchmarked: Berth or a release of etcd.
-struct BenchmarkedServer {
-    name: String,
-    /// For each workload in [`WORKLOADS`]: its own single-member server and the results of its best round.
-    loaded: Vec<(SingleMember, Vec<f64>)>,
-    /// The memory and failover downtime results, printed after the throughput results.
-    others: Vec<f64>,
-}
-
-/// A function that runs a benchmark workload once and returns its measurements. The first is the throughput
-/// per second, by which the best run is chosen.
-pub(crate) type WorkloadFn = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
-
-const WORKLOADS: [WorkloadFn; 3] = [measure_range_requests, measure_put_requests, measure_watch_events];
-
-impl BenchmarkedServer {
-    /// Measures a server's memory use, which does not depend on machine speed, and starts the instances for
-    /// its load benchmarks.
-    fn new(name: String, start: impl Fn(Scratch) -> SingleMember, downtime: f64) -> anyhow::Result<BenchmarkedServer> {
-        let code = mapped_executable_files(start(Scratch::new()).process)?;
-        code.iter().try_for_each(drop_page_cache)?;
-        let others = [measure_memory(&start(Scratch::new()))?, vec![downtime]].concat();
-        let loaded = WORKLOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
-        Ok(BenchmarkedServer { name, loaded, others })
+impl Connection {
+    async fn connect(address: SocketAddr) -> anyhow::Result<Connection> {
+        let socket = tokio::net::TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await?;
+        tokio::spawn(connection);
+        Ok(Connection(sender))
     }
 
-    fn results(&self) -> Vec<f64> {
-        let best = self.loaded.iter().flat_map(|(_, best)| best);
-        best.chain(&self.others).copied().collect()
+    async fn call(&mut self, method: &str, messages: Bytes) -> anyhow::Result<MessageReader<Incoming>> {
+        let request = hyper::Request::post(format!("http://bench/etcdserverpb.{method}"))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        let response = self.0.send_request(request.body(Full::new(messages))?).await?;
+        Ok(MessageReader::new(response.into_body()))
     }
-}
 
-pub(crate) fn run() -> anyhow::Result<()> {
-    println!(
-        "# v3: 64-byte values, {CONNECTION_COUNT} connections, {} s each, load by h2load -t1",
-        measurement_seconds()
-    );
-    let berth = Berth::new(crate::berth_program()?);
-    let start = |scratch| {
-        let store = Store::start(&berth, &scratch);
-        SingleMember {
-            address: store.address(),
-            process: store.id(),
-            _member: Box::new(store),
-            scratch,
-        }
-    };
-    let mut all = vec![BenchmarkedServer::new(
-        "Berth".to_owned(),
-        start,
-        measure_berth_failover(&berth)?,
-    )?];
-    let start = |scratch| {
-        let etcd = Etcd::start(&scratch);
-        SingleMember {
-            address: etcd.address(),
-            process: etcd.id(),
-            _member: Box::new(etcd),
-            scratch,
-        }
-    };
-    all.push(BenchmarkedServer::new(
-        format!("etcd {}", reference_version("etcd")),
-        start,
-        measure_etcd_failover()?,
-    )?);
-    // Alternate between Berth and etcd in every round for a fair comparison, because a shared machine's speed
-    // varies from minute to minute.
-    for (at, load) in WORKLOADS.iter().enumerate() {
-        for _ in 0..configured_rounds(ROUNDS_PER_WORKLOAD) {
-            for (member, best) in all.iter_mut().map(|contender| &mut contender.loaded[at]) {
-                let results = load(member)?;
-                if results.first() > best.first() {
-                    *best = results;
-                }
+    async fn write_watched_key(&self) -> anyhow::Result<()> {
+        let put = encode_framed_message(&PutRequest {
+            key: "key".into(),
+            value: vec![b'v'; 64].into(),
+            ..PutRequest::default()
+        });
+        let writers = (0..WRITER_COUNT).map(async |_| {
+            let mut connection = self.clone();
+            for _ in 0..WATCHED_KEY_WRITE_COUNT / WRITER_COUNT {
+                let mut response = connection.call("KV/Put", put.clone()).await?;
+                next_message::<PutResponse>(&mut response).await?;
+                // Read the response to its end, because dropping it earlier would cancel the call.
+                drop(response.next::<PutResponse>().await);
             }
-        }
+            anyhow::Ok(())
+        });
+        tokio::time::timeout(LOAD_TIMEOUT, try_join_all(writers)).await??;
+        Ok(())
     }
-    print_results(&all[0], &all[1..]);
-    Ok(())
 }
 
-fn print_results(berth: &BenchmarkedServer, peers: &[BenchmarkedServer]) {
-    let (mut header, ours) = (vec!["metric", &berth.name], berth.results());
-    let named = MEASUREMENT_LABELS.iter().zip(&ours);
-    let mut rows: Vec<_> = named
-        .map(|(label, ours)| vec![(*label).to_owned(), format_result(*ours)])
-        .collect();
-    for peer in peers {
-        header.extend([&peer.name, "ratio"]);
-        for ((row, ours), theirs) in rows.iter_mut().zip(&ours).zip(peer.results()) {
-            row.extend([format_result(theirs), format!("{:.2}", ours / theirs)]);
-        }
-    }
-    print_table(&header, &rows);
+/// Runs an async benchmark workload to completion on this thread. Dropping the runtime on return closes its
+/// connections.
+fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(load)
 }
 
-fn format_result(value: f64) -> String {
-    format!("{value:.*}", usize::from(value < 100.0))
+async fn next_message<M: Message + Default>(messages: &mut MessageReader<Incoming>) -> anyhow::Result<M> {
+    let message = messages.next().await.map_err(anyhow::Error::msg)?;
+    message.with_context(|| format!("a call ended without {}", std::any::type_name::<M>()))
 }
 
-pub(crate) fn measure_range_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    let written = V3JsonClient::new(member.address).put("key", str::from_utf8(&PUT_VALUE)?);
-    written.map_err(anyhow::Error::msg)?;
-    let range = RangeRequest {
-        key: "key".into(),
-        ..RangeRequest::default()
+/// Events per second delivered to the watchers of one key, from the first write to the last event.
+pub(crate) fn measure_watch_events(address: SocketAddr) -> anyhow::Result<f64> {
+    block_on(watch_and_write(address))
+}
+
+async fn watch_and_write(address: SocketAddr) -> anyhow::Result<f64> {
+    let create = WatchRequest {
+        create_request: Some(WatchCreateRequest {
+            key: "key".into(),
+            ..WatchCreateRequest::default()
+        }),
+        ..WatchRequest::default()
     };
-    measure_requests(member, "Range", &range)
-}
-
-pub(crate) fn measure_put_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    measure_requests(member, "Put", &put_request("key".to_owned()))
-}
-
-pub(crate) fn measure_watch_events(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    Ok(vec![grpc::block_on(grpc::measure_watch_fanout(member.address))?])
-}
-
-pub(crate) fn measure_memory(&SingleMember { address, process, .. }: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    grpc::block_on(grpc::populate_keys(address, KEY_COUNT))?;
-    let (filled, anonymous) = (resident_mebibytes(process), anonymous_mebibytes(process));
-    ensure!(
-        grpc::block_on(grpc::list_all_keys(address))? == KEY_COUNT,
-        "keys are missing"
-    );
-    Ok(vec![filled, anonymous, resident_mebibytes(process)])
-}
-
-fn put_request(key: String) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: PUT_VALUE[..].into(),
-        ..PutRequest::default()
+    let mut readers = Vec::new();
+    for _ in 0..WATCH_CONNS_AND_WATCHES_EACH.0 {
+        let mut connection = Connection::connect(address).await?;
+        let mut responses = connection
+            .call(
+                "Watch/Watch",
+                encode_framed_message(&create)
+                    .repeat(WATCH_CONNS_AND_WATCHES_EACH.1)
+                    .into(),
+            )
+            .await?;
+        for _ in 0..WATCH_CONNS_AND_WATCHES_EACH.1 {
+            ensure!(
+                next_message::<WatchResponse>(&mut responses).await?.created,
+                "a watch was not created"
+            );
+        }
+        readers.push(tokio::spawn(async move {
+            let mut events = 0;
+            while events < WATCHED_KEY_WRITE_COUNT * WATCH_CONNS_AND_WATCHES_EACH.1 {
+                events += next_message::<EventCount>(&mut responses).await?.0;
+            }
+            anyhow::Ok(connection)
+        }));
     }
-}
-
-/// Measures requests per second and the server's CPU time per request.
-fn measure_requests(member: &SingleMember, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
-    let (address, process, body) = (member.address, member.process, member.scratch.join("request"));
-    std::fs::write(&body, berth_grpc::encode_framed_message(request))?;
-    let (done_before, cpu_before, started) = (
-        count_successful_calls(address, method)?,
-        cpu_seconds(process),
-        Instant::now(),
-    );
-    let load = Command::new("h2load")
-        .args(["-t1", "-c", CONNECTION_COUNT, "-D", &measurement_seconds().to_string()])
-        .args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-d"])
-        .arg(&body)
-        .arg(format!("http://{address}/etcdserverpb.KV/{method}"))
-        .output()
-        .context("h2load")?;
-    ensure!(
-        load.status.success(),
-        "h2load: {}",
-        String::from_utf8_lossy(&load.stderr)
-    );
-    let (time, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds(process) - cpu_before);
-    let done = count_successful_calls(address, method)? - done_before;
-    ensure!(done > 0.0, "no {method} has succeeded");
-    Ok(vec![done / time, cpu * 1e6 / done])
-}
-
-/// The number of successful calls of a method, from the server's metrics, because h2load ignores the gRPC status.
-fn count_successful_calls(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
-    let page = berth_harness::request(address, "GET", "/metrics", &[], b"")?.text();
-    let name = format!("grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"{method}\",");
-    let line = page.lines().find(|line| line.starts_with(&name));
-    Ok(line
-        .and_then(|line| line.rsplit(' ').next()?.parse().ok())
-        .unwrap_or(0.0))
-}
-
-fn measure_berth_failover(berth: &Berth) -> anyhow::Result<f64> {
-    let scratch = Scratch::new();
-    let mut cluster = Cluster::start(berth, &scratch, 3, &[]);
-    cluster.wait_all_healthy();
-    let gaps = (0..configured_rounds(LEADER_KILL_COUNT)).map(|_| {
-        let (leader, clients) = (cluster.leader(), cluster.clients());
-        let gap = crate::cluster::measure_downtime(try_put_key, &clients, leader, || cluster.kill(leader))?;
-        cluster.restart(leader);
-        cluster.wait_healthy(leader);
-        Ok(gap.as_secs_f64() * 1e3)
+    // The writer gets its own thread so that the readers do not delay it.
+    let writer = tokio::task::spawn_blocking(move || {
+        block_on(async {
+            let (writer, started) = (Connection::connect(address).await?, Instant::now());
+            writer.write_watched_key().await?;
+            anyhow::Ok(started)
+        })
     });
-    Ok(median(gaps.collect::<anyhow::Result<_>>()?))
+    let started = writer.await??;
+    for read in tokio::time::timeout(LOAD_TIMEOUT, try_join_all(readers)).await?? {
+        read?;
+    }
+    Ok(
+        (WATCHED_KEY_WRITE_COUNT * WATCH_CONNS_AND_WATCHES_EACH.0 * WATCH_CONNS_AND_WATCHES_EACH.1) as f64
+            / started.elapsed().as_secs_f64(),
+    )
 }
 
-fn measure_etcd_failover() -> anyhow::Result<f64> {
-    let scratch = Scratch::new();
-    let mut cluster = EtcdCluster::start(&scratch, 3);
-    let clients: Vec<SocketAddr> = (0..3).map(|at| cluster.client(at)).collect();
-    let gaps = (0..configured_rounds(LEADER_KILL_COUNT)).map(|_| {
-        let leader = cluster.leader();
-        let gap = crate::cluster::measure_downtime(try_put_key, &clients, leader, || cluster.kill(leader))?;
-        cluster.restart(leader);
-        crate::cluster::wait_until_stable(try_put_key, &clients, leader)?;
-        Ok(gap.as_secs_f64() * 1e3)
-    });
-    Ok(median(gaps.collect::<anyhow::Result<_>>()?))
-}
+/// A watch response whose events are counted without decoding, so that the client uses less CPU than the server.
+#[derive(Default)]
+struct EventCount(usize);
 
-pub(crate) fn try_put_key(address: SocketAddr) -> bool {
-    let client = V3JsonClient {
-        timeout: WRITE_TIMEOUT,
-        ..V3JsonClient::new(address)
-    };
-    client.put("gap", "1").is_ok()
+impl Message for EventCount {
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        from: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        self.0 += usize::from(tag == EVENTS_FIELD);
+        skip_field(kind, tag, from, context)
+    }
+
+    fn encode_raw(&self, _: &mut impl BufMut) {}
+
+    fn encoded_len(&self) -> usize {
+        0
+    }
+
+    fn clear(&mut self) {
+        self.0 = 0;
+    }
 }

@@ -125,7 +125,6 @@ pub(crate) const BENCHMARK_PACKAGES: &[Package] = &[
     SKOPEO,
     UMOCI,
     package("dnsmasq-base", "/usr/sbin/dnsmasq"),
-    package("nghttp2-client", "/usr/bin/h2load"),
     package("openssh-client", "/usr/bin/ssh"),
     package("rsync", "/usr/bin/rsync"),
     package("sudo", "/usr/bin/sudo"),

@@ -1,0 +1,160 @@
+//! Fresh clusters of Berth and of its peer, on one disk.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use berth_harness::{Berth, Cluster, EtcdCluster, Scratch};
+
+use super::load::{self, Measured};
+use crate::stats::{bytes_written, cpu_seconds, drop_page_cache, mapped_executable_files};
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A cluster is idle if it uses less than a tenth of a core for this long.
+const IDLE_PERIOD: Duration = Duration::from_millis(300);
+
+enum Store {
+    Berth(Cluster),
+    Etcd(EtcdCluster),
+}
+
+impl Store {
+    fn start(berth: Option<&Berth>, scratch: &Scratch, members: usize) -> Self {
+        let Some(berth) = berth else {
+            return Self::Etcd(EtcdCluster::start(scratch, members));
+        };
+        let cluster = Cluster::start(berth, scratch, members, &[]);
+        cluster.wait_all_healthy();
+        Self::Berth(cluster)
+    }
+
+    fn processes(&self) -> Vec<u32> {
+        match self {
+            Self::Berth(cluster) => cluster.pids(),
+            Self::Etcd(cluster) => cluster.pids(),
+        }
+    }
+}
+
+pub(crate) struct Leader {
+    pub(crate) index: usize,
+    pub(crate) address: SocketAddr,
+    pub(crate) process: u32,
+}
+
+/// Berth is side 0.
+pub(crate) struct Stores {
+    sides: [Store; 2],
+    _scratches: [Scratch; 2],
+}
+
+impl Stores {
+    /// The peer is etcd, or the older build if one is named.
+    pub(crate) fn start(members: usize) -> anyhow::Result<Self> {
+        let older = crate::older::older_build()?;
+        let mut programs = Vec::new();
+        for side in &Self::beside(older.as_ref(), 1)?.sides {
+            programs.extend(mapped_executable_files(side.processes()[0])?);
+        }
+        programs.iter().try_for_each(drop_page_cache)?;
+        Self::beside(older.as_ref(), members)
+    }
+
+    pub(super) fn twice_berth() -> anyhow::Result<Self> {
+        Self::beside(Some(&Berth::new(crate::berth_program()?)), 1)
+    }
+
+    fn beside(peer: Option<&Berth>, members: usize) -> anyhow::Result<Self> {
+        let (berth, scratches) = (Berth::new(crate::berth_program()?), [Scratch::new(), Scratch::new()]);
+        let sides = [
+            Store::start(Some(&berth), &scratches[0], members),
+            Store::start(peer, &scratches[1], members),
+        ];
+        Ok(Self {
+            sides,
+            _scratches: scratches,
+        })
+    }
+
+    pub(crate) fn peer(&self) -> &'static str {
+        match self.sides[1] {
+            Store::Berth(_) => "older build",
+            Store::Etcd(_) => "etcd",
+        }
+    }
+
+    pub(crate) fn clients(&self, side: usize) -> Vec<SocketAddr> {
+        match &self.sides[side] {
+            Store::Berth(cluster) => cluster.clients(),
+            Store::Etcd(cluster) => (0..cluster.pids().len()).map(|index| cluster.client(index)).collect(),
+        }
+    }
+
+    pub(crate) fn leader(&self, side: usize) -> Leader {
+        let index = match &self.sides[side] {
+            Store::Berth(cluster) => cluster.leader(),
+            Store::Etcd(cluster) => cluster.leader(),
+        };
+        Leader {
+            index,
+            address: self.clients(side)[index],
+            process: self.sides[side].processes()[index],
+        }
+    }
+
+    /// Kills a member, and starts it again at the time that this returns.
+    pub(crate) fn restart(&mut self, side: usize, index: usize) -> Instant {
+        match &mut self.sides[side] {
+            Store::Berth(cluster) => cluster.kill(index),
+            Store::Etcd(cluster) => cluster.kill(index),
+        }
+        let started = Instant::now();
+        match &mut self.sides[side] {
+            Store::Berth(cluster) => cluster.restart(index),
+            Store::Etcd(cluster) => cluster.restart(index),
+        }
+        started
+    }
+
+    fn processor_seconds(&self, side: usize) -> f64 {
+        self.sides[side].processes().into_iter().map(cpu_seconds).sum()
+    }
+
+    /// A snapshot that is still being written would slow the other side.
+    pub(super) fn wait_until_idle(&self, side: usize) -> anyhow::Result<()> {
+        let started = Instant::now();
+        loop {
+            let before = self.processor_seconds(side);
+            load::wait(IDLE_PERIOD);
+            if self.processor_seconds(side) - before < IDLE_PERIOD.as_secs_f64() / 10.0 {
+                return Ok(());
+            }
+            ensure!(started.elapsed() < TIMEOUT, "the store does not become idle");
+        }
+    }
+
+    /// Runs a load against the leader. The work that the members do after it counts too.
+    pub(crate) fn measure(
+        &self,
+        side: usize,
+        run: impl FnOnce(SocketAddr) -> anyhow::Result<Vec<Duration>>,
+    ) -> anyhow::Result<Measured> {
+        let address = self.leader(side).address;
+        let used = || [self.processor_seconds(side), bytes_written()];
+        let (before, started) = (used(), Instant::now());
+        let mut latencies = run(address)?;
+        let time = started.elapsed();
+        self.wait_until_idle(side)?;
+        let (after, per_second) = (used(), load::per_second(latencies.len(), time));
+        let each = |at: usize| (after[at] - before[at]) / per_second / time.as_secs_f64();
+        let [p99_ms, worst_ms] = load::tail(&mut latencies);
+        Ok(Measured {
+            per_second,
+            processor_us: each(0) * 1e6,
+            disk_bytes: each(1),
+            p99_ms,
+            worst_ms,
+        })
+    }
+}
