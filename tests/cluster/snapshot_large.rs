@@ -13,10 +13,10 @@ use crate::workload::run_under_load;
 /// Value size in bytes, close to the request size limit.
 const VALUE_BYTES: usize = 400 << 10;
 const WRITER_THREADS: usize = 4;
-/// Number of snapshots that the test triggers, with no-op writes, to compact its large values out of the Raft
-/// log. A snapshot is taken every 1,000 entries, and the log retains 2,500 entries before the snapshot while
-/// all connected members are caught up.
-const SNAPSHOT_COUNT: usize = 4;
+/// The log retains 2,500 entries before a snapshot while all connected members are caught up.
+const RETAINED_ENTRIES: usize = 2_500;
+/// The size of a write that changes nothing. A snapshot is due only once the log has grown with the state.
+const PADDING_BYTES: usize = 16 << 10;
 /// Timeout for one status request to a member.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for creating, sending and installing a snapshot.
@@ -49,22 +49,28 @@ pub(crate) fn write_data_and_compact_log(cluster: &Cluster, at: usize, bytes: us
             });
         }
     });
-    let (expected, started) = (snapshots_saved(cluster, at) + SNAPSHOT_COUNT, Instant::now());
-    std::thread::scope(|scope| {
-        for _ in 0..WRITER_THREADS {
-            scope.spawn(|| {
-                let mut connection = Connection::open(cluster.client(at));
-                // Use a plain loop: the `until` polling helper would sleep for twice as long as the writes take.
-                while snapshots_saved(cluster, at) < expected {
-                    assert!(started.elapsed() < INSTALL_TIMEOUT, "too few snapshots were saved");
-                    for _ in 0..100 {
-                        let response = connection.request("PUT", "/v2/keys/large/0?prevIndex=1&value=x");
-                        assert!(response.status < 500, "{}", response.text());
+    let refused = format!("/v2/keys/large/0?prevIndex=1&value={}", "x".repeat(PADDING_BYTES));
+    let write = |count: usize, target: &str| {
+        std::thread::scope(|scope| {
+            for _ in 0..WRITER_THREADS {
+                scope.spawn(|| {
+                    let mut connection = Connection::open(cluster.client(at));
+                    for _ in 0..count / WRITER_THREADS {
+                        let response = connection.request("PUT", target);
+                        assert_eq!(response.status, 412, "{}", response.text());
                     }
-                }
-            });
-        }
-    });
+                });
+            }
+        });
+    };
+    write(RETAINED_ENTRIES + 500, "/v2/keys/large/0?prevIndex=1&value=x");
+    // The first may have begun earlier.
+    let (expected, started) = (snapshots_saved(cluster, at) + 2, Instant::now());
+    // Use a plain loop: the `until` polling helper would sleep for twice as long as the writes take.
+    while snapshots_saved(cluster, at) < expected {
+        assert!(started.elapsed() < INSTALL_TIMEOUT, "too few snapshots were saved");
+        write(200, &refused);
+    }
 }
 
 /// The leader ID and Raft term that a member reports.

@@ -10,27 +10,11 @@ const SMALL_KEYSPACE_BYTES: u64 = 1 << 20;
 /// and lacks more gets a snapshot, which is then the smaller transfer.
 pub(crate) const MIN_RETAINED_BYTES: u64 = 16 << 20;
 
-/// Where the entries since the last snapshot are stored.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum LogStorage {
-    /// Log entries are kept on disk and in memory, because other members may need them.
-    Memory,
-    /// Log entries are kept on disk only.
-    Files,
-}
-
-impl LogStorage {
-    /// How many bytes of log entries must accumulate before a v3 keyspace of `state_bytes` is snapshotted.
-    /// Snapshots are written in full, so scaling with their size keeps write amplification to a small factor
-    /// instead of thousands. A small entry counts as about twice its on-disk size.
-    pub(crate) fn snapshot_threshold(self, state_bytes: u64) -> u64 {
-        match self {
-            _ if state_bytes <= SMALL_KEYSPACE_BYTES => 0,
-            LogStorage::Memory => state_bytes / 4,
-            LogStorage::Files => state_bytes.saturating_mul(2),
-        }
-    }
-}
+/// A snapshot is written in full, so it waits until the log has grown in proportion to the state: by the first
+/// number times its size, but by only the second's part of it beyond the limit of [`Limits::log_bytes`]. Its work is
+/// then a bounded share of the writes', and a restart replays a bounded multiple of the state.
+const LOG_PER_STATE: u64 = 2;
+const MAX_STATE_PER_LOG: u64 = 2;
 
 /// Decides when a replica takes a snapshot. Only one runs at a time.
 pub(crate) struct SnapshotScheduler {
@@ -46,6 +30,8 @@ pub(crate) struct SnapshotScheduler {
     pub(crate) next_trim: u64,
     /// Index of the snapshot being written.
     writing: Option<u64>,
+    /// The last one was not saved, so the next does not wait for the log to grow with the state.
+    pub(crate) has_failed: bool,
 }
 
 impl SnapshotScheduler {
@@ -58,6 +44,7 @@ impl SnapshotScheduler {
             total_bytes: 0,
             next_trim: MIN_RETAINED_BYTES,
             writing: None,
+            has_failed: false,
         }
     }
 
@@ -72,14 +59,21 @@ impl SnapshotScheduler {
     }
 
     /// Returns whether a snapshot at index `applied` is due, and if so marks it as started. One is due after
-    /// `entry_interval` entries totaling at least `min_bytes`, or once the log exceeds its byte limit.
-    pub(crate) fn start_if_due(&mut self, applied: u64, min_bytes: u64) -> bool {
-        let many = applied >= self.last.saturating_add(self.entry_interval) && self.bytes >= min_bytes;
-        let large = applied > self.last && self.bytes > self.max_bytes;
+    /// `entry_interval` entries or once the log exceeds its byte limit, if that is enough for a state of `state_bytes`.
+    pub(crate) fn start_if_due(&mut self, applied: u64, state_bytes: u64) -> bool {
+        let state_bytes = if state_bytes <= SMALL_KEYSPACE_BYTES || self.has_failed {
+            0
+        } else {
+            state_bytes
+        };
+        let many =
+            applied >= self.last.saturating_add(self.entry_interval) && self.bytes / LOG_PER_STATE >= state_bytes;
+        let large = applied > self.last && self.bytes > self.max_bytes.max(state_bytes / MAX_STATE_PER_LOG);
         let due = self.writing.is_none() && (many || large);
         if due {
             self.writing = Some(applied);
             self.bytes = 0;
+            self.has_failed = false;
         }
         due
     }
@@ -114,7 +108,7 @@ pub(crate) fn compaction_index(snapshot: u64, slowest: Option<u64>, min_index: u
 
 #[cfg(test)]
 mod tests {
-    use super::{LogStorage, SnapshotScheduler, compaction_index};
+    use super::{SnapshotScheduler, compaction_index};
     use crate::config::Limits;
 
     fn new_scheduler(log_bytes: u64) -> SnapshotScheduler {
@@ -150,21 +144,24 @@ mod tests {
     }
 
     #[test]
-    fn large_state_defers_snapshot_in_proportion_to_size() {
-        let mut snapshots = new_scheduler(100 << 20);
-        snapshots.record_applied(9 << 20);
-        assert!(!snapshots.start_if_due(1_000, LogStorage::Memory.snapshot_threshold(40 << 20)));
-        snapshots.record_applied(1 << 20);
-        assert!(!snapshots.start_if_due(1_000, LogStorage::Files.snapshot_threshold(6 << 20)));
-        assert_eq!(LogStorage::Files.snapshot_threshold(1 << 20), 0);
-        assert!(
-            snapshots.start_if_due(1_000, LogStorage::Memory.snapshot_threshold(40 << 20)) && snapshots.finish(1_000)
-        );
-        snapshots.record_applied(101 << 20);
-        assert!(
-            snapshots.start_if_due(1_001, 2 << 30),
-            "the log size limit still applies"
-        );
+    fn the_log_between_two_snapshots_grows_with_the_state() {
+        for (state, log) in [(1, 1), (6, 12), (50, 100), (80, 101), (200, 101), (2_000, 1_001)] {
+            let mut snapshots = new_scheduler(100 << 20);
+            let due = (1..).find(|_| {
+                snapshots.record_applied(1 << 20);
+                snapshots.start_if_due(1_000, state << 20)
+            });
+            assert_eq!(due, Some(log), "MiB of log for {state} MiB of state");
+        }
+    }
+
+    #[test]
+    fn a_failed_snapshot_is_repeated_after_the_count_of_entries_alone() {
+        let mut snapshots = new_scheduler(u64::MAX);
+        snapshots.has_failed = true;
+        assert!(!snapshots.start_if_due(149, 1 << 30));
+        assert!(snapshots.start_if_due(150, 1 << 30) && snapshots.finish(150));
+        assert!(!snapshots.start_if_due(1_000, 1 << 30));
     }
 
     #[test]

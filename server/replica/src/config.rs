@@ -37,8 +37,8 @@ pub struct Limits {
     pub snapshot_count: u64,
     /// Entries retained before the snapshot index, so that a returning member can catch up without a snapshot.
     pub catch_up_entries: u64,
-    /// Byte limit both for the log entries applied between two snapshots and for those retained for a lagging
-    /// member. A member that receives a snapshot can catch up if at most this much is written during the
+    /// Byte limit for the log entries retained for a lagging member, and unless the state is much larger, for those
+    /// between two snapshots. A member that receives a snapshot can catch up if at most this much is written during the
     /// transfer.
     pub log_bytes: u64,
     /// Maximum pending proposals; more are rejected with [`crate::ReplyError::Overloaded`].

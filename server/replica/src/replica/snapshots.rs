@@ -1,7 +1,7 @@
 //! Taking, sending and installing snapshots, and compacting the log.
 
 use super::Replica;
-use crate::compaction::{LogStorage, MIN_RETAINED_BYTES};
+use crate::compaction::MIN_RETAINED_BYTES;
 use crate::effect::{Effect, SnapshotMeta};
 use crate::error::ReplyError;
 use crate::expiry::TicksWithLeader;
@@ -87,24 +87,24 @@ impl Replica {
         }
     }
 
-    /// Drops the applied entries beyond [`MIN_RETAINED_BYTES`] that no live follower needs. The WAL keeps them until
-    /// the next snapshot.
+    /// Drops the applied entries beyond [`MIN_RETAINED_BYTES`] that no live follower needs, and all beyond twice the
+    /// log's limit. The WAL keeps them until the next snapshot.
     fn trim_log_if_due(&mut self) {
         if self.snapshots.total_bytes < self.snapshots.next_trim {
             return;
         }
         let state_bytes = self.store.view().memory_bytes() + self.store.history_bytes() as u64;
-        let retained = state_bytes.max(MIN_RETAINED_BYTES);
+        let limit = self.config.limits.log_bytes;
+        let retained = state_bytes.min(limit).max(MIN_RETAINED_BYTES);
         self.snapshots.next_trim = self.snapshots.total_bytes + retained / 4;
-        let needed = self.consensus.slowest_follower_index(|id| self.is_peer_active(id));
-        let through = self
-            .consensus
-            .log()
-            .compaction_index_for_budget(retained)
-            .min(self.applied);
-        self.consensus
-            .log_mut()
-            .compact(through.min(needed.unwrap_or(u64::MAX)));
+        let log = self.consensus.log();
+        let mut through = log.compaction_index_for_budget(retained);
+        if let Some(needed) = self.consensus.slowest_follower_index(|id| self.is_peer_active(id))
+            && needed < through
+        {
+            through = needed.max(log.compaction_index_for_budget(limit.max(retained).saturating_mul(2)));
+        }
+        self.consensus.log_mut().compact(through.min(self.applied));
     }
 
     /// Requests a snapshot write when one is due, and prepares a snapshot to send when a member lags too far behind.
@@ -114,17 +114,13 @@ impl Replica {
             return;
         }
         self.trim_log_if_due();
-        let mut log_in = LogStorage::Memory;
         if self.consensus.is_only_member() {
             // A single-member cluster can drop old applied entries from memory: a member that joins later
             // gets a snapshot instead.
             let unneeded = self.applied.saturating_sub(self.config.limits.catch_up_entries);
             self.consensus.log_mut().compact(unneeded);
-            log_in = LogStorage::Files;
         }
-        let due = self
-            .snapshots
-            .start_if_due(self.applied, log_in.snapshot_threshold(self.store.v3().stored_bytes()));
+        let due = self.snapshots.start_if_due(self.applied, self.store.stored_bytes());
         let wanted = self.consensus.log().take_snapshot_request() && self.applied > 0;
         if !due && !wanted {
             return;
