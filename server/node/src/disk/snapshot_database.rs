@@ -1,31 +1,25 @@
-//! Snapshots stored in a sled database. sled may write even when only reading, so a published snapshot is
+//! Reads the snapshots that 0.2.0 stored in a sled database. sled may write even when only reading, so one is
 //! read from a copy to keep its checksums valid.
 
-use std::fs::{self, TryLockError};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use berth_store::{Restorer, Store};
 
-use crate::disk::error::{DiskError, corruption_error, io_error};
+use crate::disk::error::{DiskError, io_error};
 use crate::disk::files;
 
 /// How long to wait for sled's threads to release a closed database's lock, which can be slow on a busy
-/// machine. No other process opens it. On timeout, saving the snapshot fails.
+/// machine. No other process opens it.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// sled's cache size. Snapshots are read and written sequentially, so it only needs to hold the pages being filled.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// A sled database needs at most this multiple of the snapshot's size, plus `DATABASE_OVERHEAD_BYTES`
-/// (measured: 1.8x for large snapshots, 2 MiB for small ones).
-const SPACE_AMPLIFICATION: u64 = 3;
+/// The space that sled may need beside a copy of the database.
 const DATABASE_OVERHEAD_BYTES: u64 = 4 << 20;
-
-/// A snapshot up to this size is checked by restoring it. A larger one is compared chunk by chunk: a second copy of the state would
-/// double the member's memory.
-const MAX_VERIFY_BY_RESTORE_BYTES: u64 = 8 << 20;
 
 /// Fallback location for the database copy when the disk is full.
 const TMPFS_DIR: &str = "/dev/shm";
@@ -59,63 +53,19 @@ fn sled_error(path: &Path) -> impl Fn(sled::Error) -> DiskError {
     }
 }
 
-/// Writes and verifies a snapshot of size `bytes`. The files do not change afterwards.
-pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), DiskError> {
-    // sled does not handle a full disk, so check the free space first.
-    if files::free_bytes(files::parent_of(snapshot))? < bytes * SPACE_AMPLIFICATION + DATABASE_OVERHEAD_BYTES {
-        return Err(DiskError::NoSpace {
-            path: snapshot.to_path_buf(),
-        });
+/// Writes a database as 0.2.0 did, which opened it once more and waited for sled's threads.
+#[cfg(test)]
+pub(super) fn write(snapshot: &Path, store: &Store) -> Result<(), DiskError> {
+    let db = open_database(snapshot)?;
+    for (number, chunk) in store.snapshot_chunks() {
+        db.insert(number, chunk).map_err(sled_error(snapshot))?;
     }
-    {
-        let db = open_database(snapshot)?;
-        for (number, chunk) in store.snapshot_chunks() {
-            db.insert(number, chunk).map_err(sled_error(snapshot))?;
-        }
-        db.flush().map_err(sled_error(snapshot))?;
-    }
-    // Reopen the database to verify it. This also makes sled create now the files that it would otherwise add
-    // on the next open.
-    let is_same = if bytes <= MAX_VERIFY_BY_RESTORE_BYTES {
-        read_in_place(snapshot)?.digest() == store.digest()
-    } else {
-        database_matches_store(snapshot, store)?
-    };
-    if !is_same {
-        return Err(corruption_error(
-            snapshot,
-            0,
-            "snapshot does not match its source state",
-        ));
-    }
-    wait_until_closed(snapshot)
-}
-
-/// Waits until sled releases the database's file lock, because its background threads may write until then.
-fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
-    let path = snapshot.join("db");
-    let (file, deadline) = (files::open(&path)?, Instant::now() + LOCK_TIMEOUT);
-    loop {
-        match file.try_lock() {
-            Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(LOCK_POLL_INTERVAL),
-            locked => return locked.map_err(|error| io_error(&path, "lock")(error.into())),
-        }
-    }
-}
-
-/// Whether the database contains exactly the store's chunks.
-fn database_matches_store(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
-    let (db, mut written) = (open_database(snapshot)?, store.snapshot_chunks());
-    for item in &*db {
-        let (number, chunk) = item.map_err(sled_error(snapshot))?;
-        if written
-            .next()
-            .is_none_or(|written| number != written.0 || chunk != written.1)
-        {
-            return Ok(false);
-        }
-    }
-    Ok(written.next().is_none())
+    db.flush().map_err(sled_error(snapshot))?;
+    drop(db);
+    read_in_place(snapshot)?;
+    files::open(&snapshot.join("db"))?
+        .lock()
+        .map_err(io_error(snapshot, "lock"))
 }
 
 /// Whether the file name is that of sled's page table (`snap.*`), which sled replaces when it finds that the

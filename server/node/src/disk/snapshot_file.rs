@@ -5,47 +5,51 @@ use crate::disk::files;
 use crate::disk::throttle::{IoThrottle, WRITE_STEP_BYTES};
 use berth_store::{CHUNK_BYTES, Restorer, Store};
 use std::io::{Read as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// Sync periodically, because one large sync at the end would delay WAL syncs.
-const CHUNKS_PER_SYNC: u64 = WRITE_STEP_BYTES / CHUNK_BYTES as u64;
-
-/// Free space required before each batch of chunks. The WAL has priority for the remaining disk space.
+/// Free space required before each step. The WAL has priority for the remaining disk space.
 const MIN_FREE_BYTES: u64 = 8 << 20;
 
-/// Snapshot writing stops being throttled once the WAL has grown by this much, because new log entries stay
-/// in memory until the snapshot is done.
+/// Snapshot writing stops being throttled once the WAL has grown by this much, because the state that it
+/// holds stays in memory until it is done.
 const MAX_WAL_GROWTH_BYTES: u64 = 256 << 20;
 
-fn chunks_file_path(dir: &Path) -> PathBuf {
-    dir.join("chunks")
-}
+const FILE_NAME: &str = "chunks";
 
-/// Writes the snapshot into a new directory and verifies it by reading it back.
-pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<(), DiskError> {
+/// Writes the snapshot into a new directory and verifies it by reading it back. Returns the file's name, length and
+/// checksum.
+pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<(String, (u64, u32)), DiskError> {
     files::create_dir(dir)?;
-    let path = chunks_file_path(dir);
+    let path = dir.join(FILE_NAME);
     let mut file = files::create(&path)?;
     let (mut job, mut length, mut crc) = (throttle.start_job(MAX_WAL_GROWTH_BYTES), 0, 0);
-    for (number, chunk) in store.snapshot_chunks() {
-        if u64::from_be_bytes(number).is_multiple_of(CHUNKS_PER_SYNC) {
-            job.end_step(&file, &path)?;
-            if files::free_bytes(dir)? < MIN_FREE_BYTES {
-                return Err(DiskError::NoSpace { path });
-            }
+    let (mut chunks, mut step) = (store.snapshot_chunks().peekable(), Vec::new());
+    while let Some((_, chunk)) = chunks.next() {
+        step.extend_from_slice(&chunk);
+        if (step.len() as u64) < WRITE_STEP_BYTES && chunks.peek().is_some() {
+            continue;
         }
-        file.write_all(&chunk).map_err(io_error(&path, "write"))?;
-        (length, crc) = (length + chunk.len() as u64, crc32c::crc32c_append(crc, &chunk));
+        if files::free_bytes(dir)? < MIN_FREE_BYTES {
+            return Err(DiskError::NoSpace { path });
+        }
+        job.begin_step();
+        file.write_all(&step).map_err(io_error(&path, "write"))?;
+        (length, crc) = (length + step.len() as u64, crc32c::crc32c_append(crc, &step));
+        step.clear();
+        // One large sync at the end would delay the WAL's.
+        if chunks.peek().is_some() {
+            job.end_step(&file, &path)?;
+        }
     }
     if files::checksum(&path)? != (length, crc) {
         return Err(corruption_error(&path, 0, "snapshot checksum mismatch after writing"));
     }
-    Ok(())
+    Ok((FILE_NAME.to_owned(), (length, crc)))
 }
 
 /// Restores the store from a snapshot directory.
 pub(super) fn read(dir: &Path) -> Result<Store, DiskError> {
-    let path = chunks_file_path(dir);
+    let path = dir.join(FILE_NAME);
     let unreadable = |source| DiskError::Snapshot {
         path: path.clone(),
         source,

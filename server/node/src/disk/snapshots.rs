@@ -7,28 +7,22 @@ use crate::disk::throttle::{FilesPendingDeletion, IoThrottle};
 use crate::disk::{files, snapshot_database, snapshot_file};
 use berth_replica::wal::{LogPosition, RetainedSnapshots, SavedSnapshots};
 use berth_replica::{Membership, SnapshotMeta};
-use berth_store::{BASE_FEATURE_LEVEL, Store, V3_FEATURE_LEVEL};
+use berth_store::{BASE_FEATURE_LEVEL, Store};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Format version for a snapshot in a sled database, which all releases can read. Unknown versions are rejected.
+/// Format version for a snapshot in a sled database, as 0.2.0 wrote small ones without v3. Unknown versions are rejected.
 const SLED_FORMAT_VERSION: u64 = 1;
-/// Format version for a snapshot in a plain file. Used once the log contains v3 commands, which older
-/// releases cannot apply anyway, and for states above [`MAX_DATABASE_SNAPSHOT_BYTES`].
+/// Format version for a snapshot in a plain file, which all releases can read.
 const PLAIN_FILE_FORMAT_VERSION: u64 = 2;
-
 const MANIFEST_FORMAT_NAME: &str = "berth-snapshot";
 
 /// Name of the file that stores the snapshot's command set version ([`SnapshotMeta::level`]). It is separate
 /// from the manifest because older releases reject unknown manifest lines but ignore extra files.
 const FEATURE_LEVEL_FILE: &str = "level";
 const FEATURE_LEVEL_FILE_VERSION: u64 = 1;
-
-/// Largest snapshot that is stored in a sled database. sled needs several times the CPU and I/O of a plain
-/// file and cannot be throttled, so a larger one would stall the WAL for seconds.
-const MAX_DATABASE_SNAPSHOT_BYTES: u64 = 64 << 20;
 
 /// A handle for the thread that writes snapshots.
 #[derive(Clone, Debug)]
@@ -176,16 +170,6 @@ fn database_path(generation: &Path) -> PathBuf {
     generation.join("image")
 }
 
-/// The snapshot's size if it should use the database format; `None` if it should be a plain file.
-fn size_if_sled_format(mark: &SnapshotMeta, store: &Store) -> Option<u64> {
-    if mark.level.max(store.feature_level()) >= V3_FEATURE_LEVEL {
-        return None;
-    }
-    store.snapshot_chunks().try_fold(0, |bytes, (_, chunk)| {
-        Some(bytes + chunk.len() as u64).filter(|bytes| *bytes <= MAX_DATABASE_SNAPSHOT_BYTES)
-    })
-}
-
 /// Writes and syncs a snapshot directory. The caller renames it and syncs the parent.
 fn write_snapshot_dir(
     generation: &Path,
@@ -193,12 +177,33 @@ fn write_snapshot_dir(
     store: &Store,
     throttle: &IoThrottle,
 ) -> Result<(), DiskError> {
-    let snapshot = database_path(generation);
     files::create_dir(generation)?;
-    let version = match size_if_sled_format(mark, store) {
-        Some(bytes) => snapshot_database::write(&snapshot, store, bytes).map(|()| SLED_FORMAT_VERSION),
-        None => snapshot_file::write(&snapshot, store, throttle).map(|()| PLAIN_FILE_FORMAT_VERSION),
-    }?;
+    let file = snapshot_file::write(&database_path(generation), store, throttle)?;
+    write_manifest(
+        generation,
+        mark,
+        store,
+        PLAIN_FILE_FORMAT_VERSION,
+        BTreeMap::from([file]),
+    )
+}
+
+/// Turns a saved snapshot into what 0.2.0 would have written.
+#[cfg(test)]
+pub(super) fn rewrite_as_database(generation: &Path, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
+    let snapshot = database_path(generation);
+    files::remove_tree(&snapshot)?;
+    snapshot_database::write(&snapshot, store)?;
+    write_manifest(generation, mark, store, SLED_FORMAT_VERSION, checksums(&snapshot)?)
+}
+
+fn write_manifest(
+    generation: &Path,
+    mark: &SnapshotMeta,
+    store: &Store,
+    version: u64,
+    checksums: BTreeMap<String, (u64, u32)>,
+) -> Result<(), DiskError> {
     if mark.level > BASE_FEATURE_LEVEL {
         ChecksummedFile::new(FEATURE_LEVEL_FILE, FEATURE_LEVEL_FILE_VERSION)
             .add_line(FEATURE_LEVEL_FILE, mark.level)
@@ -221,7 +226,7 @@ fn write_snapshot_dir(
             .collect();
         document = document.add_line("roster", membership);
     }
-    for (name, (length, crc)) in checksums(&snapshot)? {
+    for (name, (length, crc)) in checksums {
         document = document.add_line("file", format_args!("{length} {crc:08x} {name}"));
     }
     document.write(&manifest_path(generation))

@@ -107,6 +107,11 @@ pub(super) struct ThrottledJob<'a> {
 }
 
 impl ThrottledJob<'_> {
+    /// Leaves the time since the last step out of the next pause, since it was not spent on the disk.
+    pub(super) fn begin_step(&mut self) {
+        self.step_started = Clock::new();
+    }
+
     /// Syncs and pauses after writing [`WRITE_STEP_BYTES`]. The caller must do the job's final sync.
     pub(super) fn end_step(&mut self, file: &File, path: &Path) -> Result<(), DiskError> {
         if self.throttle.is_disabled() {

@@ -36,8 +36,13 @@ fn write_log_with_two_snapshots(scratch: &TempDataDir) {
     });
 }
 
-fn corrupt_database(scratch: &TempDataDir, index: u64) {
-    flip_bit(&scratch.snapshot_path(index, 1).join("image/db"), 300, 4);
+fn corrupt_snapshot(scratch: &TempDataDir, index: u64) {
+    flip_bit(&scratch.snapshot_path(index, 1).join("image/chunks"), 300, 4);
+}
+
+fn rewrite_as_database(scratch: &TempDataDir, index: u64, store: &Store) {
+    let (path, mark) = (scratch.snapshot_path(index, 1), snapshot_meta(index, 1));
+    crate::disk::snapshots::rewrite_as_database(&path, &mark, store).unwrap();
 }
 
 fn check_snapshot(recovered: &Recovered, index: u64) {
@@ -67,8 +72,6 @@ fn snapshot_is_recovered_with_later_entries() {
 fn large_and_empty_snapshots_are_recovered() {
     let scratch = TempDataDir::new();
     let mut large = store_with_keys(2000);
-    // Make the snapshot large enough to be verified chunk by chunk instead of by a full restore. Each value
-    // counts twice, since the v2 event history also stores it.
     for number in 0..5 {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
@@ -83,24 +86,6 @@ fn large_and_empty_snapshots_are_recovered() {
     );
     scratch.with_disk(|disk| save(disk, &snapshot_meta(9, 1), &large));
     assert_eq!(scratch.recover_state().snapshot.unwrap().1.digest(), large.digest());
-}
-
-#[test]
-fn very_large_state_uses_file_format_without_v3() {
-    let scratch = TempDataDir::new();
-    let mut large = Store::new();
-    // Each value is stored twice: under its key and in the v2 event history.
-    for number in 0..33 {
-        let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
-        large.apply(&Kind::Set(put).into()).unwrap();
-    }
-    scratch.with_disk(|disk| {
-        persist(disk, entries(1..=9, 1));
-        save(disk, &snapshot_meta(9, 1), &large);
-    });
-    assert_eq!(file_names(&scratch.snapshot_path(9, 1).join("image")), ["chunks"]);
-    let (found, state) = scratch.recover_state().snapshot.unwrap();
-    assert_eq!((found, state.digest()), (snapshot_meta(9, 1), large.digest()));
 }
 
 #[test]
@@ -129,7 +114,7 @@ fn compaction_keeps_entries_needed_by_older_snapshot() {
     assert_eq!(recovered.entries, entries(201..=300, 1));
     assert_eq!(recovered.hard_state, hard_state(1, 1, 299));
 
-    corrupt_database(&scratch, 200);
+    corrupt_snapshot(&scratch, 200);
     for _ in 0..2 {
         let recovered = scratch.recover_state();
         check_snapshot(&recovered, 100);
@@ -140,7 +125,7 @@ fn compaction_keeps_entries_needed_by_older_snapshot() {
         save(disk, &snapshot_meta(300, 1), &store_with_keys(300));
         disk.compact(300).unwrap();
     });
-    corrupt_database(&scratch, 300);
+    corrupt_snapshot(&scratch, 300);
     check_snapshot(&scratch.recover_state(), 100);
     assert_eq!(scratch.recover_state().entries.len(), 200);
 }
@@ -168,8 +153,8 @@ fn compaction_goes_no_further_than_the_replica_allows() {
 fn compacted_log_without_valid_snapshot_is_rejected() {
     let scratch = TempDataDir::new();
     write_log_with_two_snapshots(&scratch);
-    corrupt_database(&scratch, 200);
-    corrupt_database(&scratch, 100);
+    corrupt_snapshot(&scratch, 200);
+    corrupt_snapshot(&scratch, 100);
     for _ in 0..2 {
         let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
         assert!(matches!(result, Err(DiskError::Corrupt { path, .. })
@@ -263,7 +248,7 @@ fn snapshot_with_newer_format_is_rejected() {
     });
     let manifest = scratch.snapshot_path(5, 1).join("manifest");
     let text = fs::read_to_string(&manifest).unwrap();
-    fs::write(&manifest, text.replace("berth-snapshot 1", "berth-snapshot 3")).unwrap();
+    fs::write(&manifest, text.replace("berth-snapshot 2", "berth-snapshot 3")).unwrap();
     let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
     assert!(matches!(result, Err(DiskError::Version { path, found: 3, known: 2 }) if path == manifest));
 }
@@ -288,7 +273,7 @@ fn received_snapshot_supersedes_earlier_log() {
     assert_eq!(recovered.hard_state, hard_state(3, 2, 100));
 
     // If a snapshot received from the leader is corrupt, opening fails: the older local log cannot rebuild that state.
-    corrupt_database(&scratch, 100);
+    corrupt_snapshot(&scratch, 100);
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
 }
 
@@ -363,7 +348,7 @@ fn snapshots_are_saved_while_the_log_is_written() {
 }
 
 #[test]
-fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
+fn a_corrupt_file_falls_back_to_the_database_of_an_older_release() {
     let scratch = TempDataDir::new();
     let with_v3 = SnapshotMeta {
         level: berth_store::V3_FEATURE_LEVEL,
@@ -375,6 +360,7 @@ fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
         save(disk, &snapshot_meta(100, 1), &store_with_keys(100));
         save(disk, &with_v3, &store_with_keys(2_000));
     });
+    rewrite_as_database(&scratch, 100, &store_with_keys(100));
     let (found, state) = scratch.open().recovered.snapshot.unwrap();
     assert_eq!((found, state.digest()), (with_v3, store_with_keys(2_000).digest()));
     flip_bit(&scratch.snapshot_path(2_000, 1).join("image/chunks"), 9_000, 4);
@@ -393,6 +379,7 @@ fn with_many_snapshots(check: impl Fn(&TempDataDir, &std::path::Path, &Store)) {
         }
         let snapshot = received_snapshot(snapshot_meta(9, 1), state.clone(), Vec::new(), hard_state(1, 0, 9));
         scratch.with_disk(|disk| disk.persist(&snapshot).unwrap());
+        rewrite_as_database(&scratch, 9, &state);
         check(&scratch, &scratch.snapshot_path(9, 1).join("image"), &state);
     }
 }
@@ -439,7 +426,8 @@ fn snapshot_rewritten_by_older_release_is_last_resort() {
 fn rewritten_snapshot_is_used_if_newer_one_is_corrupt() {
     let scratch = TempDataDir::new();
     write_log_with_two_snapshots(&scratch);
-    corrupt_database(&scratch, 200);
+    corrupt_snapshot(&scratch, 200);
+    rewrite_as_database(&scratch, 100, &store_with_keys(100));
     // Simulate a snapshot that sled rewrote, as seen after a restart: it has no page table file, because the
     // rewritten one was deleted for not being in the manifest.
     let database_dir = scratch.snapshot_path(100, 1).join("image");
