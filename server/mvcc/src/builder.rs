@@ -102,7 +102,7 @@ impl Builder {
     pub fn finish(self) -> Keyspace {
         let mut keyspace = self.keyspace;
         keyspace.history.compact(keyspace.compacted);
-        for version in keyspace.live.values().filter(|version| version.lease() != 0) {
+        for version in keyspace.live.iter().filter(|version| version.lease() != 0) {
             let serial = keyspace.leases.grants + 1;
             keyspace.leases.add(version.lease(), MAX_LEASE_SECONDS, serial);
             keyspace.leases.reattach_key(version, 0);

@@ -152,7 +152,7 @@ impl History {
             let Change { version, previous } = &slots.index(position).change;
             if span.contains(version.key()) {
                 match previous {
-                    Some(previous) => keys.insert(previous.shared_key(), previous.clone()),
+                    Some(previous) => keys.insert(previous.clone()),
                     None => keys.remove(version.key()),
                 };
             }

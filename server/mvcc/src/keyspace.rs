@@ -4,6 +4,7 @@ use crate::builder::MAX_REVISION;
 use crate::history::{Change, History};
 use crate::lease::Leases;
 use crate::span::{LiveKeys, Span};
+use crate::twin::Twin;
 use crate::version::{Version, mix_into_hash};
 use berth_etcd3::Error;
 use std::fmt;
@@ -17,7 +18,7 @@ const MEMORY_OVERHEAD_BYTES: u64 = 175;
 /// Keys, their history and leases at one Raft log position. Cloning is cheap.
 #[derive(Clone)]
 pub struct Keyspace {
-    pub(crate) live: LiveKeys,
+    pub(crate) live: Twin<LiveKeys>,
     pub(crate) history: History,
     pub(crate) leases: Leases,
     pub(crate) revision: i64,
@@ -61,7 +62,7 @@ impl fmt::Debug for KeyVersionIter {
 impl Default for Keyspace {
     fn default() -> Keyspace {
         Keyspace {
-            live: LiveKeys::new(),
+            live: Twin::default(),
             history: History::default(),
             leases: Leases::default(),
             revision: FIRST_REVISION,
@@ -156,10 +157,10 @@ impl Keyspace {
     pub fn stored_versions(&self) -> KeyVersionIter {
         let compacted = self.compacted;
         let base = match compacted {
-            0 => LiveKeys::new(),
+            0 => LiveKeys::default(),
             _ => self.history.rewind(compacted, &self.live, Span::new(b"", b"\0")),
         };
-        let base = base.into_iter().map(|(_, version)| version);
+        let base = base.cloned_entries();
         let history = self.history.all_changes().map(|change| change.version);
         KeyVersionIter(Box::new(
             base.filter(move |version| version.mod_revision() < compacted)
@@ -186,6 +187,7 @@ impl Keyspace {
         }
         self.compacted = revision;
         self.history.compact(revision);
+        self.live.catch_up(drop);
         Ok(())
     }
 
@@ -202,13 +204,11 @@ impl Keyspace {
 
     /// Makes a version the current one for its key, and returns the previous one. Does not update the history.
     pub(crate) fn set_current_version(&mut self, version: &Version) -> Option<Version> {
-        let previous = if version.is_tombstone() {
-            self.live.remove(version.key())
-        } else {
+        if !version.is_tombstone() {
             self.live_bytes += version.bytes();
             self.live_digest = self.live_digest.wrapping_add(version.digest());
-            self.live.insert(version.shared_key(), version.clone())
-        };
+        }
+        let previous = self.live.edit(version.clone());
         if let Some(previous) = &previous {
             self.live_bytes -= previous.bytes();
             self.live_digest = self.live_digest.wrapping_sub(previous.digest());

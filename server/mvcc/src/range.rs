@@ -66,12 +66,9 @@ impl RangeResult {
         if self.buffered.is_empty()
             && let Some(rest) = &mut self.rest
         {
-            let bounds = (Bound::Excluded(&rest.after[..]), Bound::Unbounded);
-            let next = rest
-                .live
-                .range::<_, [u8]>(bounds)
-                .take(rest.remaining.min(KEYS_PER_BATCH));
-            self.buffered.extend(next.map(|(_, version)| version.clone()));
+            let next = rest.live.iter_from(Bound::Excluded(&rest.after[..]));
+            self.buffered
+                .extend(next.take(rest.remaining.min(KEYS_PER_BATCH)).cloned());
             rest.remaining -= self.buffered.len();
             rest.after = Bytes::copy_from_slice(self.buffered.back()?.key());
         }
@@ -142,7 +139,7 @@ impl Keyspace {
         let span = Span::new(&range.key, &range.range_end);
         let mut undone = 0;
         let live = if range.revision <= 0 || range.revision == self.revision {
-            Cow::Borrowed(&self.live)
+            Cow::Borrowed(&*self.live)
         } else {
             undone = self.history.rewind_distance(range.revision, &self.live);
             Cow::Owned(self.history.rewind(range.revision, &self.live, span))

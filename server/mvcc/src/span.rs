@@ -1,12 +1,35 @@
 //! The key range denoted by `key` and `range_end`.
 
-use crate::key::SharedKey;
+use crate::index::{Index, Keyed};
+use crate::twin::Editable;
 use crate::version::Version;
-use imbl::OrdMap;
 use std::ops::Bound;
 
 /// The current version of every existing key.
-pub(crate) type LiveKeys = OrdMap<SharedKey, Version>;
+pub(crate) type LiveKeys = Index<Version>;
+
+impl Keyed for Version {
+    fn key(&self) -> &[u8] {
+        Version::key(self)
+    }
+}
+
+impl Editable for LiveKeys {
+    type Edit = Version;
+    type Removed = Option<Version>;
+
+    fn edit(&mut self, version: Version) -> Option<Version> {
+        if version.is_tombstone() {
+            self.remove(version.key())
+        } else {
+            self.insert(version)
+        }
+    }
+
+    fn entry_count(&self) -> usize {
+        self.len()
+    }
+}
 
 /// A key range: a single key if `end` is empty, all keys from `key` on if `end` is `\0`, and otherwise `[key, end)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,10 +73,9 @@ impl<'a> Span<'a> {
     pub(crate) fn versions_in<'l>(self, live: &'l LiveKeys) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
         let is_single = self.end.is_empty();
         let single = is_single.then(|| live.get(self.key)).flatten();
-        let many = (!is_single && !self.is_empty())
-            .then(|| live.range::<_, [u8]>((Bound::Included(self.key), self.upper_bound())));
-        single
-            .into_iter()
-            .chain(many.into_iter().flatten().map(|(_, version)| version))
+        let many = (!is_single && !self.is_empty()).then(|| live.iter_from(Bound::Included(self.key)));
+        let many = many.into_iter().flatten();
+        let is_below_end = move |version: &&Version| self.end == [0] || version.key() < self.end;
+        single.into_iter().chain(many.take_while(is_below_end))
     }
 }

@@ -197,6 +197,10 @@ impl Effects {
                 Effect::ReadReady { id } => self.reply_to_read(id, Ok(0)),
                 Effect::LeaseReady { id, left_ms } => self.reply_to_read(id, Ok(left_ms)),
                 Effect::PreCompactionKeyspace(keyspace) => self.free_compacted_history(keyspace),
+                Effect::Free(nodes) if nodes.count() > MAX_INLINE_DROP_KEYS => {
+                    drop_in_background(|| nodes.into_chunks())
+                }
+                Effect::Free(nodes) => drop(nodes),
                 Effect::ReadFailed { id, error } => self.reply_to_read(id, Err(error)),
                 Effect::WatchOpened {
                     watch,

@@ -46,6 +46,8 @@ pub enum Effect {
     /// The v3 keyspace just before a compaction, so that up-to-date watches can still read the events that
     /// the compaction removes. The caller then frees it off the hot path.
     PreCompactionKeyspace(Arc<Keyspace>),
+    /// The contents of removed v2 directories, for the caller to free off the hot path.
+    Free(berth_store::RemovedNodes),
     /// The quorum read could not be confirmed in time.
     ReadFailed {
         /// The ID of the [`crate::Input::QuorumRead`].

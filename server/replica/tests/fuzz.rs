@@ -96,6 +96,7 @@ impl Cluster {
                     | Effect::ReadReady { .. }
                     | Effect::LeaseReady { .. }
                     | Effect::PreCompactionKeyspace(_)
+                    | Effect::Free(_)
                     | Effect::ReadFailed { .. }
                     | Effect::WatchOpened { .. }
                     | Effect::Notify { .. }

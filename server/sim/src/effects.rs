@@ -30,7 +30,7 @@ impl World {
             Effect::SendSnapshot { message, index, store } => self.send_snapshot(at, message, index, &store),
             Effect::Reply(reply) => self.handle_write_reply(at, &reply),
             Effect::ReadReady { id } => self.on_read_ready(at, id),
-            Effect::LeaseReady { .. } | Effect::PreCompactionKeyspace(_) => Ok(()),
+            Effect::LeaseReady { .. } | Effect::PreCompactionKeyspace(_) | Effect::Free(_) => Ok(()),
             Effect::ReadFailed { id, error } => self.complete_request(at, id, outcome_from_error(&error, self.now)),
             Effect::WatchOpened { watch, index, .. } => self.watches.on_watch_opened(watch, index),
             Effect::Notify { watches, events, last } => watches.iter().try_for_each(|watch| {

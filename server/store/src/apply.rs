@@ -10,7 +10,7 @@ use crate::event::{Event, EventNode};
 use crate::history::History;
 use crate::key::Key;
 use crate::lease::Leases;
-use crate::read::View;
+use crate::pages::RemovedNodes;
 use crate::stats::Stats;
 use crate::tree::{Node, Tree};
 use crate::ttl::Deadlines;
@@ -53,6 +53,8 @@ pub struct ApplyOutcome {
     pub v3: Option<V3Applied>,
     /// For each event that removed a non-empty directory: its index and the tree just before it.
     pub(crate) removals: Vec<(u64, Tree)>,
+    /// The contents of those directories. Freeing many takes long, so the caller may want to do it elsewhere.
+    pub removed: RemovedNodes,
 }
 
 impl ApplyOutcome {
@@ -122,17 +124,9 @@ impl Store {
         &self.auth
     }
 
-    /// An immutable view that readers can hold while the store keeps changing.
-    pub fn view(&self) -> View {
-        View::new(
-            self.tree.clone(),
-            self.leases.clone(),
-            self.index,
-            self.cluster_ms,
-            self.stats,
-            self.auth.clone(),
-            self.v3.clone(),
-        )
+    /// The approximate size of the keys in a snapshot, in bytes.
+    pub fn stored_bytes(&self) -> u64 {
+        self.tree.stored_bytes() as u64 + self.v3().stored_bytes()
     }
 
     /// A hash of the state and history: equal for equal command sequences, and almost certainly different for
@@ -151,7 +145,7 @@ impl Store {
     /// Applies one command. A rejected command changes only cluster time and the counters.
     pub fn apply(&mut self, command: &Command) -> Result<ApplyOutcome, StoreError> {
         self.cluster_ms = self.cluster_ms.max(command.cluster_ms);
-        let result = match &command.kind {
+        let mut result = match &command.kind {
             Kind::Tick => Ok(self.expire_due_keys()),
             Kind::Bump => Ok(self.increment_index()),
             Kind::Auth(change) => self.change_auth(change),
@@ -165,6 +159,12 @@ impl Store {
             | Kind::Delete { .. }
             | Kind::CompareAndDelete { .. } => self.write(&command.kind),
         };
+        // Both free memory, which the spare map must not hold on to.
+        if let Ok(applied) = &mut result
+            && (!applied.removals.is_empty() || command.kind == Kind::Bump)
+        {
+            self.tree.catch_up(&mut applied.removed);
+        }
         self.update_stats(&command.kind, result.is_ok());
         result
     }

@@ -45,6 +45,7 @@ pub use error::{StoreError, code, message};
 pub use event::{Action, Event, EventNode, remaining_seconds};
 pub use history::MAX_HISTORY_EVENTS;
 pub use key::{Key, KeyError, MAX_DEPTH, MAX_KEY_BYTES, Value};
+pub use pages::RemovedNodes;
 pub use position::Position;
 pub use read::{NodeView, View};
 pub use snapshot::{CHUNK_BYTES, Restorer, SnapshotChunks, SnapshotError, restore};

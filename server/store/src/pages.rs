@@ -1,9 +1,9 @@
 //! An ordered map of nodes, split into pages that cache the sum of their hashes, so that a range can be
 //! removed page by page instead of node by node.
 
-use crate::key::Key;
+use crate::key::{Key, descendant_range};
 use crate::tree::Node;
-use imbl::OrdMap;
+use berth_mvcc::{Editable, Index, Keyed};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -14,16 +14,31 @@ const MAX_PAGE_NODES: usize = if cfg!(test) { 8 } else { 1024 };
 /// Approximate memory overhead of a node, excluding its key and value.
 pub(crate) const NODE_OVERHEAD_BYTES: usize = 200;
 
-fn node_memory_bytes(key_bytes: usize, node: &Node) -> usize {
-    NODE_OVERHEAD_BYTES + key_bytes + node.value.as_deref().map_or(0, <[u8]>::len)
+/// A node with its key, and its cached hash, so that values are never rehashed.
+#[derive(Clone)]
+pub(crate) struct Entry {
+    pub(crate) key: Key,
+    pub(crate) node: Arc<Node>,
+    pub(crate) hash: u64,
 }
 
-/// A node with its cached hash, so that values are never rehashed.
-type HashedNode = (Arc<Node>, u64);
+impl Entry {
+    fn memory_bytes(&self) -> usize {
+        NODE_OVERHEAD_BYTES + self.key.as_bytes().len() + self.node.value.as_deref().map_or(0, <[u8]>::len)
+    }
+}
 
-#[derive(Clone, Default)]
+impl Keyed for Entry {
+    fn key(&self) -> &[u8] {
+        self.key.as_bytes()
+    }
+}
+
+#[derive(Clone)]
 struct Page {
-    nodes: OrdMap<Key, HashedNode>,
+    /// It covers the keys from this one up to the next page's start.
+    start: Key,
+    nodes: Index<Entry>,
     /// The sum of the hashes of this page's nodes.
     hash: u64,
     /// The number of nodes with a TTL or lease.
@@ -31,37 +46,111 @@ struct Page {
     bytes: usize,
 }
 
+impl Keyed for Page {
+    fn key(&self) -> &[u8] {
+        self.start.as_bytes()
+    }
+}
+
 impl Page {
-    fn insert(&mut self, key: Key, new: HashedNode) -> Option<HashedNode> {
-        self.hash = self.hash.wrapping_add(new.1);
-        self.expiring += usize::from(new.0.can_expire());
-        let key_bytes = key.as_bytes().len();
-        self.bytes += node_memory_bytes(key_bytes, &new.0);
-        self.nodes
-            .insert(key, new)
-            .inspect(|old| self.subtract_from_totals(key_bytes, old))
-    }
-
-    fn remove(&mut self, key: &[u8]) -> Option<HashedNode> {
-        self.nodes
-            .remove(key)
-            .inspect(|old| self.subtract_from_totals(key.len(), old))
-    }
-
-    fn subtract_from_totals(&mut self, key_bytes: usize, (node, hash): &HashedNode) {
-        self.bytes -= node_memory_bytes(key_bytes, node);
-        self.hash = self.hash.wrapping_sub(*hash);
-        self.expiring -= usize::from(node.can_expire());
-    }
-
-    /// Moves the last `count` nodes to a new page; returns its first key and the page.
-    fn split_off(&mut self, count: usize) -> Option<(Key, Page)> {
-        let moved: Vec<Key> = self.nodes.keys().rev().take(count).cloned().collect();
-        let mut upper = Page::default();
-        for key in moved.iter().rev() {
-            upper.insert(key.clone(), self.remove(key.as_bytes())?);
+    fn new(start: Key) -> Page {
+        Page {
+            start,
+            nodes: Index::default(),
+            hash: 0,
+            expiring: 0,
+            bytes: 0,
         }
-        Some((moved.last()?.clone(), upper))
+    }
+
+    fn insert(&mut self, new: Entry) -> Option<Entry> {
+        self.hash = self.hash.wrapping_add(new.hash);
+        self.expiring += usize::from(new.node.can_expire());
+        self.bytes += new.memory_bytes();
+        self.nodes.insert(new).inspect(|old| self.subtract_from_totals(old))
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        self.nodes.remove(key).inspect(|old| self.subtract_from_totals(old))
+    }
+
+    fn subtract_from_totals(&mut self, old: &Entry) {
+        self.bytes -= old.memory_bytes();
+        self.hash = self.hash.wrapping_sub(old.hash);
+        self.expiring -= usize::from(old.node.can_expire());
+    }
+
+    /// Moves the last `count` nodes to a new page.
+    fn split_off(&mut self, count: usize) -> Option<Page> {
+        let moved = self.nodes.iter().skip(self.nodes.len() - count);
+        let moved: Vec<Key> = moved.map(|entry| entry.key.clone()).collect();
+        let mut upper = Page::new(moved.first()?.clone());
+        for key in &moved {
+            upper.insert(self.remove(key.as_bytes())?);
+        }
+        Some(upper)
+    }
+}
+
+/// The nodes of removed directories.
+#[derive(Clone, Default)]
+pub struct RemovedNodes(Vec<Page>);
+
+impl RemovedNodes {
+    /// The number of entries to free. A node counts once for each copy of the map that had it.
+    pub fn count(&self) -> usize {
+        self.0.iter().map(|page| page.nodes.len()).sum()
+    }
+
+    /// Splits them into small chunks, so that the caller can free the memory incrementally.
+    pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
+        self.0.into_iter()
+    }
+
+    pub(crate) fn append(&mut self, more: RemovedNodes) {
+        self.0.extend(more.0);
+    }
+
+    /// The nodes with a TTL or lease. Pages without one are not read.
+    pub(crate) fn expiring(&self) -> impl Iterator<Item = (&Key, &Node)> {
+        self.0.iter().flat_map(|page| {
+            let nodes = page.nodes.iter().map(|entry| (&entry.key, &*entry.node));
+            nodes.filter(|(_, node)| node.can_expire()).take(page.expiring)
+        })
+    }
+}
+
+impl std::fmt::Debug for RemovedNodes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RemovedNodes({})", self.count())
+    }
+}
+
+#[derive(Clone)]
+pub(crate) enum Edit {
+    Insert(Entry),
+    Remove(Key),
+    RemoveDescendants(Key),
+}
+
+impl Editable for PagedNodeMap {
+    type Edit = Edit;
+    /// The key's previous node, or its descendants.
+    type Removed = (Option<Arc<Node>>, RemovedNodes);
+
+    fn edit(&mut self, edit: Edit) -> Self::Removed {
+        match edit {
+            Edit::Insert(entry) => (self.insert(entry), RemovedNodes::default()),
+            Edit::Remove(key) => (self.remove(key.as_bytes()).map(|old| old.node), RemovedNodes::default()),
+            Edit::RemoveDescendants(key) => {
+                let (from, to) = descendant_range(key.as_bytes());
+                (None, self.remove_between(&from, &to))
+            }
+        }
+    }
+
+    fn entry_count(&self) -> usize {
+        self.len
     }
 }
 
@@ -69,8 +158,8 @@ impl Page {
 /// not observable.
 #[derive(Clone, Default)]
 pub(crate) struct PagedNodeMap {
-    /// Pages by start key; each covers the keys up to the next page's start. No page is empty.
-    pages: OrdMap<Key, Page>,
+    /// No page is empty.
+    pages: Index<Page>,
     len: usize,
     bytes: usize,
     /// The sum of the hashes of all nodes, so it does not depend on the order of writes.
@@ -91,74 +180,77 @@ impl PagedNodeMap {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Arc<Node>> {
-        let (_, page) = self.pages.get_prev(key)?;
-        page.nodes.get(key).map(|(node, _)| node)
+        Some(&self.pages.floor(key)?.nodes.get(key)?.node)
     }
 
-    pub(crate) fn insert(&mut self, key: &Key, node: Node, hash: u64) -> Option<Arc<Node>> {
-        let first = self.pages.get_prev(key.as_bytes());
-        let first = first.map_or_else(Key::root, |(first, _)| first.clone());
-        let is_last = self.pages.get_max().is_some_and(|(last, _)| *last == first);
-        self.bytes += node_memory_bytes(key.as_bytes().len(), &node);
-        let page = self.pages.entry(first).or_default();
-        let old = page.insert(key.clone(), (Arc::new(node), hash));
-        if page.nodes.len() > MAX_PAGE_NODES {
-            // When appending at the end, split off only the new node. Sorted inserts, as in a snapshot
-            // restore, then leave pages full and move no existing nodes.
-            let appends = is_last && page.nodes.get_max().is_some_and(|(last, _)| last == key);
-            let upper = page.split_off(if appends { 1 } else { MAX_PAGE_NODES / 2 });
-            self.pages.extend(upper);
-        }
+    fn page_mut(&mut self, key: &[u8]) -> Option<&mut Page> {
+        let start = self.pages.floor(key)?.start.clone();
+        self.pages.get_mut(start.as_bytes())
+    }
+
+    fn insert(&mut self, new: Entry) -> Option<Arc<Node>> {
         self.len += 1;
-        self.hash = self.hash.wrapping_add(hash);
-        old.map(|old| self.subtract_from_totals(key.as_bytes().len(), old))
+        self.bytes += new.memory_bytes();
+        self.hash = self.hash.wrapping_add(new.hash);
+        let last = self.pages.last().and_then(|page| page.nodes.last());
+        let appends = last.is_some_and(|last| last.key < new.key);
+        let Some(page) = self.page_mut(new.key()) else {
+            let mut first = Page::new(Key::root());
+            first.insert(new);
+            self.pages.insert(first);
+            return None;
+        };
+        let old = page.insert(new);
+        // When appending at the end, split off only the new node. Sorted inserts, as in a snapshot
+        // restore, then leave pages full and move no existing nodes.
+        if page.nodes.len() > MAX_PAGE_NODES
+            && let Some(upper) = page.split_off(if appends { 1 } else { MAX_PAGE_NODES / 2 })
+        {
+            self.pages.insert(upper);
+        }
+        old.map(|old| self.subtract_from_totals(old).node)
     }
 
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Arc<Node>> {
-        let first = self.pages.get_prev(key)?.0.clone();
-        let page = self.pages.get_mut(&first)?;
+    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        let page = self.page_mut(key)?;
         let old = page.remove(key)?;
         if page.nodes.is_empty() {
-            self.pages.remove(&first);
+            let start = page.start.clone();
+            self.pages.remove(start.as_bytes());
         }
-        Some(self.subtract_from_totals(key.len(), old))
+        Some(self.subtract_from_totals(old))
     }
 
-    fn subtract_from_totals(&mut self, key_bytes: usize, (node, hash): HashedNode) -> Arc<Node> {
-        self.bytes -= node_memory_bytes(key_bytes, &node);
+    fn subtract_from_totals(&mut self, old: Entry) -> Entry {
+        self.bytes -= old.memory_bytes();
         self.len -= 1;
-        self.hash = self.hash.wrapping_sub(hash);
-        node
+        self.hash = self.hash.wrapping_sub(old.hash);
+        old
     }
 
-    /// Removes the nodes with `from <= key < to`, calling `on_expiring` for each that has a TTL or lease.
-    pub(crate) fn remove_between(&mut self, from: &[u8], to: &[u8], mut on_expiring: impl FnMut(&Key, &Node)) {
-        let is_within = |key: &Key| (from..to).contains(&key.as_bytes());
-        let starts = (Bound::Included(from), Bound::Excluded(to));
-        let whole = self.pages.range::<_, [u8]>(starts);
-        let whole = whole.filter(|(_, page)| page.nodes.get_max().is_some_and(|(last, _)| is_within(last)));
-        let whole: Vec<Key> = whole.map(|(first, _)| first.clone()).collect();
-        for page in whole.iter().filter_map(|first| self.pages.remove(first)) {
+    /// Removes the nodes with `from <= key < to`.
+    fn remove_between(&mut self, from: &[u8], to: &[u8]) -> RemovedNodes {
+        let whole = self.pages.iter_from(Bound::Included(from));
+        let whole = whole.take_while(|page| page.nodes.last().is_some_and(|last| last.key() < to));
+        let mut removed: Vec<Page> = whole.cloned().collect();
+        for page in &removed {
+            self.pages.remove(page.key());
             self.len -= page.nodes.len();
             self.bytes -= page.bytes;
             self.hash = self.hash.wrapping_sub(page.hash);
-            let nodes = page.nodes.iter().filter(|(_, (node, _))| node.can_expire());
-            nodes
-                .take(page.expiring)
-                .for_each(|(key, (node, _))| on_expiring(key, node));
         }
         let rest = self.range(Bound::Included(from)).map(|(key, _)| key);
-        let rest: Vec<Key> = rest.take_while(|key| is_within(key)).cloned().collect();
-        for key in rest {
-            if let Some(node) = self.remove(key.as_bytes()).filter(|node| node.can_expire()) {
-                on_expiring(&key, &node);
-            }
+        let rest: Vec<Key> = rest.take_while(|key| key.as_bytes() < to).cloned().collect();
+        let mut ends = Page::new(Key::root());
+        for entry in rest.iter().filter_map(|key| self.remove(key.as_bytes())) {
+            ends.insert(entry);
         }
+        removed.push(ends);
+        RemovedNodes(removed)
     }
 
-    pub(crate) fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
-        let pages: Vec<Page> = self.pages.values().cloned().collect();
-        pages.into_iter()
+    pub(crate) fn to_chunks(&self) -> impl Iterator<Item = impl Sized + use<>> + use<> {
+        Vec::from_iter(self.pages.iter().cloned()).into_iter()
     }
 
     /// The nodes starting at a key, in byte order.
@@ -167,20 +259,19 @@ impl PagedNodeMap {
             Bound::Included(key) | Bound::Excluded(key) => key,
             Bound::Unbounded => &[],
         };
-        let first = self.pages.get_prev(key);
-        let first = first.map(|(_, page)| page.nodes.range::<_, [u8]>((from, Bound::Unbounded)));
-        let later = self.pages.range::<_, [u8]>((Bound::Excluded(key), Bound::Unbounded));
+        let first = self.pages.floor(key).map(|page| page.nodes.iter_from(from));
+        let later = self.pages.iter_from(Bound::Excluded(key));
         let all = first
             .into_iter()
             .flatten()
-            .chain(later.flat_map(|(_, page)| &page.nodes));
-        all.map(|(key, (node, _))| (key, node))
+            .chain(later.flat_map(|page| page.nodes.iter()));
+        all.map(|entry| (&entry.key, &entry.node))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Bound, Key, MAX_PAGE_NODES, Node, PagedNodeMap};
+    use super::{Bound, Entry, Key, MAX_PAGE_NODES, Node, PagedNodeMap};
     use std::collections::BTreeMap;
 
     fn key(number: u32) -> Key {
@@ -198,6 +289,11 @@ mod tests {
         }
     }
 
+    fn entry(key: Key, hash: u64) -> Entry {
+        let node = node_with_hash(hash).into();
+        Entry { key, node, hash }
+    }
+
     #[test]
     fn pages_behave_like_a_btree_map() {
         for seed in 0..20 {
@@ -208,18 +304,21 @@ mod tests {
                 let at = key(number);
                 match random.u8(..100) {
                     0 => {
-                        let (to, mut expiring) = (key(number + random.u32(1..200)), BTreeMap::new());
-                        pages.remove_between(at.as_bytes(), to.as_bytes(), |key, node| {
-                            assert!(expiring.insert(key.clone(), node.clone()).is_none());
-                        });
+                        let to = key(number + random.u32(1..200));
+                        let nodes = pages.remove_between(at.as_bytes(), to.as_bytes());
+                        let expiring =
+                            BTreeMap::from_iter(nodes.expiring().map(|(key, node)| (key.clone(), node.clone())));
                         let mut removed = model.split_off(&at);
                         model.append(&mut removed.split_off(&to));
                         removed.retain(|_, node: &mut Node| node.can_expire());
                         assert_eq!(expiring, removed);
                     }
-                    1..25 => assert_eq!(pages.remove(at.as_bytes()).as_deref(), model.remove(&at).as_ref()),
+                    1..25 => assert_eq!(
+                        pages.remove(at.as_bytes()).map(|old| old.node),
+                        model.remove(&at).map(Into::into)
+                    ),
                     _ => {
-                        let old = pages.insert(&at, node_with_hash(hash), hash);
+                        let old = pages.insert(entry(at.clone(), hash));
                         assert_eq!(old.as_deref(), model.insert(at.clone(), node_with_hash(hash)).as_ref());
                     }
                 }
@@ -246,7 +345,7 @@ mod tests {
         ] {
             let mut pages = PagedNodeMap::default();
             for number in numbers {
-                pages.insert(&key(number), node_with_hash(1), 1);
+                pages.insert(entry(key(number), 1));
             }
             assert!(pages.pages.len() <= 800 / min_nodes + 1, "{}", pages.pages.len());
         }

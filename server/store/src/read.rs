@@ -1,5 +1,6 @@
 //! Reads from an immutable view of the store.
 
+use crate::apply::Store;
 use crate::auth::Auth;
 use crate::command::Kind;
 use crate::error::{StoreError, code};
@@ -8,9 +9,10 @@ use crate::key::{Key, Value, descendant_range};
 use crate::lease::Leases;
 use crate::stats::Stats;
 use crate::tree::{LookupResult, Node, Tree};
-use crate::v3::{TokenKey, V3State, V3Write};
+use crate::v3::{TokenKey, V3Write};
 use crate::watch::is_hidden;
 use berth_mvcc::Keyspace;
+use imbl::OrdSet;
 use std::sync::Arc;
 
 /// Maximum value size of an essential write, one that is still accepted when the disk is nearly full.
@@ -25,7 +27,9 @@ pub struct View {
     cluster_ms: u64,
     stats: Stats,
     auth: Auth,
-    v3: V3State,
+    v3: Arc<Keyspace>,
+    manual_learners: OrdSet<u64>,
+    token_key: Option<TokenKey>,
 }
 
 /// A node as returned by a get.
@@ -66,30 +70,27 @@ impl NodeView {
     }
 }
 
+impl Store {
+    /// An immutable view that readers can hold while the store keeps changing.
+    pub fn view(&self) -> View {
+        View {
+            tree: self.tree.clone(),
+            leases: self.leases.clone(),
+            index: self.index,
+            cluster_ms: self.cluster_ms,
+            stats: self.stats,
+            auth: self.auth.clone(),
+            v3: Arc::clone(self.v3()),
+            manual_learners: self.v3.manual_learners.clone(),
+            token_key: self.v3.token_key,
+        }
+    }
+}
+
 impl View {
     /// Splits this view's key tree into small chunks, so that the caller can free the memory incrementally.
     pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         self.tree.into_chunks()
-    }
-
-    pub(crate) fn new(
-        tree: Tree,
-        leases: Leases,
-        index: u64,
-        cluster_ms: u64,
-        stats: Stats,
-        auth: Auth,
-        v3: V3State,
-    ) -> View {
-        View {
-            tree,
-            leases,
-            index,
-            cluster_ms,
-            stats,
-            auth,
-            v3,
-        }
     }
 
     /// The index of the last change in this view.
@@ -114,12 +115,12 @@ impl View {
 
     /// The keys and leases of the v3 API.
     pub fn v3(&self) -> &Arc<Keyspace> {
-        &self.v3.keyspace
+        &self.v3
     }
 
     /// Whether the member stays a learner until a client explicitly promotes it.
     pub fn needs_manual_promotion(&self, id: u64) -> bool {
-        self.v3.manual_learners.contains(&id)
+        self.manual_learners.contains(&id)
     }
 
     /// Whether a command must still be accepted when the log is nearly out of disk space: deletes, and
@@ -154,7 +155,7 @@ impl View {
 
     /// Approximate memory used by the v2 and v3 keys, including the v3 history.
     pub fn memory_bytes(&self) -> u64 {
-        self.tree.memory_bytes() as u64 + self.v3.keyspace.bytes()
+        self.tree.memory_bytes() as u64 + self.v3.bytes()
     }
 
     /// Whether a node exists.
@@ -164,7 +165,7 @@ impl View {
 
     /// The secret that v3's tokens are signed with; none before the first login.
     pub fn token_key(&self) -> Option<&TokenKey> {
-        self.v3.token_key.as_ref()
+        self.token_key.as_ref()
     }
 
     /// How many nodes there are, hidden ones included.

@@ -6,7 +6,6 @@ use crate::event::Event;
 use crate::history::History;
 use crate::key::{Key, Value};
 use crate::tree::Node;
-use std::sync::Arc;
 
 fn is_event_in_directory(event: &Event, directory: &Key) -> bool {
     event.node.key == *directory || directory.is_ancestor_of(&event.node.key)
@@ -65,7 +64,7 @@ impl Store {
             }
         }
         while self.expire_due_keys().more_due {}
-        let keyspace = Arc::make_mut(&mut self.v3.keyspace);
+        let keyspace = self.v3.keyspace_mut();
         for (id, lease) in keyspace.clone().leases() {
             if lease.ttl.unsigned_abs() <= elapsed_secs.saturating_add(margin_secs) {
                 keyspace.expire(id, lease.serial);

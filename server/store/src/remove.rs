@@ -67,11 +67,13 @@ impl Store {
         let index = self.index + 1;
         let prev = Some(self.build_event_node(key, node));
         if node.is_dir() && self.tree.descendants(key.as_bytes()).next().is_some() {
-            applied.removals.push((index, self.tree.clone()));
-            self.tree.remove_descendants(key, |key, node| {
+            applied.removals.push((index, self.tree.detached()));
+            let removed = self.tree.remove_descendants(key);
+            for (key, node) in removed.expiring() {
                 self.deadlines.cancel(node.deadline, key);
                 self.leases.reattach(key, node.lease, None);
-            });
+            }
+            applied.removed.append(removed);
             self.leases.revoke_below(key, self.cluster_ms);
         }
         self.remove_node(key);

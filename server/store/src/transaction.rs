@@ -36,20 +36,22 @@ impl Store {
             self.check_precondition(requirement)
                 .map_err(|error| add_key_to_error(&requirement.key, error))?;
         }
-        // Take the large event history out of the store so that cloning the store for rollback is cheap. The
-        // writes do not need it.
+        // The history gets the events only once all writes have succeeded.
         let history = std::mem::take(&mut self.history);
-        let before = self.clone();
+        let savepoint = self.tree.savepoint();
+        let before = (self.deadlines.clone(), self.leases.clone(), self.index, self.stats);
         let mut all = ApplyOutcome::default();
         for kind in &transaction.writes {
             match self.write(kind) {
                 Ok(applied) => {
                     all.events.extend(applied.events);
                     all.removals.extend(applied.removals);
+                    all.removed.append(applied.removed);
                     self.update_stats(kind, true);
                 }
                 Err(error) => {
-                    *self = before;
+                    self.tree.roll_back(savepoint);
+                    (self.deadlines, self.leases, self.index, self.stats) = before;
                     self.history = history;
                     self.update_stats(kind, false);
                     let error = StoreError {

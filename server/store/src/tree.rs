@@ -5,10 +5,14 @@
 use crate::digest::{mix, mix_bytes, mix_optional};
 use crate::key::{Key, Value, descendant_range};
 use crate::lease::LeaseNumber;
-use crate::pages::PagedNodeMap;
+use crate::pages::{Edit, Entry, NODE_OVERHEAD_BYTES, PagedNodeMap, RemovedNodes};
+use berth_mvcc::{Savepoint, Twin};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
+
+/// What a node takes in a snapshot beside its key and value, roughly.
+const STORED_OVERHEAD_BYTES: usize = 16;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
@@ -61,7 +65,7 @@ pub(crate) enum LookupResult {
 /// The v2 node tree; clones are cheap and share all data.
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
-    nodes: PagedNodeMap,
+    nodes: Twin<PagedNodeMap>,
 }
 
 impl Tree {
@@ -104,25 +108,46 @@ impl Tree {
         self.nodes.memory_bytes()
     }
 
+    pub(crate) fn stored_bytes(&self) -> usize {
+        self.memory_bytes() - self.len() * (NODE_OVERHEAD_BYTES - STORED_OVERHEAD_BYTES)
+    }
+
     /// The sum of the hashes of all nodes.
     pub(crate) fn hash(&self) -> u64 {
         self.nodes.hash()
     }
 
     pub(crate) fn insert(&mut self, key: &Key, node: Node) -> Option<Arc<Node>> {
-        let hash = node.hash(key);
-        self.nodes.insert(key, node, hash)
+        let (hash, key, node) = (node.hash(key), key.clone(), Arc::new(node));
+        self.nodes.edit(Edit::Insert(Entry { key, node, hash })).0
     }
 
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Arc<Node>> {
-        self.nodes.remove(key.as_bytes())
+        self.nodes.edit(Edit::Remove(key.clone())).0
     }
 
-    /// Removes all descendants of a key, calling `on_expiring` for each that has a TTL or lease. Only those
-    /// have a per-node cost.
-    pub(crate) fn remove_descendants(&mut self, key: &Key, on_expiring: impl FnMut(&Key, &Node)) {
-        let (from, to) = descendant_range(key.as_bytes());
-        self.nodes.remove_between(&from, &to, on_expiring);
+    /// Removes all descendants of a key, at a cost that depends on their pages.
+    pub(crate) fn remove_descendants(&mut self, key: &Key) -> RemovedNodes {
+        self.nodes.edit(Edit::RemoveDescendants(key.clone())).1
+    }
+
+    /// See [`Twin::catch_up`].
+    pub(crate) fn catch_up(&mut self, removed: &mut RemovedNodes) {
+        self.nodes.catch_up(|(_, pages)| removed.append(pages));
+    }
+
+    /// See [`Twin::detached`].
+    pub(crate) fn detached(&self) -> Tree {
+        let nodes = self.nodes.detached();
+        Tree { nodes }
+    }
+
+    pub(crate) fn savepoint(&mut self) -> Savepoint<PagedNodeMap> {
+        self.nodes.savepoint()
+    }
+
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint<PagedNodeMap>) {
+        self.nodes.roll_back(savepoint);
     }
 
     /// All descendants of a key, in byte order.
@@ -144,7 +169,7 @@ impl Tree {
     }
 
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
-        self.nodes.into_chunks()
+        self.nodes.to_chunks()
     }
 
     /// The nodes after a key, in byte order.

@@ -15,7 +15,7 @@ use berth_etcd3::kv::{Operation, TxnRequest};
 use berth_etcd3::{Error, Message as _};
 use berth_mvcc::{Keyspace, TxnOutcome};
 use imbl::OrdSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Approximate memory overhead of a compare or a write, excluding its data.
 const OPERATION_OVERHEAD_BYTES: usize = 256;
@@ -90,9 +90,18 @@ pub struct V3Applied {
 /// The store's v3 state, apart from users and roles.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct V3State {
-    pub(crate) keyspace: Arc<Keyspace>,
+    keyspace: Keyspace,
+    /// The readers' clone, made when the first of them asks. The original stays here, since it has the spare map.
+    shared: OnceLock<Arc<Keyspace>>,
     pub(crate) manual_learners: OrdSet<u64>,
     pub(crate) token_key: Option<TokenKey>,
+}
+
+impl V3State {
+    pub(crate) fn keyspace_mut(&mut self) -> &mut Keyspace {
+        self.shared.take();
+        &mut self.keyspace
+    }
 }
 
 impl V3Write {
@@ -145,12 +154,12 @@ impl V3Write {
 impl Store {
     /// The keys and leases of the v3 API.
     pub fn v3(&self) -> &Arc<Keyspace> {
-        &self.v3.keyspace
+        self.v3.shared.get_or_init(|| Arc::new(self.v3.keyspace.clone()))
     }
 
     /// Replaces the v3 keys and leases. Only for a store that has no log entries yet.
     pub fn set_v3(&mut self, keyspace: Keyspace) {
-        self.v3.keyspace = Arc::new(keyspace);
+        *self.v3.keyspace_mut() = keyspace;
     }
 
     /// Whether the member stays a learner until a client explicitly promotes it.
@@ -177,34 +186,34 @@ impl Store {
 
     fn write_v3(&mut self, caller: &Caller, write: &V3Write) -> Result<Option<TxnOutcome>, Error> {
         let permissions = self.auth.caller_permissions(caller)?;
-        let keyspace = &mut self.v3.keyspace;
+        let keyspace = &self.v3.keyspace;
         match write {
             V3Write::Txn(txn) => {
                 permissions.check_txn(txn, keyspace)?;
-                return Arc::make_mut(keyspace).txn(txn).map(Some);
+                return self.v3.keyspace_mut().txn(txn).map(Some);
             }
             V3Write::LimitedTxn { txn, max_steps, quota } => {
                 permissions.check_txn(txn, keyspace)?;
                 keyspace.check_cost(txn, *max_steps, *quota)?;
-                return Arc::make_mut(keyspace).txn(txn).map(Some);
+                return self.v3.keyspace_mut().txn(txn).map(Some);
             }
             V3Write::SetTokenKey(key) => {
                 permissions.check_root()?;
                 self.v3.token_key.get_or_insert(*key);
             }
-            V3Write::Grant { id, ttl } => Arc::make_mut(keyspace).grant(*id, *ttl)?,
+            V3Write::Grant { id, ttl } => self.v3.keyspace_mut().grant(*id, *ttl)?,
             V3Write::Revoke(id) => {
                 permissions.check_lease(*id, keyspace)?;
-                Arc::make_mut(keyspace).revoke(*id)?;
+                self.v3.keyspace_mut().revoke(*id)?;
             }
             V3Write::Compact(revision) => {
                 permissions.check_root()?;
-                Arc::make_mut(keyspace).compact(*revision)?;
+                self.v3.keyspace_mut().compact(*revision)?;
             }
             V3Write::Expire(leases) => {
                 permissions.check_root()?;
                 for (id, serial) in leases {
-                    Arc::make_mut(keyspace).expire(*id, *serial);
+                    self.v3.keyspace_mut().expire(*id, *serial);
                 }
             }
             V3Write::MarkManualLearner(id) => {
