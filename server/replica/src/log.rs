@@ -16,6 +16,10 @@ use std::collections::VecDeque;
 /// Upper estimate of an entry's memory overhead, excluding its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
+/// One step frees this many compacted entries, or that part of them. All at once would stall the writes.
+const MIN_FREED_ENTRIES: usize = 512;
+const FREED_PART: usize = 64;
+
 pub(crate) struct Log {
     /// The recovered hard state, which Raft reads only at startup.
     initial: HardState,
@@ -23,6 +27,8 @@ pub(crate) struct Log {
     /// Index and term of the entry preceding the first retained entry.
     base: (u64, u64),
     entries: VecDeque<Entry>,
+    /// How many of the first `entries` are compacted, and only wait to be freed.
+    discarded: usize,
     /// The snapshot to send to members that are too far behind.
     latest: Option<(SnapshotMeta, Store)>,
     /// Set when Raft asks for a snapshot to send and no existing one is recent enough.
@@ -70,6 +76,7 @@ impl Log {
             membership,
             base: (meta.index, meta.term),
             entries: kept,
+            discarded: 0,
             latest: None,
             snapshot_requested: Cell::new(false),
         };
@@ -87,7 +94,7 @@ impl Log {
 
     /// Whether an entry after index `after` removes the member.
     pub(crate) fn has_removal_after(&self, id: u64, after: u64) -> bool {
-        let later = self.entries.iter().rev().take_while(|entry| entry.index > after);
+        let later = self.retained().rev().take_while(|entry| entry.index > after);
         let changes = later.filter(|entry| !entry::is_normal(entry));
         changes
             .filter_map(decode_membership_change)
@@ -102,13 +109,14 @@ impl Log {
             first.index > self.base.0 && first.index <= self.last_entry_index() + 1,
             "raft appends contiguously"
         );
-        self.entries.truncate(index_distance(self.base.0 + 1, first.index));
+        self.entries.truncate(self.position(first.index));
         self.entries.extend(entries.iter().cloned());
     }
 
     /// Resets the log to start after a received snapshot.
     pub(crate) fn reset_to_snapshot(&mut self, meta: &SnapshotMeta) {
         self.entries.clear();
+        self.discarded = 0;
         self.base = (meta.index, meta.term);
         self.latest = None;
     }
@@ -120,17 +128,34 @@ impl Log {
             return;
         }
         let Ok(term) = self.term(through) else { return };
-        self.entries.drain(..index_distance(self.base.0, through));
+        self.discarded = self.position(through + 1);
         self.base = (through, term);
         if self.latest.as_ref().is_some_and(|(meta, _)| meta.index < through) {
             self.latest = None;
         }
     }
 
+    /// Frees some of the compacted entries.
+    pub(crate) fn free_some(&mut self) {
+        let count = self.discarded.min(MIN_FREED_ENTRIES.max(self.discarded / FREED_PART));
+        self.entries.drain(..count);
+        self.discarded -= count;
+    }
+
+    fn retained(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.entries.range(self.discarded..)
+    }
+
+    /// Where the entry with this index, which is above the base, is in `entries`.
+    fn position(&self, index: u64) -> usize {
+        let distance = usize::try_from(index.saturating_sub(self.base.0 + 1)).unwrap_or(usize::MAX);
+        distance.saturating_add(self.discarded)
+    }
+
     /// The index to compact through so that the remaining entries use at most `bytes` of memory.
     pub(crate) fn compaction_index_for_budget(&self, bytes: u64) -> u64 {
         let mut total = 0;
-        let over_budget = self.entries.iter().rev().find(|entry| {
+        let over_budget = self.retained().rev().find(|entry| {
             total += entry_memory_size(entry);
             total > bytes
         });
@@ -169,11 +194,6 @@ fn implied_commit_index(entries: &VecDeque<Entry>) -> u64 {
     changes.map(|entry| entry.index).nth(1).unwrap_or(0)
 }
 
-/// `to - from` for two log indexes, as a saturating `usize` offset into the in-memory entries.
-fn index_distance(from: u64, to: u64) -> usize {
-    usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX)
-}
-
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState::new(self.initial.clone(), self.membership.conf_state()))
@@ -193,13 +213,9 @@ impl Storage for Log {
             return Err(StorageError::Unavailable.into());
         }
         let limit = max_size.into().unwrap_or(u64::MAX);
-        let first = self.base.0 + 1;
         let mut size = 0;
         let mut found = Vec::new();
-        for entry in self
-            .entries
-            .range(index_distance(first, low)..index_distance(first, high))
-        {
+        for entry in self.entries.range(self.position(low)..self.position(high)) {
             size += entry.encoded_len() as u64;
             // Always return at least one entry, or an oversized entry could never be sent.
             if size > limit && !found.is_empty() {
@@ -217,7 +233,7 @@ impl Storage for Log {
         if index < self.base.0 {
             return Err(StorageError::Compacted.into());
         }
-        let entry = self.entries.get(index_distance(self.base.0 + 1, index));
+        let entry = self.entries.get(self.position(index));
         entry
             .map(|entry| entry.term)
             .ok_or_else(|| StorageError::Unavailable.into())

@@ -163,9 +163,7 @@ impl Replica {
                 }
             }
             Input::SnapshotSaved { index } => self.on_snapshot_saved(index),
-            Input::SnapshotFailed { index } => {
-                self.snapshots.finish(index);
-            }
+            Input::SnapshotFailed { index } => self.snapshots.has_failed |= self.snapshots.finish(index),
             Input::Renewals { possible } => {
                 self.clock.set_paused(!possible, self.now);
                 self.ticks_with_leader = TicksWithLeader::default();
@@ -332,6 +330,7 @@ impl Replica {
             }
         }
         self.take_snapshot_if_needed();
+        self.consensus.log_mut().free_some();
         self.report_leader_change();
         Ok(())
     }
@@ -396,9 +395,12 @@ impl Replica {
                 .push(Effect::PreCompactionKeyspace(Arc::clone(self.store.v3())));
         }
         self.ticks_with_leader = TicksWithLeader::default();
-        let outcome = self.store.apply(&command);
-        if let Ok(applied) = &outcome {
+        let mut outcome = self.store.apply(&command);
+        if let Ok(applied) = &mut outcome {
             self.watches.notify(applied, &mut self.effects);
+            if applied.removed.count() > 0 {
+                self.effects.push(Effect::Free(std::mem::take(&mut applied.removed)));
+            }
         }
         if let Kind::V3(v3) = &command.kind {
             self.sync_lease_deadlines(&v3.write, entry.term);
