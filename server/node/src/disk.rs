@@ -21,6 +21,7 @@ mod known_peers;
 mod lock;
 mod log;
 mod preallocate;
+mod preload;
 mod snapshot_database;
 mod snapshot_file;
 mod snapshots;
@@ -184,7 +185,8 @@ impl Disk {
         files::create_dir(&snapshots_dir)?;
         let metrics = Arc::new(DiskMetrics::default());
         let snapshots = Snapshots::open(&snapshots_dir, IoThrottle::new(Arc::clone(&metrics)))?;
-        let (mut log, replay) = Log::open(&log_dir, &options, origin.is_none(), Arc::clone(&metrics))?;
+        let open_log = |needed_from| Log::open(&log_dir, &options, origin.is_none(), needed_from, Arc::clone(&metrics));
+        let (mut log, replay, preloaded) = preload::read(&log_dir, &snapshots, open_log)?;
         let origin = match origin {
             Some(origin) => origin,
             // Create a new member identity only if the log is empty, as after an interrupted first start.
@@ -200,7 +202,7 @@ impl Disk {
                 ));
             }
         };
-        let recovered = log.recover(replay, &snapshots)?;
+        let recovered = log.recover(replay, &preloaded)?;
         let disk = Disk {
             log,
             snapshots,

@@ -2,6 +2,7 @@
 
 use crate::error::CodecError;
 use prost::Message as _;
+use prost::bytes::Bytes;
 use raft::eraftpb::{Entry, Message};
 
 /// The largest entry: a value of 1.5 MiB (the limit of a request body), its key, and the framing.
@@ -17,7 +18,12 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 
 /// Decodes a log entry.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
-    check_size(bytes, MAX_ENTRY_BYTES)?;
+    decode_shared_entry(Bytes::copy_from_slice(bytes))
+}
+
+/// Decodes a log entry whose data refers to `bytes`.
+pub(crate) fn decode_shared_entry(bytes: Bytes) -> Result<Entry, CodecError> {
+    check_size(&bytes, MAX_ENTRY_BYTES)?;
     Entry::decode(bytes).map_err(CodecError::Malformed)
 }
 

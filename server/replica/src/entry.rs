@@ -7,6 +7,9 @@ use raft::eraftpb::{Entry, EntryType};
 
 pub(crate) const PROPOSAL_ID_BYTES: usize = 16;
 
+/// Unused capacity that is not worth returning to the allocator.
+const MAX_SPARE_BYTES: usize = 64;
+
 /// Identifies the request behind a log entry: an ID unique to each start of the proposing member
 /// (`incarnation`), and a sequence number within that run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,10 +20,11 @@ pub(crate) struct ProposalId {
 
 impl ProposalId {
     pub(crate) fn encode(self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(PROPOSAL_ID_BYTES);
-        bytes.extend_from_slice(&self.incarnation.to_be_bytes());
-        bytes.extend_from_slice(&self.sequence.to_be_bytes());
-        bytes
+        self.to_bytes().to_vec()
+    }
+
+    fn to_bytes(self) -> [u8; PROPOSAL_ID_BYTES] {
+        (u128::from(self.incarnation) << 64 | u128::from(self.sequence)).to_be_bytes()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<ProposalId, CodecError> {
@@ -38,9 +42,14 @@ fn read_big_endian_u64(bytes: &[u8]) -> u64 {
 
 /// Encodes an entry to propose. Raft assigns its term and index.
 pub(crate) fn encode(origin: ProposalId, command: &Command) -> Entry {
-    // Put the command and its request ID (`origin`) in one exact-size allocation, to save memory while the
-    // log retains the entry.
-    let mut data = Bytes::from([command.encode().as_slice(), &origin.encode()].concat());
+    // The command and its request ID (`origin`) share one allocation, to save memory while the log retains the entry.
+    let mut data = command.encode();
+    data.reserve_exact(PROPOSAL_ID_BYTES);
+    data.extend_from_slice(&origin.to_bytes());
+    if data.capacity() - data.len() > MAX_SPARE_BYTES {
+        data.shrink_to_fit();
+    }
+    let mut data = Bytes::from(data);
     Entry {
         context: data.split_off(data.len() - PROPOSAL_ID_BYTES),
         data,
@@ -51,7 +60,7 @@ pub(crate) fn encode(origin: ProposalId, command: &Command) -> Entry {
 /// Decodes an entry created by [`encode`].
 pub(crate) fn decode(entry: &Entry) -> Result<(ProposalId, Command), CodecError> {
     let origin = ProposalId::decode(&entry.context)?;
-    let command = Command::decode(&entry.data).map_err(CodecError::Command)?;
+    let command = Command::decode_shared(&entry.data).map_err(CodecError::Command)?;
     Ok((origin, command))
 }
 

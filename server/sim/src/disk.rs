@@ -320,7 +320,7 @@ impl Disk {
     fn recover_from_files(&mut self) -> Result<Recovered, DiskError> {
         self.snapshot_files.open()?;
         let files = self.files.clone();
-        let opened = wal::open(files, Path::new(WAL_DIR), self.segment_bytes, !self.initialized)?;
+        let opened = wal::open(files, Path::new(WAL_DIR), self.segment_bytes, !self.initialized, 0)?;
         let OpenedJournal {
             journal,
             replay,

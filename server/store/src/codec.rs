@@ -1,6 +1,7 @@
 //! Encoding primitives shared by commands and snapshots: varints and length-prefixed byte strings.
 
 use crate::key::{Key, KeyError};
+use berth_etcd3::{Bytes, Message};
 
 /// A decoding error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,11 +99,27 @@ impl Writer {
     }
 }
 
-pub(crate) struct Reader<'a>(&'a [u8]);
+/// The unread bytes, and the buffer that they lie in, if it can be shared.
+pub(crate) struct Reader<'a>(&'a [u8], Option<&'a Bytes>);
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader(bytes)
+        Reader(bytes, None)
+    }
+
+    /// Reads a part of `buffer`.
+    pub(crate) fn within(buffer: &'a Bytes, part: &'a [u8]) -> Reader<'a> {
+        Reader(part, Some(buffer))
+    }
+
+    /// Decodes a protobuf message without copying its fields. They keep the buffer alive, so must not be stored.
+    pub(crate) fn transient_message<M: Message + Default>(&mut self) -> Result<M, CodecError> {
+        let bytes = self.bytes()?;
+        let message = match self.1 {
+            Some(buffer) => M::decode(buffer.slice_ref(bytes)),
+            None => M::decode(bytes),
+        };
+        message.map_err(|_| CodecError::Message)
     }
 
     pub(crate) fn remaining(&self) -> usize {

@@ -22,10 +22,11 @@ use crate::lease::{Lease, LeaseNumber};
 use crate::stats::Stats;
 use crate::tree::{LookupResult, Node};
 use crate::v3;
+use berth_etcd3::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Maximum chunk size; small enough for sled to store inline in its pages.
+/// Maximum chunk size. Older versions refuse larger ones.
 pub const CHUNK_BYTES: usize = 8 << 10;
 
 /// The base snapshot format version. Unknown versions are rejected.
@@ -435,14 +436,17 @@ impl Restorer {
         }
         self.sequence += 1;
         self.bytes.extend_from_slice(chunk);
-        let bytes = std::mem::take(&mut self.bytes);
+        if next_record(&self.bytes, 0)?.is_none() {
+            return Ok(());
+        }
+        let bytes = Bytes::from(std::mem::take(&mut self.bytes));
         let mut at = 0;
         while let Some((record, end)) = next_record(&bytes, at)? {
-            self.restore_record(record)?;
+            self.restore_record(&bytes, record)?;
             at = end;
         }
-        self.bytes = bytes;
-        self.bytes.drain(..at);
+        self.bytes.reserve(bytes.len() - at + CHUNK_BYTES);
+        self.bytes.extend_from_slice(&bytes[at..]);
         Ok(())
     }
 
@@ -454,8 +458,8 @@ impl Restorer {
         Ok(self.store)
     }
 
-    fn restore_record(&mut self, record: &[u8]) -> Result<(), SnapshotError> {
-        let mut from = Reader::new(record);
+    fn restore_record(&mut self, buffer: &Bytes, record: &[u8]) -> Result<(), SnapshotError> {
+        let mut from = Reader::within(buffer, record);
         let tag = from.byte()?;
         match (tag, &self.header) {
             _ if self.ended => return Err(SnapshotError::Order { tag }),

@@ -3,7 +3,7 @@
 use crate::clock::Clock;
 use crate::disk::error::{DiskError, io_error};
 use crate::disk::preallocate::{FreeSpace, SegmentPreparer};
-use crate::disk::snapshots::Snapshots;
+use crate::disk::preload::PreloadedSnapshots;
 use crate::disk::stats::DiskMetrics;
 use crate::disk::throttle::IoThrottle;
 use crate::disk::{Options, files};
@@ -21,11 +21,12 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Opens the WAL in `dir`. It may be missing only for a `fresh` member.
+    /// Opens the WAL in `dir`. It may be missing only for a `fresh` member. See [`wal::open`] for `needed_from`.
     pub(super) fn open(
         dir: &Path,
         options: &Options,
         fresh: bool,
+        needed_from: u64,
         metrics: Arc<DiskMetrics>,
     ) -> Result<(Log, ReplayedLog), DiskError> {
         let OpenedJournal {
@@ -41,6 +42,7 @@ impl Log {
             dir,
             options.segment_bytes,
             fresh,
+            needed_from,
         )?;
         let preparer = SegmentPreparer::start(dir, options, IoThrottle::new(metrics), spares, next)?;
         Ok((Log { journal, preparer }, replay))
@@ -76,7 +78,11 @@ impl Log {
     }
 
     /// Recovers the state from a snapshot and the WAL.
-    pub(super) fn recover(&mut self, replay: ReplayedLog, snapshots: &Snapshots) -> Result<Recovered, DiskError> {
+    pub(super) fn recover(
+        &mut self,
+        replay: ReplayedLog,
+        snapshots: &PreloadedSnapshots<'_>,
+    ) -> Result<Recovered, DiskError> {
         let Log { journal, preparer } = self;
         wal::recover(journal, &mut || preparer.take(), replay, snapshots)
     }

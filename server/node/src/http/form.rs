@@ -8,6 +8,8 @@ use std::fmt::Write as _;
 /// Maximum number of fields in query and body combined. Only about twenty are meaningful.
 pub(crate) const MAX_FIELDS: usize = 32;
 
+const FORM_TYPE: &[u8] = b"application/x-www-form-urlencoded";
+
 /// The recognized parameters; others are ignored. The first occurrence wins, and the body takes precedence
 /// over the query.
 #[derive(Debug, Default)]
@@ -146,10 +148,13 @@ pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str>
     let Some(text) = content_type.filter(|text| !text.is_empty()) else {
         return Ok(false);
     };
+    if text == FORM_TYPE {
+        return Ok(true);
+    }
     let mut parts = text.split(|byte| *byte == b';');
     let kind = parts.next().unwrap_or_default().trim_ascii();
     check_media_type(kind)?;
-    let form = kind.eq_ignore_ascii_case(b"application/x-www-form-urlencoded");
+    let form = kind.eq_ignore_ascii_case(FORM_TYPE);
     // Validate the `Content-Type` parameters, if any. A lone trailing semicolon is allowed.
     let rest = &text[text.iter().position(|byte| *byte == b';').unwrap_or(text.len())..];
     if !rest.trim_ascii_end().strip_prefix(b";").unwrap_or_default().is_empty() {

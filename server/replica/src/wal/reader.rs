@@ -22,12 +22,19 @@ pub struct OpenedJournal<F: Files> {
     pub next: u64,
 }
 
-/// Opens the WAL in `dir`. It may be missing only for a new (`fresh`) member.
-pub fn open<F: Files>(files: F, dir: &Path, segment_bytes: u64, fresh: bool) -> Result<OpenedJournal<F>, F::Error> {
+/// Opens the WAL in `dir`. It may be missing only for a new (`fresh`) member. Entries before the index
+/// `needed_from` may lack their data, so recovery then needs a snapshot at that index.
+pub fn open<F: Files>(
+    files: F,
+    dir: &Path,
+    segment_bytes: u64,
+    fresh: bool,
+    needed_from: u64,
+) -> Result<OpenedJournal<F>, F::Error> {
     // Remove a partially created segment left by a previous run.
     files.remove(&dir.join(TEMP_SEGMENT_NAME))?;
     let mut reader = Reader::new(&files, dir, segment_bytes);
-    reader.read_all(fresh)?;
+    reader.read_all(fresh, needed_from)?;
     let Reader {
         replay,
         older,
@@ -79,7 +86,7 @@ impl<'a, F: Files> Reader<'a, F> {
         }
     }
 
-    fn read_all(&mut self, fresh: bool) -> Result<(), F::Error> {
+    fn read_all(&mut self, fresh: bool, needed_from: u64) -> Result<(), F::Error> {
         let paths = self.files.list(self.dir)?;
         let numbered = paths
             .iter()
@@ -90,7 +97,7 @@ impl<'a, F: Files> Reader<'a, F> {
                 return Err(corruption_error(path, 0, "a segment before this one is missing").into());
             }
             before = Some(number);
-            self.read(number, path)?;
+            self.read(number, path, needed_from)?;
         }
         if before.is_none() && !fresh {
             return Err(corruption_error(self.dir, 0, "this member's log is missing").into());
@@ -98,7 +105,7 @@ impl<'a, F: Files> Reader<'a, F> {
         Ok(())
     }
 
-    fn read(&mut self, number: u64, path: &Path) -> Result<(), F::Error> {
+    fn read(&mut self, number: u64, path: &Path, needed_from: u64) -> Result<(), F::Error> {
         let bytes = self.files.read(path, MAX_SEGMENT_BYTES)?;
         if self.current.is_some() && segment::is_all_zeros(&bytes) {
             return self.files.remove(path);
@@ -117,9 +124,7 @@ impl<'a, F: Files> Reader<'a, F> {
             }
             None => {}
         }
-        for record in &scan.records {
-            self.replay.apply(path, record)?;
-        }
+        self.replay.apply(path, &bytes, &scan, needed_from)?;
         self.next = number + 1;
         let max_index = scan.records.iter().map(|record| record.index).max().unwrap_or(0);
         if scan.sealed {

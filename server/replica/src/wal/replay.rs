@@ -1,10 +1,11 @@
 //! Replays WAL records into entries, their base snapshot position and the latest hard state.
 
-use crate::codec::decode_entry;
+use crate::codec::decode_shared_entry;
 use crate::effect::SnapshotMeta;
 use crate::wal::error::{WalError, corruption_error};
-use crate::wal::record::{self, Kind};
-use crate::wal::segment::ScannedRecord;
+use crate::wal::record::{self, HEADER_BYTES, Kind};
+use crate::wal::segment::{ScannedRecord, SegmentScan};
+use prost::bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};
 use std::path::Path;
 
@@ -41,12 +42,44 @@ impl ReplayedLog {
         self.entries.is_empty() && self.base.is_none() && self.hard_state == HardState::default()
     }
 
-    /// Applies the next WAL record to the log state being rebuilt.
-    pub fn apply(&mut self, path: &Path, scanned: &ScannedRecord<'_>) -> Result<(), WalError> {
+    /// Applies the records of the next segment, whose content is `bytes`. Entries before the index `needed_from` may be
+    /// left without their data.
+    pub fn apply(
+        &mut self,
+        path: &Path,
+        bytes: &[u8],
+        scan: &SegmentScan<'_>,
+        needed_from: u64,
+    ) -> Result<(), WalError> {
+        let is_needed = |record: &&ScannedRecord<'_>| record.kind == Kind::Entry && record.index >= needed_from;
+        let first = scan
+            .records
+            .iter()
+            .find(is_needed)
+            .map_or(scan.end, |record| record.offset);
+        let needed = Bytes::copy_from_slice(&bytes[first..scan.end]);
+        scan.records.iter().try_for_each(|record| {
+            let start = record.offset.checked_sub(first).map(|start| start + HEADER_BYTES);
+            self.apply_record(
+                path,
+                record,
+                start.map(|start| needed.slice(start..start + record.data.len())),
+            )
+        })
+    }
+
+    fn apply_record(&mut self, path: &Path, scanned: &ScannedRecord<'_>, data: Option<Bytes>) -> Result<(), WalError> {
         let damaged = |reason| corruption_error(path, scanned.offset, reason);
         match scanned.kind {
             Kind::Entry => {
-                let entry = decode_entry(scanned.data).map_err(|_| damaged("the entry cannot be decoded"))?;
+                let entry = match data {
+                    Some(data) => decode_shared_entry(data).map_err(|_| damaged("the entry cannot be decoded"))?,
+                    None => Entry {
+                        index: scanned.index,
+                        term: scanned.term,
+                        ..Entry::default()
+                    },
+                };
                 if (entry.index, entry.term) != (scanned.index, scanned.term) {
                     return Err(damaged("the entry does not match its record header"));
                 }

@@ -5,6 +5,7 @@ use crate::auth::{read_change, write_change};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::transaction::{read_transaction, write_transaction};
 use crate::v3;
+use berth_etcd3::Bytes;
 
 /// The command format version. Any other version is rejected.
 const COMMAND_VERSION: u8 = 1;
@@ -12,8 +13,15 @@ const COMMAND_VERSION: u8 = 1;
 impl Command {
     /// Encodes the command for the log.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out =
-            Writer::with_capacity(INITIAL_ENCODE_CAPACITY + self.kind.key().map_or(0, |key| key.as_bytes().len()));
+        let data = if let Kind::V3(command) = &self.kind {
+            command.write.encoded_txn_bytes()
+        } else {
+            self.kind
+                .puts()
+                .map(|put| put.key.as_bytes().len() + put.value.len())
+                .sum()
+        };
+        let mut out = Writer::with_capacity(INITIAL_ENCODE_CAPACITY + data);
         out.byte(COMMAND_VERSION);
         out.varint(self.cluster_ms);
         write_kind(&mut out, &self.kind);
@@ -22,13 +30,21 @@ impl Command {
 
     /// Decodes a command. Safe on arbitrary input: it returns a command or an error and never reads past the end.
     pub fn decode(bytes: &[u8]) -> Result<Command, CodecError> {
-        if bytes.len() > MAX_COMMAND_BYTES {
+        Command::read(Reader::new(bytes))
+    }
+
+    /// Like [`Command::decode`], but a v3 transaction refers to `bytes` instead of copying its keys and values.
+    pub fn decode_shared(bytes: &Bytes) -> Result<Command, CodecError> {
+        Command::read(Reader::within(bytes, bytes))
+    }
+
+    fn read(mut from: Reader<'_>) -> Result<Command, CodecError> {
+        if from.remaining() > MAX_COMMAND_BYTES {
             return Err(CodecError::TooLarge {
-                bytes: bytes.len(),
+                bytes: from.remaining(),
                 limit: MAX_COMMAND_BYTES,
             });
         }
-        let mut from = Reader::new(bytes);
         let version = from.byte()?;
         if version != COMMAND_VERSION {
             return Err(CodecError::Version {
@@ -70,9 +86,8 @@ const FLAG_RECURSIVE: u8 = 8;
 const FLAG_LEASE: u8 = 16;
 const FLAG_PREV_VALUE: u8 = 1;
 
-/// Initial buffer capacity, excluding the v2 key; enough for a small value, so that most commands encode in
-/// one allocation.
-const INITIAL_ENCODE_CAPACITY: usize = 256;
+/// Space for what a single write has beside its key and value, and for the origin that the log appends.
+const INITIAL_ENCODE_CAPACITY: usize = 56;
 
 /// Writes an operation's tag and fields.
 pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {

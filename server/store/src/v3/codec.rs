@@ -119,9 +119,9 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
         tag => return Err(CodecError::Tag { tag }),
     };
     let write = match from.byte()? {
-        TAG_TXN => V3Write::Txn(read_message(from)?),
+        TAG_TXN => V3Write::Txn(from.transient_message()?),
         TAG_LIMITED_TXN => V3Write::LimitedTxn {
-            txn: read_message(from)?,
+            txn: from.transient_message()?,
             max_steps: from.varint()?,
             quota: from.varint()?,
         },

@@ -8,7 +8,6 @@ use crate::snapshot::{RecordStream, SnapshotError};
 use berth_etcd3::Message as _;
 use berth_etcd3::auth::AuthRoleGetResponse;
 use berth_mvcc::{Builder, KeyVersionIter};
-use std::sync::Arc;
 
 const TAG_HEADER: u8 = 10;
 const TAG_PERMISSIONS: u8 = 11;
@@ -124,7 +123,7 @@ impl KeyspaceRestorer {
             }
             (TAG_KEY_VERSION, Some((builder, _))) => {
                 let order = u32::try_from(from.varint()?).map_err(|_| crate::codec::CodecError::Number)?;
-                builder.add_version(&read_message(from)?, order)?;
+                builder.add_version(&from.transient_message()?, order)?;
             }
             _ => return Err(SnapshotError::Order { tag }),
         }
@@ -134,7 +133,7 @@ impl KeyspaceRestorer {
     /// Installs and verifies the keyspace after the last record.
     pub(crate) fn finish(&mut self, store: &mut Store) -> Result<(), SnapshotError> {
         if let Some((builder, digest)) = self.0.take() {
-            store.v3.keyspace = Arc::new(builder.finish());
+            store.set_v3(builder.finish());
             if store.v3().digest() != digest {
                 return Err(SnapshotError::Hash);
             }

@@ -22,9 +22,7 @@ fn decode_segment_entries(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
     let path = Path::new("segment");
     let seed = wal::check_header(path, 1, bytes)?;
     let mut replay = ReplayedLog::default();
-    for found in &wal::scan(path, seed, bytes)?.records {
-        replay.apply(path, found)?;
-    }
+    replay.apply(path, bytes, &wal::scan(path, seed, bytes)?, 0)?;
     Ok(replay.entries)
 }
 

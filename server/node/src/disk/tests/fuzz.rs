@@ -70,9 +70,7 @@ fn scan_and_replay_segment(bytes: &[u8]) -> Result<(Vec<RecordContent>, Replayed
     let seed = wal::check_header(path, 1, bytes)?;
     let scan = wal::scan(path, seed, bytes)?;
     let mut replay = ReplayedLog::default();
-    for found in &scan.records {
-        replay.apply(path, found)?;
-    }
+    replay.apply(path, bytes, &scan, 0)?;
     let records = scan.records.iter();
     let contents = records.map(|found| (found.kind, found.index, found.term, found.data.to_vec()));
     Ok((contents.collect(), replay))
