@@ -73,15 +73,20 @@ impl Comparison {
     fn report_briefly(&self, load: Load, detail: &str) -> anyhow::Result<[Vec<Measured>; 2]> {
         let (results, name) = (self.measure(load)?, format!("{}{detail}", load.name()));
         self.print(&name, PER_SECOND, &results, |one| one.per_second)?;
-        self.print("… processor time", MICROSECONDS, &results, |one| one.processor_us)?;
+        let time = results.each_ref().map(|side| mean(side, |one| one.processor_us));
+        row::print_pair("… processor time", self.stores.peer(), MICROSECONDS, time)?;
         Ok(results)
     }
 
     fn report_writes(&self) -> anyhow::Result<()> {
         let results = self.report_briefly(self.load(Operation::Write), "")?;
         self.print("… p99", MILLISECONDS, &results, |one| one.p99_ms)?;
-        self.print("… worst", MILLISECONDS, &results, |one| one.worst_ms)?;
-        self.print("… written to disk", BYTES, &results, |one| one.disk_bytes)
+        let worst = results
+            .each_ref()
+            .map(|side| side.iter().map(|one| one.worst_ms).fold(0.0, f64::max));
+        row::print_pair("… worst", self.stores.peer(), MILLISECONDS, worst)?;
+        let bytes = results.each_ref().map(|side| mean(side, |one| one.disk_bytes));
+        row::print_pair("… written to disk", self.stores.peer(), BYTES, bytes)
     }
 
     fn print(
@@ -120,6 +125,12 @@ impl Comparison {
         let work = format!("{} restart after a kill", self.api);
         row::print(&work, self.stores.peer(), MILLISECONDS, samples)
     }
+}
+
+/// A cost of one request over all rounds. A median could leave out the rounds with a snapshot.
+fn mean(rounds: &[Measured], of: fn(&Measured) -> f64) -> f64 {
+    let total: f64 = rounds.iter().map(|one| of(one) * one.per_second).sum();
+    total / rounds.iter().map(|one| one.per_second).sum::<f64>()
 }
 
 fn report_one_member(keys: u32) -> anyhow::Result<()> {
@@ -185,10 +196,13 @@ pub(crate) fn report_limits() -> anyhow::Result<()> {
             stores.wait_until_idle(side)?;
         }
         let writes = sizes.map(|keys| Load::new(api, Operation::Write, keys, duration));
-        let work = format!("processor time of {} among {} keys", writes[0].name(), sizes[0]);
-        row::compare(&work, "among 10,000", MICROSECONDS, |side| {
-            Ok(stores.measure(side, |address| writes[side].run(address))?.processor_us)
-        })?;
+        let mut rounds = [Vec::new(), Vec::new()];
+        for side in (0..2).cycle().take(2 * configured_rounds(ROUNDS)) {
+            rounds[side].push(stores.measure(side, |address| writes[side].run(address))?);
+        }
+        let [many, few] = rounds.map(|side| mean(&side, |one| one.processor_us));
+        let (name, keys, ratio) = (writes[0].name(), sizes[0], many / few);
+        println!("{name}: {many:.1} µs among {keys} keys; {few:.1} µs among {FEW_KEYS}; ratio {ratio:.2}");
         let reads = Load::new(api, Operation::Read, sizes[0], duration / 5);
         let idle = idle_server::start(api)?;
         let addresses = [stores.leader(0).address, idle.address];

@@ -22,8 +22,6 @@ const VALUE_BYTES: usize = 64;
 /// The result of one load run.
 pub(crate) struct LoadResult {
     pub(crate) per_second: f64,
-    pub(crate) p50: f64,
-    pub(crate) p99: f64,
     pub(crate) cpu_per_ten_thousand: f64,
 }
 
@@ -58,8 +56,8 @@ pub(crate) fn run_wrk_at_url(
     let text = format!(
         "wrk.method = \"{method}\"\n{body}wrk.headers[\"Content-Type\"] = \"application/x-www-form-urlencoded\"\n\
          function done(summary, latency, requests)\n\
-         io.write(string.format(\"RESULT %d %d %f %f %d\\n\", summary.requests, summary.duration,\n\
-         latency:percentile(50), latency:percentile(99), summary.errors.status + summary.errors.read + summary.errors.timeout))\nend\n"
+         io.write(string.format(\"RESULT %d %d %d\\n\", summary.requests, summary.duration,\n\
+         summary.errors.status + summary.errors.read + summary.errors.timeout))\nend\n"
     );
     std::fs::write(&script, text)?;
     let used = || processes.iter().map(|process| cpu_seconds(*process)).sum::<f64>();
@@ -84,7 +82,7 @@ pub(crate) fn run_wrk_at_url(
         .find_map(|line| line.strip_prefix("RESULT "))
         .context("wrk printed no result")?;
     let fields: Vec<f64> = line.split(' ').filter_map(|field| field.parse().ok()).collect();
-    let [requests, micros, p50, p99, errors] = fields[..] else {
+    let [requests, micros, errors] = fields[..] else {
         bail!("wrk printed {line}")
     };
     if errors > 0.0 {
@@ -92,8 +90,6 @@ pub(crate) fn run_wrk_at_url(
     }
     Ok(LoadResult {
         per_second: requests / (micros / 1e6),
-        p50: p50 / 1e3,
-        p99: p99 / 1e3,
         cpu_per_ten_thousand: cpu / requests * 1e4,
     })
 }

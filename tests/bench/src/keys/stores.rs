@@ -11,8 +11,9 @@ use crate::stats::{bytes_written, cpu_seconds, drop_page_cache, mapped_executabl
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A cluster is idle if it uses less than a tenth of a core for this long.
+/// A cluster is idle if it uses less than a tenth of a core for this long, and at most so many bytes are written.
 const IDLE_PERIOD: Duration = Duration::from_millis(300);
+const MAX_IDLE_BYTES: f64 = 100_000.0;
 
 enum Store {
     Berth(Cluster),
@@ -125,9 +126,11 @@ impl Stores {
     pub(super) fn wait_until_idle(&self, side: usize) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
-            let before = self.processor_seconds(side);
+            let (seconds, bytes) = (self.processor_seconds(side), bytes_written());
             load::wait(IDLE_PERIOD);
-            if self.processor_seconds(side) - before < IDLE_PERIOD.as_secs_f64() / 10.0 {
+            if self.processor_seconds(side) - seconds < IDLE_PERIOD.as_secs_f64() / 10.0
+                && bytes_written() - bytes <= MAX_IDLE_BYTES
+            {
                 return Ok(());
             }
             ensure!(started.elapsed() < TIMEOUT, "the store does not become idle");
