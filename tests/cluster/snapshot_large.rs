@@ -16,7 +16,7 @@ const WRITER_THREADS: usize = 4;
 /// The log retains 2,500 entries before a snapshot while all connected members are caught up.
 const RETAINED_ENTRIES: usize = 2_500;
 /// The size of a write that changes nothing. A snapshot is due only once the log has grown with the state.
-const PADDING_BYTES: usize = 16 << 10;
+const PADDING_BYTES: usize = 8_000;
 /// Timeout for one status request to a member.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for creating, sending and installing a snapshot.

@@ -46,7 +46,7 @@ pub(crate) struct MemoryShares {
     pub(crate) keys: u64,
     /// Memory for the v2 event history.
     pub(crate) history: usize,
-    /// Memory for the Raft log entries between two snapshots. Beyond this, the log may use the same amount
+    /// Memory for the applied entries of the Raft log. Beyond this, the log may use the same amount
     /// for entries retained for slow followers, and for entries appended while a snapshot is written.
     pub(crate) log: u64,
     /// Memory for old store versions that readers keep alive. Old versions may also use the unused part of `keys`.

@@ -6,15 +6,20 @@ use crate::config::Limits;
 /// also requires a minimum number of log bytes.
 const SMALL_KEYSPACE_BYTES: u64 = 1 << 20;
 
-/// Applied entries stay in memory up to this size or that of the state, whichever is larger. A member that returns
+/// Applied entries stay in memory up to this size, or that of the state within the limit. A member that returns
 /// and lacks more gets a snapshot, which is then the smaller transfer.
 pub(crate) const MIN_RETAINED_BYTES: u64 = 16 << 20;
 
-/// A snapshot is written in full, so it waits until the log has grown in proportion to the state: by the first
-/// number times its size, but by only the second's part of it beyond the limit of [`Limits::log_bytes`]. Its work is
-/// then a bounded share of the writes', and a restart replays a bounded multiple of the state.
+/// A snapshot is written in full, so it waits for a log of this many times the state. Its work is then a bounded share
+/// of the writes', and a start replays a bounded multiple of the state.
 const LOG_PER_STATE: u64 = 2;
-const MAX_STATE_PER_LOG: u64 = 2;
+
+/// Beyond [`Limits::log_bytes`], the log may grow to half the state, and to this many times that limit. A start holds
+/// it in memory.
+const MAX_LIMITS_PER_LOG: u64 = 4;
+
+/// After a failure, the state counts as this part of its size.
+const RETRY_PART: u64 = 8;
 
 /// Decides when a replica takes a snapshot. Only one runs at a time.
 pub(crate) struct SnapshotScheduler {
@@ -30,7 +35,7 @@ pub(crate) struct SnapshotScheduler {
     pub(crate) next_trim: u64,
     /// Index of the snapshot being written.
     writing: Option<u64>,
-    /// The last one was not saved, so the next does not wait for the log to grow with the state.
+    /// The last one was not saved, so the next comes sooner.
     pub(crate) has_failed: bool,
 }
 
@@ -61,14 +66,15 @@ impl SnapshotScheduler {
     /// Returns whether a snapshot at index `applied` is due, and if so marks it as started. One is due after
     /// `entry_interval` entries or once the log exceeds its byte limit, if that is enough for a state of `state_bytes`.
     pub(crate) fn start_if_due(&mut self, applied: u64, state_bytes: u64) -> bool {
-        let state_bytes = if state_bytes <= SMALL_KEYSPACE_BYTES || self.has_failed {
-            0
-        } else {
-            state_bytes
+        let state_bytes = match state_bytes {
+            ..=SMALL_KEYSPACE_BYTES => 0,
+            _ if self.has_failed => state_bytes / RETRY_PART,
+            _ => state_bytes,
         };
         let many =
             applied >= self.last.saturating_add(self.entry_interval) && self.bytes / LOG_PER_STATE >= state_bytes;
-        let large = applied > self.last && self.bytes > self.max_bytes.max(state_bytes / MAX_STATE_PER_LOG);
+        let max_bytes = (state_bytes / 2).clamp(self.max_bytes, self.max_bytes.saturating_mul(MAX_LIMITS_PER_LOG));
+        let large = applied > self.last && self.bytes > max_bytes;
         let due = self.writing.is_none() && (many || large);
         if due {
             self.writing = Some(applied);
@@ -145,7 +151,15 @@ mod tests {
 
     #[test]
     fn the_log_between_two_snapshots_grows_with_the_state() {
-        for (state, log) in [(1, 1), (6, 12), (50, 100), (80, 101), (200, 101), (2_000, 1_001)] {
+        for (state, log) in [
+            (1, 1),
+            (6, 12),
+            (50, 100),
+            (80, 101),
+            (200, 101),
+            (600, 301),
+            (2_000, 401),
+        ] {
             let mut snapshots = new_scheduler(100 << 20);
             let due = (1..).find(|_| {
                 snapshots.record_applied(1 << 20);
@@ -156,12 +170,14 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_snapshot_is_repeated_after_the_count_of_entries_alone() {
+    fn a_failed_snapshot_is_repeated_sooner_but_not_at_once() {
         let mut snapshots = new_scheduler(u64::MAX);
         snapshots.has_failed = true;
-        assert!(!snapshots.start_if_due(149, 1 << 30));
-        assert!(snapshots.start_if_due(150, 1 << 30) && snapshots.finish(150));
         assert!(!snapshots.start_if_due(1_000, 1 << 30));
+        snapshots.record_applied(1 << 28);
+        assert!(snapshots.start_if_due(1_000, 1 << 30) && snapshots.finish(1_000));
+        snapshots.record_applied(1 << 28);
+        assert!(!snapshots.start_if_due(2_000, 1 << 30));
     }
 
     #[test]

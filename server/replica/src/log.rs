@@ -16,9 +16,12 @@ use std::collections::VecDeque;
 /// Upper estimate of an entry's memory overhead, excluding its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
-/// One step frees this many compacted entries, or that part of them. All at once would stall the writes.
+/// One step frees this many compacted entries, and two for each new one. All at once would stall the writes.
 const MIN_FREED_ENTRIES: usize = 512;
-const FREED_PART: usize = 64;
+
+/// A snapshot that has been sent is kept for other members while the log has grown by at most this many entries. Later
+/// it would alone hold much of an old state.
+const MAX_SNAPSHOT_AGE: u64 = 1_000;
 
 pub(crate) struct Log {
     /// The recovered hard state, which Raft reads only at startup.
@@ -29,8 +32,12 @@ pub(crate) struct Log {
     entries: VecDeque<Entry>,
     /// How many of the first `entries` are compacted, and only wait to be freed.
     discarded: usize,
+    /// How many entries were appended since the last were freed.
+    appended: usize,
     /// The snapshot to send to members that are too far behind.
     latest: Option<(SnapshotMeta, Store)>,
+    /// Whether Raft has taken `latest` for a member.
+    is_latest_sent: Cell<bool>,
     /// Set when Raft asks for a snapshot to send and no existing one is recent enough.
     snapshot_requested: Cell<bool>,
 }
@@ -77,7 +84,9 @@ impl Log {
             base: (meta.index, meta.term),
             entries: kept,
             discarded: 0,
+            appended: 0,
             latest: None,
+            is_latest_sent: Cell::new(false),
             snapshot_requested: Cell::new(false),
         };
         Ok((log, snapshot))
@@ -111,6 +120,7 @@ impl Log {
         );
         self.entries.truncate(self.position(first.index));
         self.entries.extend(entries.iter().cloned());
+        self.appended += entries.len();
     }
 
     /// Resets the log to start after a received snapshot.
@@ -135,11 +145,20 @@ impl Log {
         }
     }
 
-    /// Frees some of the compacted entries.
+    /// Frees some of the compacted entries, and a snapshot that has served its purpose.
     pub(crate) fn free_some(&mut self) {
-        let count = self.discarded.min(MIN_FREED_ENTRIES.max(self.discarded / FREED_PART));
+        let count = self
+            .discarded
+            .min(MIN_FREED_ENTRIES + 2 * std::mem::take(&mut self.appended));
         self.entries.drain(..count);
         self.discarded -= count;
+        // Only a long replay leaves this much unused.
+        if count > 0 && self.entries.capacity() / 32 > self.entries.len().max(MIN_FREED_ENTRIES) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+        let last = self.last_entry_index();
+        self.latest
+            .take_if(|(meta, _)| self.is_latest_sent.get() && last > meta.index + MAX_SNAPSHOT_AGE);
     }
 
     fn retained(&self) -> impl DoubleEndedIterator<Item = &Entry> {
@@ -174,6 +193,7 @@ impl Log {
 
     pub(crate) fn set_latest_snapshot(&mut self, meta: SnapshotMeta, store: Store) {
         self.latest = Some((meta, store));
+        self.is_latest_sent.set(false);
     }
 
     pub(crate) fn latest_snapshot(&self) -> Option<&(SnapshotMeta, Store)> {
@@ -251,19 +271,77 @@ impl Storage for Log {
         let needed = request_index.max(self.base.0).max(1);
         match &self.latest {
             // The receiver would reject a snapshot whose membership does not include it.
-            Some((meta, _)) if meta.index >= needed && meta.effective_membership().contains(to) => Ok(Snapshot {
-                data: meta.effective_membership().encode(),
-                metadata: Some(SnapshotMetadata {
-                    conf_state: Some(meta.effective_membership().conf_state()),
-                    index: meta.index,
-                    term: meta.term,
-                    level: meta.level.into(),
-                }),
-            }),
+            Some((meta, _)) if meta.index >= needed && meta.effective_membership().contains(to) => {
+                self.is_latest_sent.set(true);
+                Ok(Snapshot {
+                    data: meta.effective_membership().encode(),
+                    metadata: Some(SnapshotMetadata {
+                        conf_state: Some(meta.effective_membership().conf_state()),
+                        index: meta.index,
+                        term: meta.term,
+                        level: meta.level.into(),
+                    }),
+                })
+            }
             Some(_) | None => {
                 self.snapshot_requested.set(true);
                 Err(StorageError::SnapshotTemporarilyUnavailable.into())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(indexes: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Entry> {
+        indexes
+            .map(|index| Entry {
+                index,
+                term,
+                ..Entry::default()
+            })
+            .collect()
+    }
+
+    #[test]
+    fn compacted_entries_are_gone_at_once_and_freed_in_steps() {
+        let mut log = Log::recover(&[1], Recovered::default()).unwrap().0;
+        log.append(&entries(1..=3_000, 1));
+        log.free_some();
+        log.compact(2_990);
+        log.append(&entries(2_995..=3_001, 2));
+        let mut steps = 0;
+        while log.discarded > 0 {
+            assert_eq!((log.first_index(), log.term(2_990)), (Ok(2_991), Ok(1)));
+            assert!(log.term(2_989).is_err());
+            let found = log.entries(2_994, 2_997, None, GetEntriesContext::empty(false));
+            assert_eq!(
+                found.unwrap(),
+                [entries(2_994..=2_994, 1), entries(2_995..=2_996, 2)].concat()
+            );
+            assert_eq!(log.compaction_index_for_budget(u64::MAX), 2_990);
+            log.free_some();
+            steps += 1;
+        }
+        assert_eq!((steps, log.entries.len()), (6, 11));
+    }
+
+    #[test]
+    fn a_snapshot_is_kept_until_it_has_been_sent_and_is_old() {
+        let mut log = Log::recover(&[1, 2], Recovered::default()).unwrap().0;
+        log.append(&entries(1..=2_000, 1));
+        let meta = SnapshotMeta {
+            index: 1,
+            term: 1,
+            voters: vec![1, 2],
+            ..SnapshotMeta::default()
+        };
+        log.set_latest_snapshot(meta, Store::new());
+        log.free_some();
+        assert!(log.snapshot(0, 2).is_ok());
+        log.free_some();
+        assert!(log.latest_snapshot().is_none());
     }
 }

@@ -119,8 +119,8 @@ pub struct StoreFlags {
     pub force_new_cluster: bool,
     /// Number of log entries between snapshots
     ///
-    /// A snapshot is also taken when the log fills its share of the memory budget. With more than 1 MiB of v3 data, a
-    /// snapshot waits until the log has grown in proportion.
+    /// A snapshot is also taken when the log is large. With more than 1 MiB of keys, a snapshot waits until the log
+    /// has grown in proportion.
     #[arg(
         long,
         env,

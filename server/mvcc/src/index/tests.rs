@@ -1,3 +1,5 @@
+//! Compares the index with the standard library's map.
+
 use super::{CAPACITY, Index, Keyed, MIN_ITEMS, Node};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
