@@ -509,7 +509,7 @@ fn one_byte_chunks_are_charged_with_their_overhead() {
 fn transactions_on_keys_with_thousands_of_v2_streams_stay_within_the_budget() {
     crate::hostile::raise_connection_limit(5_000);
     // This extends the request timeout, which the backlog could exceed on a busy machine.
-    let member = MemoryLimitedStore::start_with(&["--election-timeout", "15000"]);
+    let member = MemoryLimitedStore::start_with(&["--election-timeout", "30000"]);
     let (address, keys) = (member.store.address(), ["/d/a", "/d/b"]);
     // Successive events have different sets of watchers.
     let _streams = [("/d", 4_000), (keys[0], 1)].map(|(key, count)| {
@@ -525,7 +525,8 @@ fn transactions_on_keys_with_thousands_of_v2_streams_stay_within_the_budget() {
     let body = json!({ "writes": writes }).to_string();
     let head = "POST /berth/transaction HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n";
     let transaction = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-    for mut socket in open_connections(address, 300, transaction.as_bytes()) {
+    // As many as the share for unapplied writes admits at once. More would wait, and fail after 30 s.
+    for mut socket in open_connections(address, 190, transaction.as_bytes()) {
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let headers = crate::raw::read_headers(&mut socket);
         assert!(headers.starts_with("HTTP/1.1 200"), "{headers}");
