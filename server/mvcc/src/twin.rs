@@ -5,7 +5,7 @@
 //!   batch 2   readers hold B    repeat batch 1 on A, and edit A in place
 //! ```
 //!
-//! Nobody waits: if a reader still holds the older copy, the map copies the paths that change, as it always can. The
+//! Writes never block: if a reader still holds the older copy, the map copies the paths that change. The
 //! copies share their keys and values.
 
 use std::ops::Deref;

@@ -6,7 +6,7 @@
 //!   heads              api/10.0                 api/10.0                  db/10.0.
 //! ```
 //!
-//! Heads have the order of their keys, so only equal ones need a look at the keys themselves.
+//! Heads have the order of their keys, so keys are compared only if their heads are equal.
 
 use super::Keyed;
 

@@ -1,4 +1,4 @@
-//! A server that answers every read with the same bytes: the most that the client and the kernel allow.
+//! A server that responds to every read with the same bytes: the most that the client and the kernel allow.
 
 use std::net::SocketAddr;
 
