@@ -9,6 +9,7 @@ use berth_plan::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeightFi
 use caps::{CapSet, Capability};
 
 use crate::error::ExecError;
+use crate::mount_table::MountTable;
 use crate::sys::{self, ProbedSyscall};
 
 const CPU_SYSFS_DIR: &str = "/sys/devices/system/cpu";
@@ -171,9 +172,8 @@ pub(crate) fn cgroup_layout() -> Result<CgroupLayout, ExecError> {
 }
 
 fn read_cgroup_layout() -> Result<CgroupLayout, ExecError> {
-    let path = Path::new("/proc/self/mountinfo");
-    let text = fs::read_to_string(path).map_err(ExecError::path("reading", path))?;
-    let found = parse_cgroup_mounts(&text);
+    let table = MountTable::read().map_err(ExecError::path("reading", Path::new(MountTable::PATH)))?;
+    let found = find_cgroup_mounts(&table);
     let has = |name: &str| {
         found
             .hierarchies
@@ -203,23 +203,14 @@ struct CgroupMounts {
 /// Superblock options that are not controller names.
 const NON_CONTROLLER_OPTIONS: [&str; 6] = ["rw", "ro", "xattr", "noprefix", "clone_children", "cpuset_v2_mode"];
 
-/// Parses the cgroup mounts in `/proc/self/mountinfo`. A hierarchy that is mounted twice is listed once.
-fn parse_cgroup_mounts(text: &str) -> CgroupMounts {
+/// A hierarchy that is mounted twice is listed once.
+fn find_cgroup_mounts(table: &MountTable) -> CgroupMounts {
     let mut found = CgroupMounts::default();
-    for line in text.lines() {
-        let Some((before, after)) = line.split_once(" - ") else {
-            continue;
-        };
-        let fields: Vec<&str> = before.split(' ').collect();
-        let kind: Vec<&str> = after.split(' ').collect();
-        let (Some(root), Some(mount), [kind, _, options]) = (fields.get(3), fields.get(4), kind.as_slice()) else {
-            continue;
-        };
-        let mount = unescape(mount);
-        match *kind {
-            "cgroup2" if *root == "/" && found.unified.is_none() => found.unified = Some(mount),
-            "cgroup" if *root == "/" => {
-                let tree = parse_hierarchy(options, mount);
+    for mount in table.mounts().iter().filter(|mount| mount.root == Path::new("/")) {
+        match mount.file_system.as_str() {
+            "cgroup2" if found.unified.is_none() => found.unified = Some(mount.point.clone()),
+            "cgroup" => {
+                let tree = parse_hierarchy(&mount.options, mount.point.clone());
                 let same = |other: &Hierarchy| other.controllers == tree.controllers && other.name == tree.name;
                 if !found.hierarchies.iter().any(same) {
                     found.hierarchies.push(tree);
@@ -249,28 +240,6 @@ fn parse_hierarchy(options: &str, mount: PathBuf) -> Hierarchy {
     tree
 }
 
-/// Decodes the octal escapes that mountinfo uses for spaces and backslashes in paths.
-fn unescape(text: &str) -> PathBuf {
-    let mut plain = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('\\') {
-        plain.push_str(before);
-        let code = after.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match code {
-            Some(code) => {
-                plain.push(char::from(code));
-                rest = &after[3..];
-            }
-            None => {
-                plain.push('\\');
-                rest = after;
-            }
-        }
-    }
-    plain.push_str(rest);
-    PathBuf::from(plain)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -287,7 +256,7 @@ mod tests {
 
     #[test]
     fn parses_hybrid_cgroup_mounts() {
-        let found = parse_cgroup_mounts(HYBRID_MOUNTINFO);
+        let found = find_cgroup_mounts(&MountTable::parse(HYBRID_MOUNTINFO));
         assert_eq!(found.unified.as_deref(), Some(Path::new("/sys/fs/cgroup/unified")));
         let shown: Vec<_> = found
             .hierarchies

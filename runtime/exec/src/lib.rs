@@ -16,6 +16,7 @@ pub mod https;
 mod keeper_discovery;
 pub mod kernel_tables;
 mod launch;
+mod mount_table;
 mod propagation;
 mod root;
 pub mod timed_freeze;
@@ -70,6 +71,7 @@ pub use launch::{
     NetworkRepairState, StartedProcess,
 };
 pub use log::{count_lines, count_newlines as line_ends, lines_in_earlier_files};
+pub use mount_table::{Mount, MountTable};
 pub use netlink::{BridgeConfig, NetworkError};
 pub use nft::{ClusterRules, NetworkConfig};
 pub use ports::RelaySocket;
