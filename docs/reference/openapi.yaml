@@ -1482,6 +1482,17 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/takeover:
+    post:
+      operationId: keepCopy
+      tags: [engine]
+      x-role: admin
+      summary: Let this clone take the place of its original (`berth cluster keep-copy`)
+      responses:
+        '200': {$ref: '#/components/responses/Done'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/machines:
     get:
       operationId: listMachines
@@ -2166,7 +2177,7 @@ components:
           digest: {type: string}
           is_remote: {type: boolean, description: On a network file system.}
           resembles_data: {type: boolean, description: A binary or private file.}
-          unmounted: {type: string, description: 'Its noted mount point, if nothing is mounted there.'}
+          unmounted: {type: string, description: 'The mount point of its disk, if the host waits for that.'}
           permissions: {type: array, items: {type: integer}, description: 'UID, GID and mode of an empty directory.'}
           time: {type: integer, description: The host's clock in Unix nanoseconds.}
           tree:

@@ -91,3 +91,51 @@ fn clone_leaves_without_removing_the_original() {
 fn clone_that_starts_offline_yields_to_the_original_later() {
     check_original_keeps_its_identity(true);
 }
+
+#[test]
+fn only_host_of_a_cluster_moves_to_a_new_machine_with_its_services() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 2);
+    let keep_copy = |hosts: &Hosts, host_index| hosts.run_berth(host_index, &["cluster", "keep-copy"]);
+    let rows = |hosts: &Hosts, host_index| {
+        let docker = &hosts.docker(host_index)[0];
+        until("the database", TIMEOUT, || {
+            let task = docker.ok(&["ps", "-q"]);
+            let rows = docker.run(&["exec", &task, "cat", "/data/rows"]);
+            (rows.code == 0).then_some(rows.stdout)
+        })
+    };
+
+    hosts.run_berth(0, &["up"]).ok();
+    let service =
+        "service create -d --name db --no-resolve-image --restart-delay 1s --mount src=data,dst=/data app sh -c";
+    let script = "test -e /data/rows || echo $HOSTNAME > /data/rows; exec sleep 9999";
+    crate::cluster_docker_cli(&hosts, 0).ok(&Vec::from_iter(service.split(' ').chain([script])));
+    let first = rows(&hosts, 0);
+    keep_copy(&hosts, 0).assert_fails("nothing to keep");
+
+    for host_index in 0..2 {
+        assert!(hosts.process(host_index).stop().success());
+    }
+    let (from, to) = (hosts.path(0, "data"), hosts.path(1, "data"));
+    let (from, to) = (from.display(), to.display());
+    // The engine's other files name the bridge of one simulated host.
+    let parts = "cluster store* engine/images engine/volumes";
+    let copy = format!("cd {to}; rm -rf {parts}; cd {from}; cp -a --parents {parts} {to}");
+    run_shell_on_host(&hosts, 1, &copy);
+    hosts.start_host(0, "host0");
+    hosts.start_host(1, "host0");
+    hosts
+        .run_berth(1, &["hosts", "label", "host0", "a=b"])
+        .assert_fails("berth cluster keep-copy");
+    assert!(hosts.run_berth(1, &["hosts"]).stderr.contains("keep-copy"));
+    keep_copy(&hosts, 1).assert_fails("the original still runs at 192.0.2.1");
+
+    hosts.power_off(0);
+    keep_copy(&hosts, 1).ok();
+    assert_eq!(rows(&hosts, 1), first);
+    put_key(&hosts, 1, "moved", "yes");
+    until("the host's new address", TIMEOUT, || {
+        (host_list(&hosts, 1)[0]["host"]["address"] == "192.0.2.2").then_some(())
+    });
+}

@@ -3,9 +3,10 @@
 use std::sync::OnceLock;
 
 /// The commands that act on the machine where they run, or that advice means for a particular one.
-const LOCAL_COMMANDS: [&str; 11] = [
+const LOCAL_COMMANDS: [&str; 12] = [
     "-H",
     "cluster init",
+    "cluster keep-copy",
     "cluster restore-quorum",
     "join",
     "leave",

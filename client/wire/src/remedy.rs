@@ -40,6 +40,8 @@ pub enum Remedy<'a> {
     Leave,
     /// Leaves the cluster without its consent.
     ForceLeave,
+    /// Lets a clone take the place of its original.
+    KeepCopy,
     /// Gives a service one replica.
     ScaleUp(&'a str),
     /// Gives a service new tasks.
@@ -98,6 +100,7 @@ impl<'a> Remedy<'a> {
             Self::Join => ("berth join TOKEN", vec![]),
             Self::Leave => ("berth leave", vec![]),
             Self::ForceLeave => ("berth leave --force", vec![]),
+            Self::KeepCopy => ("berth cluster keep-copy", vec![]),
             Self::ScaleUp(service) => ("docker service scale", vec![service]),
             Self::ForceUpdate(service) => ("docker service update --force", vec![service]),
             Self::Tasks(service) => ("docker service ps", vec![service]),

@@ -85,6 +85,7 @@ impl Api {
             .merge(lost_volumes::routes())
             .route("/berth/owned/{host}", get(ownership::inspect))
             .route("/berth/quorum", get(quorum::plan).post(quorum::restore))
+            .route("/berth/takeover", post(swarm::keep_copy))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/https", get(https::report).post(https::change_setting))
             .route("/berth/logging", post(log_options::set))

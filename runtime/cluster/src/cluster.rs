@@ -209,6 +209,8 @@ pub struct Cluster {
     pub(crate) engine_slot: EngineSlot,
     docker_access_port: watch::Sender<Option<AccessPort>>,
     pub(crate) recovery_step: watch::Sender<recover::RecoveryStep>,
+    /// Notified when a clone takes the place of its original.
+    copy_kept: watch::Sender<()>,
     this: Weak<Cluster>,
 }
 
@@ -236,6 +238,7 @@ impl Cluster {
             engine_slot: EngineSlot::default(),
             docker_access_port: watch::Sender::default(),
             recovery_step: watch::Sender::default(),
+            copy_kept: watch::Sender::default(),
             this: this.clone(),
         })
     }
@@ -295,12 +298,6 @@ impl Cluster {
     pub fn registration_settings(&self) -> Option<ClusterRegistration> {
         let joined = self.joined().filter(|joined| !joined.identity.is_cloned_host());
         joined.map(|joined| joined.registration_settings())
-    }
-
-    /// Decides whether a container may restart at engine startup. `None` means immediately; otherwise the
-    /// future resolves to whether the container still belongs to this host.
-    pub fn delay_start(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
-        self.joined()?.agent.delay_start(id)
     }
 
     /// Whether a container that stopped because its host or engine went down should start again with the
@@ -401,7 +398,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a port is in use or a file is missing.
-    pub async fn resume(&self, mut own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
+    pub async fn resume(&self, own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.settings.new_peer_port() != own.peer_port {
             tracing::warn!(
@@ -409,13 +406,17 @@ impl Cluster {
                 "this host keeps its peer port. For another --listen-peer: `berth leave` `berth join TOKEN`"
             );
         }
-        let listener = if is_duplicate {
-            None
-        } else {
-            self.follow_at_start(&mut own).await?;
-            Some(bind_cluster_port(&own).await?)
-        };
-        self.start(own, listener).await
+        if is_duplicate {
+            return self.start(own, None).await;
+        }
+        self.resume_as_original(own).await
+    }
+
+    /// The caller holds `change_lock`.
+    async fn resume_as_original(&self, mut own: LocalHostConfig) -> Result<(), ClusterError> {
+        self.follow_at_start(&mut own).await?;
+        let listener = bind_cluster_port(&own).await?;
+        self.start(own, Some(listener)).await
     }
 
     fn lock_tasks(&self) -> MutexGuard<'_, Option<ClusterTasks>> {

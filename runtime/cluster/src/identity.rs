@@ -20,7 +20,9 @@ use local_host::{ClusterDir, LocalHostConfig};
 
 /// Logged on a cloned host, and returned for the commands that it rejects.
 pub(crate) const DUPLICATE_HOST_MESSAGE: &str = "this machine has a copied disk: another machine is the same host of \
-    the cluster. This one takes no part in it and serves no keys. Run here: `berth leave` `berth join TOKEN`";
+    the cluster. This one takes no part in it and serves no keys. If the original is gone, keep this copy: \
+    `berth cluster keep-copy`. To make it a new host, without the cluster's services, run here: `berth leave` \
+    `berth join TOKEN`";
 
 /// The host record fields that are set at daemon startup.
 #[derive(Debug)]

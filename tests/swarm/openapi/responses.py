@@ -263,6 +263,7 @@ def check_settings():
     call("removeMachine", name="m")
     call("planQuorum", until=lambda plan: plan["obstacle"])
     call("restoreQuorum", {"survivors": []}, 409)
+    call("keepCopy", None, 409)
     call("getSilenceAdvice")
     call("rotateCa")
 

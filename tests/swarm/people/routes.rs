@@ -35,7 +35,7 @@ const DENIED: &str = "
     /berth/releases/*/*/end /berth/releases/*/*/plan /berth/releases/*/*/services/*
     /berth/copies/*/promote /berth/copies/*/steps /berth/copies/*/creatable /berth/stacks/*/forecast
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
-    /berth/services/*/stop /berth/services/*/start /berth/quorum
+    /berth/services/*/stop /berth/services/*/start /berth/quorum /berth/takeover
     /berth/hosts/* /berth/strategy /berth/logging /berth/machines /berth/machines/* /berth/plans /berth/owned/*
     /berth/backups/setting /berth/backups/probe /berth/backups/forget /berth/backups/plans /berth/backups/restores/*
     /berth/backups/jobs /berth/backups/jobs/* /berth/backups/jobs/*/* /berth/backups/recovery

@@ -185,11 +185,9 @@ fn keep_the_clone(site: &mut Site) {
     site.ok(spare, "berth leave");
     load_saved_disk(site, spare);
     site.boot(spare);
-    expect_clone(site, spare);
+    let message = expect_clone(site, spare);
     site.cut_power(home);
-    site.stop(spare);
-    site.shell(spare, "rm cluster/duplicate");
-    site.resume(spare, &[]);
+    site.follow(spare, &message, "berth cluster keep-copy");
     site.rows = copied_rows;
     site.check_at(0);
     site.boot(home);

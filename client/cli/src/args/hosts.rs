@@ -156,6 +156,11 @@ pub(crate) enum ClusterAction {
         #[arg(short, long)]
         yes: bool,
     },
+    /// Let a machine with a copied disk take the place of its original
+    ///
+    /// Run it on the copy, once the original is switched off for good. The copy continues as that host, with its
+    /// services and secrets. It lacks what the original has written to its volumes since the disk was copied.
+    KeepCopy,
     /// Change the placement strategy, the cluster network, the limits of logs, HTTPS or the backups
     ///
     /// Backups need restic 0.18 or later on every host. They save the cluster's state and all named volumes hourly.

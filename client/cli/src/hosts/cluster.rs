@@ -30,6 +30,7 @@ pub(super) async fn run(engine: &EngineClient, action: ClusterAction, output: Ou
     let outcome = match action {
         ClusterAction::Init(args) => return init(engine, &args, output).await,
         ClusterAction::RestoreQuorum { yes } => return super::quorum::restore(engine, yes, output).await,
+        ClusterAction::KeepCopy => return keep_copy(engine).await,
         ClusterAction::Token { rotate } => print_join_command(engine, rotate, output).await,
         ClusterAction::RotateCa => rotate_ca(engine, output).await,
         ClusterAction::Set { settings, backups } => match backup_setting::set(engine, &backups, output).await {
@@ -126,6 +127,13 @@ async fn print_join_command(engine: &EngineClient, rotate: bool, output: Output)
         Output::Text => format!("berth join {token}"),
         Output::Json => serde_json::json!({ "token": token }).to_string(),
     })?;
+    Ok(0)
+}
+
+async fn keep_copy(engine: &EngineClient) -> Outcome {
+    documents::post::<()>(engine, "/berth/takeover", &()).await?;
+    eprint_message("this copy has taken the place of its original, and its containers are starting");
+    eprint_message("do not start the original again: it may run the same containers on its own data");
     Ok(0)
 }
 

@@ -199,6 +199,10 @@ pub(super) async fn rotate_ca(State(cluster): State<Arc<Cluster>>, _: InCluster)
     json_response(&cluster.rotate_ca().await?)
 }
 
+pub(super) async fn keep_copy(State(cluster): State<Arc<Cluster>>) -> ApiResult {
+    json_response(&Box::pin(cluster.keep_copy()).await?)
+}
+
 pub(super) async fn get_silence_advice(InCluster(joined): InCluster) -> ApiResult {
     json_response(&joined.silence_advice().await)
 }

@@ -1,6 +1,6 @@
 //! Detects machines cloned from a host's disk, which share its identity. The machine that responds at the
 //! recorded address is the original. The duplicate runs no store member, never writes to the store, and
-//! leaves without notifying other hosts.
+//! leaves without notifying other hosts. Only an operator can tell it that the original is gone.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use tokio::time::timeout;
 
 use super::addresses::is_local_address;
 use super::maintenance::send_to_any_member;
-use super::{Cluster, JoinedHost};
+use super::{Cluster, JoinedHost, startup_store_role};
+use crate::error::ClusterError;
 use crate::identity::DUPLICATE_HOST_MESSAGE;
 use crate::identity::local_host::{ClusterDir, LocalHostConfig};
 use crate::membership::roles::StoreRole;
@@ -35,9 +36,18 @@ pub async fn is_cloned_host(data_dir: &Path, own: &LocalHostConfig) -> bool {
         tracing::error!(original, "{DUPLICATE_HOST_MESSAGE}");
         return true;
     }
-    let Ok(transport) = PeerTransport::open(dir.clone()) else {
+
+    let Some(original) = find_original(&dir, own).await else {
         return false;
     };
+    write_duplicate_marker(&dir, &original);
+    true
+}
+
+/// The recorded address of this host, if another machine responds there with its identity.
+async fn find_original(dir: &ClusterDir, own: &LocalHostConfig) -> Option<String> {
+    let transport = PeerTransport::open(dir.clone()).ok()?;
+
     // Look up this host's address in the store: while this machine was off, a clone of it may have registered
     // under the same host ID at another address.
     let target = format!("/v2/keys{}", berth_scheduler::keys::document_key("hosts", &own.id));
@@ -46,12 +56,10 @@ pub async fn is_cloned_host(data_dir: &Path, own: &LocalHostConfig) -> bool {
         let event: Event = response.ok()?.json().ok()?;
         berth_wire::json::from_str::<HostDocument>(&event.node.value?).ok()
     });
-    let address = recorded.as_ref().map_or(&own.address, |host| &host.address);
-    let is_found = is_identity_in_use_at(&transport, (&own.id, ""), address, own.port).await;
-    if is_found {
-        write_duplicate_marker(&dir, address);
-    }
-    is_found
+    let address = recorded.map_or_else(|| own.address.clone(), |host| host.address);
+
+    let is_found = is_identity_in_use_at(&transport, (&own.id, ""), &address, own.port).await;
+    is_found.then_some(address)
 }
 
 /// Writes a file that marks this host as a clone of another. Without it, after a power cut the clone might
@@ -140,5 +148,72 @@ impl Cluster {
         if let Err(error) = restarted.await {
             tracing::error!(error = %error, "restart berth on this machine");
         }
+    }
+
+    /// `berth cluster keep-copy`: lets a clone continue as the host whose disk it has.
+    pub(crate) async fn keep_copy(&self) -> Result<(), ClusterError> {
+        let _guard = self.change_lock.lock().await;
+        let joined = self.joined().ok_or(ClusterError::NoCluster)?;
+        if !joined.identity.is_cloned_host() {
+            let message = "this machine is not taken for a copy of another host, so there is nothing to keep";
+            return Err(ClusterError::Conflict(message.to_owned()));
+        }
+
+        let own = joined.identity.local_config();
+        if let Some(address) = find_original(&self.dir, &own).await {
+            return Err(ClusterError::Conflict(format!(
+                "the original still runs at {address}, and its data may be newer. To give that up, switch it off and \
+                 repeat the command"
+            )));
+        }
+
+        // From here on, a restart of the daemon completes the command.
+        self.dir.remove_file(DUPLICATE_MARKER_FILE)?;
+        self.stop_relay().await;
+        *self.lock_tasks() = None;
+        drop(joined);
+
+        let role = startup_store_role(&self.settings.data_dir, &own, &self.odd_voters);
+        self.store_control.set_role(role).await?;
+        self.resume_as_original(own).await?;
+        self.copy_kept.send_replace(());
+        tracing::warn!("this copy has taken the place of its original");
+
+        self.store_control
+            .set_registration_mode(self.registration_settings())
+            .await
+    }
+
+    /// Decides whether a container may restart at engine startup. `None` means immediately; otherwise the
+    /// future resolves to whether the container still belongs to this host.
+    pub fn delay_start(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
+        let joined = self.joined()?;
+        let verdict = joined.agent.delay_start(id)?;
+        let (identity, id) = (Arc::clone(&joined.identity), id.to_owned());
+        let (cluster, mut copy_kept) = (self.this.clone(), self.copy_kept.subscribe());
+
+        let first_verdict = async move {
+            let may_start = verdict.await;
+            // A clone's containers belong to the original, but the operator may yet keep the copy.
+            if !may_start && identity.is_cloned_host() {
+                std::future::pending::<()>().await;
+            }
+            may_start
+        };
+
+        Some(async move {
+            tokio::select! {
+                may_start = first_verdict => return may_start,
+                kept = copy_kept.changed() => if kept.is_err() {
+                    return false;
+                },
+            }
+
+            let joined = cluster.upgrade().and_then(|cluster| cluster.joined());
+            match joined.and_then(|joined| joined.agent.delay_start(&id)) {
+                Some(verdict) => verdict.await,
+                None => false,
+            }
+        })
     }
 }

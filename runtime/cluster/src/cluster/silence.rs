@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::JoinedHost;
 use super::maintenance::send_to_any_member;
 use super::network::is_removed;
+use crate::identity::DUPLICATE_HOST_MESSAGE;
 use crate::membership::quorum::saved_epoch;
 use crate::state::recovery::Epoch;
 
@@ -23,6 +24,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 impl JoinedHost {
     /// The cause and its remedy, if this host can find one.
     pub(crate) async fn silence_advice(&self) -> Option<String> {
+        if self.identity.is_cloned_host() {
+            return Some(DUPLICATE_HOST_MESSAGE.to_owned());
+        }
+
         let (authority, store, removal) = tokio::join!(
             self.ca_mismatch_advice(),
             Box::pin(self.stuck_member_advice()),
