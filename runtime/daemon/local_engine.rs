@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_cluster::{EngineFuture, LocalEngine, Mark, Thaw, VolumeSettings, VolumeUsers};
 use berth_engine::{EngineHandle, IdMap, Lineage, MoveMark, Volume};
-use berth_wire::data::{Cause, Evidence};
+use berth_wire::data::{Cause, Evidence, SaveCount};
 use berth_wire::docker::{CreateRequest, VolumeKind};
 use berth_wire::maps::CollectMap as _;
 
@@ -194,7 +194,7 @@ impl LocalEngine for InProcessEngine {
         self.0.volumes().renew_copy_id(volume)
     }
 
-    fn noted_saves(&self, volume: &str, copy: &str) -> Option<u64> {
+    fn noted_saves(&self, volume: &str, copy: &str) -> Option<SaveCount> {
         self.0.volumes().noted_saves(volume, copy)
     }
 

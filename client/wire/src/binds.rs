@@ -64,7 +64,7 @@ pub struct PathState {
     pub is_remote: bool,
     /// Whether it is a binary or private file, as databases and key stores are.
     pub resembles_data: bool,
-    /// The mount point under which the host has noted it, if nothing is mounted there now.
+    /// The mount point of the disk that it lay on, if the host waits for that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unmounted: Option<String>,
     /// The UID, GID and mode of an empty directory on a host.

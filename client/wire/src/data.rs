@@ -3,10 +3,12 @@
 //! Berth stops only on evidence that better data exists, or existed, elsewhere. An empty or unfamiliar directory is no
 //! evidence.
 
+mod disks;
 mod notes;
 mod sets;
 
-pub use notes::{Note, Notes};
+pub use disks::{AbsentDisk, Found};
+pub use notes::{DirectoryId, Note, NotedDisk, Notes, Origin, SaveCount};
 pub use sets::connected_sets;
 
 use crate::remedy::Remedy;
@@ -37,16 +39,19 @@ pub enum Standing {
 pub struct Evidence {
     /// Whether the source is missing, or has no files.
     pub is_empty: bool,
-    /// The mount point in its [`Note`], if nothing is mounted there now.
+    /// The mount point of the disk that it waits for, according to a survey of its host. A host of 0.3.0 reports one
+    /// whenever nothing is mounted there, so it counts only for an empty source.
     pub unmounted: Option<String>,
+    /// The disks in its [`Note`] that are not in their place. Only its own host knows these.
+    pub absent_disks: Vec<AbsentDisk>,
     /// The [`Note::replaced_disk`], if something is mounted there now.
     pub remounted: Option<String>,
     /// The host with the user's copy, if that is another one.
     pub holder: Option<String>,
     /// The host of the copy that a restore or promotion has put in place of this one.
     pub successor: Option<String>,
-    /// How many snapshots this host has taken of it, according to its [`Note`].
-    pub noted_saves: Option<u64>,
+    /// How many snapshots this host has taken of it, according to its own count.
+    pub noted_saves: Option<SaveCount>,
     /// The same, according to the backup record.
     pub recorded_saves: u64,
     /// The host to which this bind was copied, if it has since changed there and not here.
@@ -60,6 +65,17 @@ pub struct Evidence {
 pub enum Cause {
     /// Its disk belongs at this mount point.
     DiskMissing(String),
+    /// A part of it is on a disk that belongs at this mount point, inside it.
+    InnerDiskMissing(String),
+    /// Its disk belongs at this mount point. The files underneath lack a write that the disk has.
+    OldFilesUnderneath(String),
+    /// Another file system is mounted in the place of its disk.
+    DiskDisplaced {
+        /// Where its disk belongs.
+        mount_point: String,
+        /// Where its files are now.
+        files_at: String,
+    },
     /// A restore has replaced the disk at this mount point, which now hides the restored files.
     DiskReturned(String),
     /// The user's data is on this host.
@@ -80,18 +96,34 @@ impl Evidence {
     /// Why the user must wait; `None` if it may start.
     #[must_use]
     pub fn check(self) -> Option<Cause> {
-        let is_reverted = self.noted_saves.is_some_and(|noted| noted < self.recorded_saves);
-        let out = match self.standing {
-            Standing::Member => None,
-            Standing::Clone => Some(Cause::Cloned),
-            Standing::Removed => Some(Cause::Removed),
-        };
-        out.or(self.successor.map(Cause::Superseded))
-            .or(self.unmounted.filter(|_| self.is_empty).map(Cause::DiskMissing))
-            .or(self.remounted.map(Cause::DiskReturned))
-            .or(self.holder.filter(|_| self.is_empty).map(Cause::Elsewhere))
-            .or(is_reverted.then_some(Cause::Reverted))
-            .or(self.copied_to.map(Cause::LeftBehind))
+        match self.standing {
+            Standing::Member => {}
+            Standing::Clone => return Some(Cause::Cloned),
+            Standing::Removed => return Some(Cause::Removed),
+        }
+        if let Some(host) = self.successor {
+            return Some(Cause::Superseded(host));
+        }
+
+        // Mounting a disk loses nothing, so these causes come before those whose remedy is another copy.
+        if let Some(cause) = self.absent_disks.iter().find_map(AbsentDisk::cause) {
+            return Some(cause);
+        }
+        if let Some(point) = self.unmounted.filter(|_| self.is_empty) {
+            return Some(Cause::DiskMissing(point));
+        }
+        if let Some(point) = self.remounted {
+            return Some(Cause::DiskReturned(point));
+        }
+
+        if let Some(host) = self.holder.filter(|_| self.is_empty) {
+            return Some(Cause::Elsewhere(host));
+        }
+        let is_reverted = |noted: SaveCount| noted.is_with_data && noted.count < self.recorded_saves;
+        if self.noted_saves.is_some_and(is_reverted) {
+            return Some(Cause::Reverted);
+        }
+        self.copied_to.map(Cause::LeftBehind)
     }
 }
 
@@ -108,6 +140,13 @@ impl Cause {
         let subject = if is_bind(source) { "" } else { "volume " };
         let state = match self {
             Self::DiskMissing(point) => format!("was on a disk at {point}, which is not mounted"),
+            Self::InnerDiskMissing(point) => format!("has files on a disk at {point}, which is not mounted"),
+            Self::OldFilesUnderneath(point) => {
+                format!("was on a disk at {point}, which is not mounted, and the files underneath are older")
+            }
+            Self::DiskDisplaced { mount_point, files_at } => {
+                format!("was on a disk at {mount_point}, where another one is mounted now. Its files are in {files_at}")
+            }
             Self::DiskReturned(point) => format!("was restored without the disk at {point}, which now hides it"),
             Self::Elsewhere(host) => format!("is empty here, and its data is on {host}"),
             Self::Superseded(host) => format!("was replaced by a copy on {host}"),
@@ -131,6 +170,9 @@ impl Cause {
         let abandon = Remedy::Abandon(source, None);
         let advice = match self {
             Self::DiskMissing(_) => format!("Mount it, or start empty: {abandon}"),
+            Self::InnerDiskMissing(_) => format!("Mount it, or start without them: {abandon}"),
+            Self::OldFilesUnderneath(_) => format!("Mount it, or use the older files: {abandon}"),
+            Self::DiskDisplaced { .. } => format!("Mount each disk in its place, or start empty: {abandon}"),
             Self::DiskReturned(_) => format!("Unmount that for good, or use its files: {abandon}"),
             Self::Elsewhere(_) => format!("Bring it here, or start empty: {abandon}"),
             Self::Superseded(_) => format!("Run its users there, or keep it: {abandon}"),
@@ -139,7 +181,11 @@ impl Cause {
                 Remedy::Restore(source, None)
             ),
             Self::LeftBehind(_) => format!("Copy it back, or keep it: {abandon}"),
-            Self::Cloned => format!("Make this machine independent: {}", Remedy::Leave),
+            Self::Cloned => format!(
+                "If that one is gone, keep this copy: {}. Or give up the cluster's services here: {}",
+                Remedy::KeepCopy,
+                Remedy::Leave
+            ),
             Self::Removed => format!(
                 "A start by hand runs it once. Or make this machine independent: {}",
                 Remedy::ForceLeave
@@ -159,8 +205,9 @@ mod tests {
     #[test]
     fn only_evidence_stops_a_start() {
         let text = |text: &str| Some(text.to_owned());
+        let counted = |count, is_with_data| Some(SaveCount { count, is_with_data });
         type Edit<'a> = &'a dyn Fn(&mut Evidence);
-        let rows: [(Edit<'_>, Option<Cause>, Option<Cause>); 10] = [
+        let rows: [(Edit<'_>, Option<Cause>, Option<Cause>); 11] = [
             (&|_| {}, None, None),
             (
                 &|one| one.unmounted = text("/d"),
@@ -174,9 +221,18 @@ mod tests {
                 Some(Cause::DiskReturned("/d".into())),
             ),
             (&|one| one.recorded_saves = 3, None, None),
-            (&|one| (one.noted_saves, one.recorded_saves) = (Some(4), 3), None, None),
             (
-                &|one| (one.noted_saves, one.recorded_saves) = (Some(2), 3),
+                &|one| (one.noted_saves, one.recorded_saves) = (counted(4, true), 3),
+                None,
+                None,
+            ),
+            (
+                &|one| (one.noted_saves, one.recorded_saves) = (counted(2, false), 3),
+                None,
+                None,
+            ),
+            (
+                &|one| (one.noted_saves, one.recorded_saves) = (counted(2, true), 3),
                 Some(Cause::Reverted),
                 Some(Cause::Reverted),
             ),

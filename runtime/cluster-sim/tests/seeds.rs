@@ -381,14 +381,18 @@ fn each_user_gets_the_data_that_it_is_owed() {
         "boots without a peer",
         "clones",
         "copies by hand",
+        "data copied back",
         "late disks",
+        "old files under a mount point",
         "promotions",
         "recoveries",
         "reinstallations",
         "rejoins",
         "restored quorums",
         "restores",
+        "reverted system disks",
         "reverts",
+        "swapped disks",
         "wipes",
     ];
     simulate_workload(Workload::Data, 40, &events);

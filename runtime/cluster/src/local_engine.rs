@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_scheduler::volumes::mover::Mark;
 use berth_volumes::{Thaw, VolumeSettings};
-use berth_wire::data::{Cause, Evidence};
+use berth_wire::data::{Cause, Evidence, SaveCount};
 use berth_wire::docker::CreateRequest;
 use tokio::sync::watch;
 
@@ -125,7 +125,7 @@ pub trait LocalEngine: Debug + Send + Sync {
     fn renew_copy_id(&self, volume: &str) -> io::Result<()>;
 
     /// How many snapshots this host has taken of a copy.
-    fn noted_saves(&self, volume: &str, copy: &str) -> Option<u64>;
+    fn noted_saves(&self, volume: &str, copy: &str) -> Option<SaveCount>;
 
     /// Durably raises those counts. Each comes with its volume's name and copy ID.
     ///

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use berth_harness::{Repository, run, unmount_below};
+use berth_harness::{Disk, Repository, run, unmount_below};
 
 use super::disks::{DISK, expect_clone};
 use super::*;
@@ -18,18 +18,28 @@ services:
     ports: ['5432:5432']
     volumes: ['data:/data', './password:/run/secrets/password:ro']";
 
+const SPARE_DISK_MEBIBYTES: u64 = 512;
+
 /// A file system of its own, which a host can boot without.
 struct SpareDisk {
     files: PathBuf,
     mount_point: PathBuf,
+    _disk: Disk,
 }
 
 impl SpareDisk {
     /// Takes over what is at the mount point.
     fn attach(site: &Site, mount_point: PathBuf) -> Self {
-        let (files, point) = (site.file("spare"), mount_point.display());
+        // The test's own files may be in memory, for which no container waits.
+        let disk = Disk::new(site.file("spare.img"), site.file("spare"), SPARE_DISK_MEBIBYTES);
+        let (files, point) = (site.file("spare/files"), mount_point.display());
         site.shell(0, &format!("mv {point} {}; mkdir {point}", files.display()));
-        let disk = Self { files, mount_point };
+
+        let disk = Self {
+            files,
+            mount_point,
+            _disk: disk,
+        };
         disk.mount(site);
         disk
     }
@@ -231,7 +241,7 @@ fn database_waits_for_the_disk_of_its_bind_until_that_is_abandoned() {
 
 /// The machine that starts later counts as the clone. Here that is the one whose engine has the container.
 #[test]
-fn clone_starts_no_second_database() {
+fn clone_starts_its_database_only_in_the_place_of_the_original() {
     let mut site = start_plain();
     site.ok(2, "berth leave");
     (1..3).for_each(|index| site.cut_power(index));
@@ -246,6 +256,11 @@ fn clone_starts_no_second_database() {
     site.boot(1);
     expect_clone(&site, 1);
     expect_held_back(&site, 1, "cloned from");
+    assert_mentions(&site.fails(1, "berth cluster keep-copy"), "the original still runs");
+
+    site.cut_power(2);
+    site.ok(1, "berth cluster keep-copy");
+    site.check_at(1);
 }
 
 #[test]

@@ -7,13 +7,66 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// Tells a directory from all others, whatever its path and device number. Only a snapshot of its disk shares it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryId {
+    /// `f_fsid`, unless that follows the device number. It tells apart disks that were formatted in the same second.
+    pub file_system: Option<u64>,
+    /// Its inode number.
+    pub inode: u64,
+    /// Its birth time, in Unix nanoseconds.
+    pub born: i64,
+}
+
+/// What it takes to find data again when its disk is mounted elsewhere.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The directory that was mounted at the mount point.
+    pub mounted: DirectoryId,
+    /// The directory with the data.
+    pub directory: DirectoryId,
+    /// The path of that within its file system.
+    pub path: String,
+}
+
+/// A disk on which data lay at its last start. 0.3.0 notes and keeps only the mount point.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotedDisk {
+    /// Where the disk was mounted.
+    pub mount_point: String,
+    /// Only for a local disk that records birth times.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+    /// The latest write to the data that the host has seen there, in Unix nanoseconds. `None` if it saw no files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_write: Option<i64>,
+}
+
+/// How many snapshots a host has taken of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SaveCount {
+    /// The higher of the counts in the notes and beside the volume's metadata.
+    pub count: u64,
+    /// Whether one of them is on the file system of the data. Otherwise a revert may have hit the counts alone.
+    pub is_with_data: bool,
+}
+
 /// The note about one source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Note {
-    /// The mount point under which the data lay at its last start, unless the host cannot run without that.
+    /// The disk that has the source, unless the host cannot run without that.
+    #[serde(flatten)]
+    pub disk: Option<NotedDisk>,
+    /// The disks that were mounted inside the source.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inner_disks: Vec<NotedDisk>,
+    /// The other sources that its last user had on the same disk.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub companions: Vec<String>,
+    /// The ID of the volume's copy on that disk.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub mount_point: Option<String>,
+    pub copy_id: Option<String>,
     /// The mount point inside the volume whose disk was missing when a restore filled it. That disk has no copy ID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_disk: Option<String>,
@@ -22,15 +75,22 @@ pub struct Note {
     pub saves: Option<(String, u64)>,
 }
 
+impl Note {
+    /// Its own disk, and those inside it.
+    pub fn disks(&self) -> impl Iterator<Item = &NotedDisk> {
+        self.disk.iter().chain(&self.inner_disks)
+    }
+}
+
 /// A host's notes, by the name of a volume or the path of a bind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notes(pub BTreeMap<String, Note>);
 
 impl Notes {
-    /// See [`Note::mount_point`].
+    /// See [`Note::disk`].
     #[must_use]
-    pub fn mount_point(&self, source: &str) -> Option<&str> {
-        self.0.get(source)?.mount_point.as_deref()
+    pub fn disk(&self, source: &str) -> Option<&NotedDisk> {
+        self.0.get(source)?.disk.as_ref()
     }
 
     /// How many snapshots this host has taken of a copy.
@@ -55,5 +115,48 @@ impl Notes {
             self.0.insert(source.to_owned(), new);
         }
         has_changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As written by 0.3.0.
+    const FIRST_FORMAT: &str =
+        r#"{"/srv/db":{"mount_point":"/srv"},"data":{"saves":["c1",3]},"lost":{"replaced_disk":"/d"}}"#;
+
+    #[test]
+    fn notes_of_the_first_format_keep_their_bytes() {
+        let notes: Notes = serde_json::from_str(FIRST_FORMAT).unwrap();
+        assert_eq!(notes.disk("/srv/db").unwrap().mount_point, "/srv");
+        assert_eq!((notes.disk("data"), notes.saves("data", "c1")), (None, Some(3)));
+        assert_eq!(serde_json::to_string(&notes).unwrap(), FIRST_FORMAT);
+    }
+
+    #[test]
+    fn added_facts_leave_the_mount_point_where_the_first_format_has_it() {
+        let id = DirectoryId {
+            file_system: Some(u64::MAX),
+            inode: 2,
+            born: 1_799_000_000_123_456_789,
+        };
+        let disk = NotedDisk {
+            mount_point: "/srv".to_owned(),
+            origin: Some(Origin {
+                mounted: id,
+                directory: id,
+                path: "/db".to_owned(),
+            }),
+            last_write: Some(id.born + 1),
+        };
+        let note = Note {
+            disk: Some(disk),
+            ..Note::default()
+        };
+
+        let stored = serde_json::to_value(&note).unwrap();
+        assert_eq!(stored["mount_point"], "/srv");
+        assert_eq!(serde_json::from_str::<Note>(&stored.to_string()).unwrap(), note);
     }
 }

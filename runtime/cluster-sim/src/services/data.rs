@@ -10,6 +10,7 @@
 //! Only an order changes what is owed. Each exception is one of the manual's limits, and is counted.
 
 mod disasters;
+mod disks;
 mod engine;
 mod faults;
 pub(super) mod ledger;
@@ -72,6 +73,9 @@ impl World {
         self.note_moves();
         if self.happens_every(200) {
             self.write_to_sources();
+        }
+        if self.happens_every(1_000) {
+            self.see_writes();
         }
         self.start_created_containers();
         if self.happens_every(700) {

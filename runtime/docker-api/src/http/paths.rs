@@ -29,18 +29,19 @@ pub(super) async fn probe(api: &Api, request: Request<Body>) -> ApiResult {
     let mut states = PathStates::new();
     let collect = async {
         let (permit, (sender, mut results)) = (PROBES.acquire().await, mpsc::channel(1));
+        let engine = api.engine.clone();
         // Unlike a blocking task, a thread that hangs does not delay the daemon's exit.
         std::thread::spawn(move || {
             for (path, query) in queries.into_iter().filter(|(path, _)| path.starts_with('/')) {
-                let state = read(Path::new(&path), query);
+                let mut state = read(Path::new(&path), query);
+                state.unmounted = engine.volumes().awaited_disk(&path);
                 if sender.blocking_send((path, state)).is_err() {
                     break;
                 }
             }
             drop(permit);
         });
-        while let Some((path, mut state)) = results.recv().await {
-            state.unmounted = api.engine.volumes().unmounted(&path);
+        while let Some((path, state)) = results.recv().await {
             states.insert(path, state);
         }
     };

@@ -4,14 +4,18 @@
 //! from or to a dot-prefixed name, so a visible volume is always complete. Initial contents are staged next
 //! to the data and then moved in.
 
+mod disks;
+mod evidence;
 mod mirrors;
 mod mounted;
 mod moves;
 mod notes;
+mod noting;
 mod populate;
 mod restores;
+mod save_counts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -27,6 +31,7 @@ use crate::host::sizes::directory_size;
 use crate::model::clock;
 use crate::model::error::{EngineError, Failure};
 use crate::model::start_gate::ClusterStartControl;
+pub(crate) use disks::{DataSource, Reach};
 pub(crate) use mounted::validate_options as check_options;
 pub use moves::MoveMark;
 
@@ -107,7 +112,11 @@ pub(crate) struct Volumes {
     /// Owner of new volumes; root if `None`.
     owner: Option<(u32, u32)>,
     gate: Option<Arc<dyn ClusterStartControl>>,
-    notes: notes::HostNotes,
+    notes: Arc<notes::HostNotes>,
+    awaited: evidence::AwaitedDisks,
+    writes: disks::writes::WriteWatch,
+    /// The sources of binds with shared propagation, of all containers since the engine's start.
+    shared_binds: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl Volumes {
@@ -132,7 +141,10 @@ impl Volumes {
             mount_users: mounted::MountUsers::default(),
             owner: None,
             gate: None,
-            notes: notes::HostNotes::default(),
+            notes: Arc::default(),
+            awaited: evidence::AwaitedDisks::default(),
+            writes: disks::writes::WriteWatch::default(),
+            shared_binds: Mutex::default(),
         })
     }
 
@@ -207,6 +219,7 @@ impl Volumes {
         settings: (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
+        self.check_directory(name, settings.1, anonymous)?;
         let mut by_name = self.lock_for_creation(name, false, settings.1)?;
         self.get_or_insert(&mut by_name, name, settings, anonymous)
     }
@@ -223,10 +236,26 @@ impl Volumes {
             return Err(Failure::VolumeLost(cause.advise(name)));
         }
         let (labels, options) = settings;
+        self.check_directory(name, options, anonymous)?;
+
         let mut by_name = self.lock_for_creation(name, !labels.contains_key(COMPOSE_VOLUME_LABEL), options)?;
         let (volume, is_new) = self.get_or_insert(&mut by_name, name, settings, anonymous)?;
         volume.check_unmarked()?;
         Ok((volume, is_new))
+    }
+
+    /// Fails if the files of a new volume would go under the bare mount point of the volumes' disk.
+    fn check_directory(&self, name: &str, options: &BTreeMap<String, String>, anonymous: bool) -> Result<(), Failure> {
+        // Many images declare a volume for a cache, and their containers must run without the disk.
+        if anonymous || !options.is_empty() || self.get(name).is_some() {
+            return Ok(());
+        }
+        let Some(cause) = self.absent_disk_of_directory().and_then(|disk| disk.cause()) else {
+            return Ok(());
+        };
+
+        let advice = cause.advise(&self.root.to_string_lossy());
+        Err(Failure::VolumeLost(format!("cannot create volume {name}: {advice}")))
     }
 
     /// Fails if a new volume would stand in for data that has moved or is lost.
@@ -274,10 +303,7 @@ impl Volumes {
                 return Ok((volume.clone(), false));
             }
             // Only an empty directory can be replaced, so any other file in it is kept, and fails the creation.
-            let directory = self.root.join(name);
-            if fs::read_dir(&directory).is_ok_and(|entries| entries.count() == 1) {
-                drop(fs::remove_file(directory.join(METADATA_FILE)));
-            }
+            clear_metadata(&self.root.join(name));
         }
         let volume = Volume {
             name: name.to_owned(),
@@ -457,6 +483,8 @@ impl Volumes {
 
     /// Releases all volumes used by `holder`, a container or file request, and unmounts those with no other user.
     pub(crate) fn release(&self, holder: &str) {
+        self.writes.remove(&self.notes, holder);
+
         for name in self.mount_users.volumes_of(holder) {
             if !self.has_mount_options(&name) {
                 self.mount_users.remove(&name, holder);
@@ -513,6 +541,23 @@ fn read_volumes(root: &Path, known: &BTreeMap<String, Volume>) -> io::Result<(BT
         }
     }
     Ok((by_name, leftovers))
+}
+
+/// Empties the directory of a vanished volume if it has only the engine's own files. Returns whether it is free now.
+fn clear_metadata(directory: &Path) -> bool {
+    const OWN_FILES: [&str; 2] = [METADATA_FILE, save_counts::SAVES_FILE];
+
+    let Ok(mut entries) = fs::read_dir(directory) else {
+        return true;
+    };
+    if !entries.all(|entry| entry.is_ok_and(|entry| OWN_FILES.iter().any(|own| entry.file_name() == *own))) {
+        return false;
+    }
+
+    for file in OWN_FILES {
+        drop(fs::remove_file(directory.join(file)));
+    }
+    true
 }
 
 /// A removed volume whose files are not yet deleted.

@@ -46,7 +46,14 @@ pub(crate) fn recover(
     let mut recovered = RecoveredEngineState::default();
     let mut removed = actions.shared.directories.pending_delete_ids();
     let is_keeper_new = actions.shared.launcher.has_new_keeper();
-    for mut container in records.load()? {
+
+    // All of them first, since the disks of a running container are judged by the binds of the others.
+    let containers = records.load()?;
+    for container in &containers {
+        actions.note_shared_binds(container);
+    }
+
+    for mut container in containers {
         actions.detach_leftover_images(&container.id);
         let before = container.run.clone();
         // Adopt a process only if its container has a launch plan, which is saved before every start.

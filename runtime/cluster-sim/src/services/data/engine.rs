@@ -7,14 +7,11 @@ use berth_scheduler::volumes::orders::{check_creation, check_replacement};
 use berth_scheduler::volumes::original_name;
 use berth_wire::data::{Cause, Evidence, Standing, is_bind};
 
-use super::users::USERS;
 use crate::services::Workload;
 use crate::services::engine::Engine;
 use crate::services::volumes::disk::{Mounts, Volume};
 use crate::services::world::{Host, World};
 
-/// Percentage of the sources that are on a disk of their own.
-const SEPARATE_DISK_PERCENT: u32 = 50;
 /// How long a host waits for a peer after a boot.
 const PEER_TIMEOUT_MS: u64 = 10_000;
 
@@ -98,14 +95,7 @@ impl World {
             }
         }
         for source in &sources {
-            let is_owed = USERS.iter().any(|user| user.source == source && user.is_owed);
-            if is_owed && self.percent_chance(SEPARATE_DISK_PERCENT) {
-                self.hosts[host].engine.disk.separate.insert(source.clone());
-            }
-            let disk = &mut self.hosts[host].engine.disk;
-            let mount_point = disk.separate.contains(source).then(|| "/disk".to_owned());
-            disk.notes
-                .edit(source, &|note| note.mount_point.clone_from(&mount_point));
+            self.note_disk(host, source);
             self.log("starts on data", format_args!("h{host} {id:.8} {source}"));
             self.check_data_start(host, id, source);
         }
@@ -130,14 +120,10 @@ impl World {
             }
             None => about_copy(&daemon.view, host, source, copy),
         };
-        let noted = disk
-            .notes
-            .mount_point(source)
-            .filter(|_| disk.unmounted.contains_key(source));
         let evidence = Evidence {
             is_empty: volume.is_none_or(|volume| volume.writes.is_empty()),
-            unmounted: noted.map(str::to_owned),
-            noted_saves: disk.notes.saves(source, copy),
+            absent_disks: disk.absent_disks(source),
+            noted_saves: disk.saves(source, copy),
             standing: if machine.excused_until == u64::MAX {
                 Standing::Member
             } else {
@@ -160,10 +146,7 @@ impl World {
         if self.check_source(host, source).is_none() {
             return false;
         }
-        let disk = &mut self.hosts[host].engine.disk;
-        if disk.unmounted.contains_key(source) {
-            disk.remove(source);
-        }
+        self.give_up_disk(host, source);
         self.hosts[host].daemon.is_notified = true;
         self.renew_copy_id(host, source);
         true
@@ -191,27 +174,5 @@ impl World {
     pub(in crate::services) fn has_waited_for_peer(&self, host: usize) -> bool {
         let host = &self.hosts[host];
         host.agent().sees_own_lease(&host.daemon.view) || self.now >= host.machine.booted_at + PEER_TIMEOUT_MS
-    }
-
-    /// The host boots without the disks of some sources. The engine lists no volume that is empty for that reason.
-    pub(super) fn detach_disks(&mut self, host: usize, until: u64) {
-        let disk = &mut self.hosts[host].engine.disk;
-        disk.late_until = until;
-        for source in disk.separate.clone() {
-            if disk.volumes.get(&source).is_some_and(|one| one.mark.is_none()) {
-                let volume = disk.volumes.remove(&source).expect("a volume");
-                disk.unmounted.insert(source, volume);
-            }
-        }
-    }
-
-    pub(super) fn mount_late_disks(&mut self) {
-        for host in &mut self.hosts {
-            let disk = &mut host.engine.disk;
-            if self.now >= disk.late_until && !disk.unmounted.is_empty() {
-                disk.volumes.append(&mut disk.unmounted);
-                host.daemon.is_notified = true;
-            }
-        }
     }
 }

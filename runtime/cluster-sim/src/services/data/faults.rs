@@ -33,6 +33,9 @@ impl World {
         let label = match self.rng.u32(..100) {
             ..10 => {
                 self.cut_power(host, boot);
+                if self.rng.bool() {
+                    self.retire_disks(host);
+                }
                 "power cuts"
             }
             10..28 => {
@@ -89,7 +92,7 @@ impl World {
         self.log("clones", format_args!("h{clone} of h{host}"));
     }
 
-    /// Takes an image of a host's disks, or returns to the last one.
+    /// Takes an image of a host's disks, or returns to the last one: with all disks, or with the system disk alone.
     fn save_or_revert(&mut self, host: usize) {
         let (state, machine) = (Rc::clone(&self.keyspace.head), &mut self.hosts[host]);
         let disk = &machine.engine.disk;
@@ -112,7 +115,17 @@ impl World {
         let moved = machine.moved_at.iter().filter(|(_, at)| **at >= time);
         machine.moved_since_image = moved.map(|(source, _)| source.clone()).collect();
         let later = std::mem::replace(&mut self.hosts[host].engine, engine);
+
+        let mut intact = Vec::new();
+        if self.percent_chance(30) {
+            intact = self.hosts[host].engine.disk.keep_data_disks(&later.disk);
+            self.log("reverted system disks", format_args!("h{host} keeps {intact:?}"));
+        }
+
         for source in USERS.map(|user| user.source) {
+            if intact.iter().any(|kept| kept == source) {
+                continue;
+            }
             if self.is_revert_unnoticed(host, source, &later.disk, time) {
                 self.owed(source).lose_track(now);
             } else if later.disk.volumes.get(source).map(|one| &one.copy) == Some(&self.owed(source).copy) {

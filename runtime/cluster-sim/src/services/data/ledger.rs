@@ -232,6 +232,8 @@ impl World {
                     owed.writes.push(serial);
                 }
                 volume.writes.push(serial);
+                let written_at = &mut machine.engine.disk.written_at;
+                written_at.insert(user.source.to_owned(), self.now.cast_signed());
                 writers.extend((self.now >= machine.machine.excused_until).then_some(host));
             }
             self.record(check_invariant(writers.len() < 2 || !user.is_owed, 22, || {

@@ -245,8 +245,11 @@ impl World {
     fn wipe(&mut self) {
         let (source, now) = (self.pick(&USERS).source, self.now);
         if let Some(host) = self.intact_host(source).filter(|host| self.is_up(*host)) {
-            let volume = self.hosts[host].engine.disk.volumes.get_mut(source).expect("a volume");
-            if volume.mark.is_none() {
+            let disk = &mut self.hosts[host].engine.disk;
+            // Under a bare mount point, an empty bind is what a missing disk looks like.
+            let looks_lost = is_bind(source) && disk.moved_back.contains_key(source);
+            let volume = disk.volumes.get_mut(source).expect("a volume");
+            if volume.mark.is_none() && !looks_lost {
                 volume.writes.clear();
                 let owed = self.owed(source);
                 (owed.untraced_at, owed.writes) = (now, Vec::new());

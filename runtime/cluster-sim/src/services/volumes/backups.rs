@@ -75,7 +75,7 @@ fn local_copies(disk: &Disk) -> Vec<LocalCopy> {
             kind: VolumeKind::Managed,
             is_marked: volume.mark.is_some(),
             users,
-            saves: disk.notes.saves(&name, &volume.copy),
+            saves: disk.saves(&name, &volume.copy),
             volume: SavedVolume {
                 name,
                 copy: volume.copy.clone(),
@@ -116,7 +116,9 @@ impl World {
             own.saver.finish(&job, &self.finish_upload(snapshot, files));
         }
         for (SavedVolume { name, copy, .. }, count) in own.saver.counts_to_note() {
-            self.hosts[host].engine.disk.notes.raise_saves(name, copy, count);
+            let disk = &mut self.hosts[host].engine.disk;
+            disk.beside_metadata.raise_saves(name, copy, count);
+            disk.notes.raise_saves(name, copy, count);
         }
         let machine = &self.hosts[host];
         own.saver.expected.clone_from(&machine.engine.disk.expected);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_scheduler::volumes::mover::Mark;
 use berth_scheduler::volumes::{old_copy_name, original_name};
-use berth_wire::data::{Notes, is_bind};
+use berth_wire::data::{Found, Notes, SaveCount, is_bind};
 
 /// The names of a container's volumes, by mount point.
 pub(in crate::services) type Mounts = BTreeMap<String, String>;
@@ -28,6 +28,13 @@ impl Volume {
     }
 }
 
+/// What a source had when its disk was mounted over it.
+#[derive(Debug, Clone)]
+pub(in crate::services) struct Underneath {
+    pub(in crate::services) changed: i64,
+    pub(in crate::services) writes: Vec<u64>,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(in crate::services) struct Disk {
     /// By name. The directories of binds are here too, by path.
@@ -43,9 +50,18 @@ pub(in crate::services) struct Disk {
     /// Those whose disk is mounted only at `late_until`.
     pub(in crate::services) unmounted: BTreeMap<String, Volume>,
     pub(in crate::services) late_until: u64,
+    /// What each of those has meanwhile.
+    pub(in crate::services) instead: BTreeMap<String, Found>,
+    pub(in crate::services) underneath: BTreeMap<String, Underneath>,
+    /// When each source was last written.
+    pub(in crate::services) written_at: BTreeMap<String, i64>,
+    /// When each source was copied back from its disk, until its next start.
+    pub(in crate::services) moved_back: BTreeMap<String, i64>,
     /// The saver's list of the volumes that have a snapshot.
     pub(in crate::services) expected: BTreeSet<String>,
     pub(in crate::services) notes: Notes,
+    /// The counts of snapshots that lie with the volumes.
+    pub(in crate::services) beside_metadata: Notes,
 }
 
 /// An ID for a container, or the name of an anonymous volume.
@@ -65,6 +81,15 @@ impl Disk {
             .iter()
             .filter(|(name, volume)| !volume.is_incoming() && !is_anonymous(name) && !is_bind(name));
         listed.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The engine's `noted_saves`. A volume's metadata is always on the disk of its data here.
+    pub(in crate::services) fn saves(&self, name: &str, copy: &str) -> Option<SaveCount> {
+        let in_notes = self.notes.saves(name, copy)?;
+        Some(SaveCount {
+            count: in_notes.max(self.beside_metadata.saves(name, copy).unwrap_or(0)),
+            is_with_data: true,
+        })
     }
 
     /// The listed volumes that have data and are no old copies.
@@ -122,6 +147,10 @@ impl Disk {
         self.unmounted.remove(name);
         self.expected.remove(name);
         self.notes.0.remove(name);
+        self.beside_metadata.0.remove(name);
+        self.underneath.remove(name);
+        self.written_at.remove(name);
+        self.moved_back.remove(name);
         self.volumes.remove(name)
     }
 

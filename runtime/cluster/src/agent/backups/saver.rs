@@ -39,9 +39,23 @@ pub(crate) struct SaverState {
 struct Jobs {
     saver: Saver,
     attempts: HashMap<task::Id, Arc<Attempt>>,
+    /// The copy IDs of the volumes that have had the warning of [`Self::warn_of_reverts`].
+    doubted: BTreeSet<String>,
 }
 
 impl Jobs {
+    /// The evidence is ambiguous, so such a volume is used and saved.
+    fn warn_of_reverts(&mut self, view: &View, host: &str, copies: &[LocalCopy]) {
+        for copy in copies.iter().filter(|copy| copy.may_be_reverted(view, host)) {
+            if self.doubted.insert(copy.volume.copy.clone()) {
+                tracing::warn!(
+                    volume = copy.volume.name,
+                    "this host's system disk was reverted. If the volume's own disk was too, its last snapshot is newer"
+                );
+            }
+        }
+    }
+
     /// Observes the volumes, and tries to write their records. Returns the view that it has used.
     async fn refresh(&mut self, agent: &AgentState) -> Result<Arc<View>, ClusterError> {
         agent.store.require_synced()?;
@@ -61,6 +75,7 @@ impl Jobs {
             drop(spawn_blocking(note).await);
         }
         let copies = list_copies(agent).await?;
+        self.warn_of_reverts(&view, &agent.identity.id, &copies);
         let expected = ExpectedVolumes::new(&agent.identity.dir);
         self.saver.expected = expected.list();
         let transactions = self.saver.observe(&view, agent.identity.as_agent(), copies, now());

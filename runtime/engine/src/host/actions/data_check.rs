@@ -6,29 +6,64 @@ use berth_plan::{MountSource, Propagation, UserMount};
 use berth_wire::binds::bound_directory;
 use berth_wire::data::{Evidence, Standing, is_bind};
 use berth_wire::host_paths::holds_files;
-use berth_wire::labels::deployed_project;
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, deployed_project};
 
 use super::Actions;
+use crate::host::volumes::{DataSource, Reach};
 use crate::model::container::Container;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 
-impl Actions {
-    /// The names of the local volumes and the paths of the binds in which a container may keep data.
-    fn written_sources(&self, container: &Container) -> Vec<String> {
-        let writable = container.spec.mounts.iter().filter(|mount| !mount.flags.read_only);
-        let sources = writable.filter_map(|mount| match &mount.source {
-            // Such a container may be the one that mounts a file system there.
-            MountSource::Host { propagation, .. } if *propagation == Propagation::Shared => None,
-            MountSource::Host { path, .. } => path.to_str().map(str::to_owned),
-            MountSource::Volume(mounted) => match self.shared.volumes.get(&mounted.name) {
-                Some(volume) if !volume.options.is_empty() => bound_directory(&volume.options).cloned(),
-                Some(_) | None => Some(mounted.name.clone()),
+/// The volume or bind behind a mount.
+fn data_source(mount: &UserMount) -> Option<DataSource> {
+    match &mount.source {
+        MountSource::Host {
+            path,
+            recursive,
+            propagation,
+            ..
+        } => Some(DataSource {
+            name: path.to_str()?.to_owned(),
+            reach: match propagation {
+                Propagation::Slave | Propagation::Shared => Reach::Above,
+                Propagation::Private if *recursive => Reach::Inside,
+                Propagation::Private => Reach::Own,
             },
-            MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
-        });
-        sources
-            .filter(|one| !is_bind(one) || holds_files(one) && !one.ends_with(".sock"))
-            .collect()
+        }),
+        MountSource::Volume(volume) => Some(DataSource {
+            name: volume.name.clone(),
+            // A volume is not bound recursively, so the container sees no mount inside it.
+            reach: Reach::Own,
+        }),
+        MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
+    }
+}
+
+/// Whether the container can mount file systems on the host through this mount.
+fn is_shared_bind(mount: &UserMount) -> bool {
+    matches!(mount.source, MountSource::Host { propagation, .. } if propagation == Propagation::Shared)
+}
+
+impl Actions {
+    /// The local volumes and the binds in which a container may keep data.
+    fn written_sources(&self, container: &Container) -> Vec<DataSource> {
+        let mounts = container.spec.mounts.iter();
+        mounts.filter_map(|mount| self.written_source(mount)).collect()
+    }
+
+    fn written_source(&self, mount: &UserMount) -> Option<DataSource> {
+        if mount.flags.read_only || is_shared_bind(mount) {
+            return None;
+        }
+        let mut source = data_source(mount)?;
+
+        // A volume with driver options has its files elsewhere, and on this host only if it binds a directory.
+        if !is_bind(&source.name) {
+            match self.shared.volumes.get(&source.name) {
+                Some(volume) if !volume.options.is_empty() => source.name.clone_from(bound_directory(&volume.options)?),
+                Some(_) | None => return Some(source),
+            }
+        }
+        (holds_files(&source.name) && !source.name.ends_with(".sock")).then_some(source)
     }
 
     /// Whether more than the disk of its volumes is checked when the engine starts the container by itself.
@@ -42,11 +77,9 @@ impl Actions {
     }
 
     /// Those and all other volumes, which the engine would create empty without their disk.
-    fn noted_sources(&self, container: &Container) -> BTreeSet<String> {
-        let volumes = container.spec.mounts.iter().filter_map(|mount| match &mount.source {
-            MountSource::Volume(mounted) => Some(mounted.name.clone()),
-            MountSource::Host { .. } | MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
-        });
+    fn noted_sources(&self, container: &Container) -> BTreeSet<DataSource> {
+        let all = container.spec.mounts.iter().filter_map(data_source);
+        let volumes = all.filter(|source| !is_bind(&source.name));
         volumes.chain(self.written_sources(container)).collect()
     }
 
@@ -55,74 +88,90 @@ impl Actions {
         let (sources, volumes) = (self.noted_sources(container), &self.shared.volumes);
         let gate = self.shared.gate.as_ref().filter(|_| !sources.is_empty());
         let standing = gate.map_or(Standing::Member, |gate| gate.standing());
+
         // At a host's own socket, and on a removed host, a client's start overrides all but a missing disk.
         let is_checked = gate.is_some_and(|gate| gate.is_task(id))
             || gate.is_some_and(|gate| gate.is_cluster_scheduled(id)) && standing != Standing::Removed
             || container.run.is_automatic && self.checks_data_of(container);
-        let checks_binds = is_checked || container.compose_project().is_some();
-        for source in sources.iter().filter(|source| checks_binds || !is_bind(source)) {
-            let evidence = match gate.filter(|_| is_checked) {
-                Some(gate) => gate.evidence(id, source, &volumes.copy_id_of(source)),
+        // This includes `compose run`: what a migration writes under a bare mount point would pass for the data.
+        let checks_binds = is_checked || container.config.labels.contains_key(COMPOSE_PROJECT_LABEL);
+
+        for source in sources.iter().filter(|source| checks_binds || !is_bind(&source.name)) {
+            let of_cluster = match gate.filter(|_| is_checked) {
+                Some(gate) => gate.evidence(id, &source.name, &volumes.copy_id_of(&source.name)),
                 None => Some(Evidence::default()),
             };
-            let evidence = evidence.map(|known| {
-                if is_checked && written.contains(source) {
-                    Evidence { standing, ..known }
-                } else {
-                    Evidence::default()
-                }
-            });
-            if let Some(cause) = evidence.and_then(|evidence| volumes.check(source, evidence)) {
-                let message = cause.explain(source);
-                if container.run.error != message {
-                    tracing::warn!(container = container.name, "{message}");
-                }
-                return Err(LaunchFailure {
-                    message,
-                    kind: LaunchFailureKind::Conflict,
-                });
+            // Its service is stateless.
+            let Some(of_cluster) = of_cluster else { continue };
+
+            let evidence = if is_checked && written.contains(source) {
+                Evidence { standing, ..of_cluster }
+            } else {
+                Evidence::default()
+            };
+            let Some(cause) = volumes.check_use(source, evidence) else {
+                continue;
+            };
+
+            let message = cause.explain(&source.name);
+            if container.run.error != message {
+                tracing::warn!(container = container.name, "{message}");
             }
+            return Err(LaunchFailure {
+                message,
+                kind: LaunchFailureKind::Conflict,
+            });
         }
         Ok(())
     }
 
     /// A file that `docker cp` puts on the bare mount point would pass for the data.
     pub(super) fn check_disk_of(&self, mount: &UserMount) -> Result<(), Failure> {
-        let source = match &mount.source {
-            MountSource::Host { path, .. } => path.to_str(),
-            MountSource::Volume(volume) => Some(volume.name.as_str()),
-            MountSource::Image(_) | MountSource::Tmpfs { .. } => None,
+        let Some(source) = data_source(mount) else {
+            return Ok(());
         };
-        let advice = source.and_then(|one| Some(self.shared.volumes.check(one, Evidence::default())?.advise(one)));
-        advice.map_or(Ok(()), |advice| Err(Failure::VolumeLost(advice)))
+        match self.shared.volumes.check_use(&source, Evidence::default()) {
+            Some(cause) => Err(Failure::VolumeLost(cause.advise(&source.name))),
+            None => Ok(()),
+        }
     }
 
     /// A temporary container mostly has temporary binds.
-    fn lasting_sources(&self, container: &Container) -> BTreeSet<String> {
-        let mut sources = self.noted_sources(container);
-        sources.retain(|source| !container.host_config.auto_remove || !is_bind(source));
+    fn lasting_sources(&self, container: &Container) -> Vec<DataSource> {
+        let sources = self.noted_sources(container).into_iter();
         sources
+            .filter(|source| !container.host_config.auto_remove || !is_bind(&source.name))
+            .collect()
+    }
+
+    /// Remembers where a container may mount file systems on the host. Nobody waits for those.
+    pub(crate) fn note_shared_binds(&self, container: &Container) {
+        let shared = container.spec.mounts.iter().filter(|mount| is_shared_bind(mount));
+        for source in shared.filter_map(data_source) {
+            // Monitoring agents bind the whole host, and mount nothing.
+            if holds_files(&source.name) {
+                self.shared.volumes.note_shared_bind(source.name.as_ref());
+            }
+        }
     }
 
     /// Notes the disks of a container that is about to start.
     pub(super) fn note_data(&self, container: &Container) {
-        for source in self.lasting_sources(container) {
-            self.shared.volumes.note_start(&source);
-        }
+        self.note_shared_binds(container);
+        let sources = self.lasting_sources(container);
+        self.shared.volumes.note_start(&container.id, &sources);
     }
 
-    /// Trusts the data of a container that an earlier engine has started. Its note stays if its disk is gone since.
+    /// Trusts the data of a container that an earlier engine has started. Its note stays if it misses its disk since.
     pub(crate) fn note_running(&self, container: &Container) {
-        let (sources, actions) = (self.lasting_sources(container), self.clone());
+        let sources = self.lasting_sources(container);
         if sources.is_empty() {
             return;
         }
+
         // A bind's server may hang, and the engine must start all the same.
-        drop(std::thread::Builder::new().spawn(move || {
-            let volumes = &actions.shared.volumes;
-            let mounted = sources.iter().filter(|source| volumes.unmounted(source).is_none());
-            mounted.for_each(|source| volumes.note_start(source));
-        }));
+        let (id, actions) = (container.id.clone(), self.clone());
+        drop(std::thread::Builder::new().spawn(move || actions.shared.volumes.note_start(&id, &sources)));
     }
 }
 

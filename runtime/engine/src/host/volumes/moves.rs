@@ -120,6 +120,8 @@ impl Volumes {
 
     /// Creates a volume together with its mark. Fails if the name, which must already be validated, is taken.
     pub(crate) fn create_incoming(&self, volume: Volume) -> Result<(), Failure> {
+        self.check_directory(&volume.name, &volume.options, false)?;
+
         let mut by_name = self.lock_volume_map();
         let created = if by_name.contains_key(&volume.name) {
             Err(io::Error::other("a volume with that name exists"))

@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{DATA_DIR, METADATA_FILE, PRIVATE_MODE, RemovedVolume, Volume, Volumes, create_dir_with_mode};
+use super::{
+    DATA_DIR, METADATA_FILE, PRIVATE_MODE, RemovedVolume, Volume, Volumes, clear_metadata, create_dir_with_mode,
+};
 
 /// No volume's temporary directory has this name, since no volume's name begins with `_`.
 pub(super) const RESTORES_DIR: &str = "._restores";
@@ -33,14 +35,10 @@ impl Volumes {
         }
         let (staged, directory) = (self.restores_dir().join(id).join(name), self.root.join(name));
         let volume: Volume = serde_json::from_slice(&fs::read(staged.join(METADATA_FILE))?)?;
-        if let Ok(mut entries) = fs::read_dir(&directory) {
-            if entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == METADATA_FILE)) {
-                drop(fs::remove_file(directory.join(METADATA_FILE)));
-            } else {
-                let kept = self.root.join(format!("{name}.kept-{id}"));
-                tracing::warn!(?kept, "a restore keeps the remains of a damaged volume");
-                fs::rename(&directory, kept)?;
-            }
+        if !clear_metadata(&directory) {
+            let kept = self.root.join(format!("{name}.kept-{id}"));
+            tracing::warn!(?kept, "a restore keeps the remains of a damaged volume");
+            fs::rename(&directory, kept)?;
         }
         fs::rename(&staged, &directory)?;
         if let Err(error) = File::open(&self.root).and_then(|root| root.sync_all()) {

@@ -401,7 +401,7 @@ async fn check_bind_sources(request: &CreateRequest, engine: &EngineHandle) -> R
     sources.retain(|(source, is_read_only, _)| source.is_absolute() && !shows_engine_data(source, *is_read_only));
     for (source, is_read_only, creates) in sources {
         let advice = docker_data_error(source, engine.data_dir());
-        let is_awaited = || !is_read_only && engine.volumes().unmounted(&source.to_string_lossy()).is_some();
+        let is_awaited = || !is_read_only && engine.volumes().awaited_disk(&source.to_string_lossy()).is_some();
         if (advice.is_some() || !creates) && !tokio::fs::try_exists(source).await.unwrap_or(false) && !is_awaited() {
             return Err(advice.map_or_else(
                 || Failure::NoBindSource(source.display().to_string()),

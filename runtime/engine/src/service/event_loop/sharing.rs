@@ -98,6 +98,11 @@ impl EventLoop {
         for mount in &spec.mounts {
             if let MountSource::Volume(volume) = &mount.source {
                 let volumes = &self.actions.shared.volumes;
+                // The container will wait for the disk, which has the volume.
+                if volumes.lacks_disk(&volume.name) {
+                    continue;
+                }
+
                 let (created, new) =
                     volumes.get_or_create(&volume.name, (&volume.labels, &volume.options), volume.anonymous)?;
                 if new {

@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::data::{Cause, Evidence, connected_sets};
+use berth_wire::data::{Cause, Evidence, SaveCount, connected_sets};
 use berth_wire::docker::VolumeKind;
 
 use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, BackupSuccess, CLUSTER, SavedVolume};
@@ -52,11 +52,23 @@ pub struct LocalCopy {
     pub is_marked: bool,
     /// The IDs of the containers, running or not, that mount it.
     pub users: BTreeSet<String>,
-    /// The count of snapshots in the host's notes.
-    pub saves: Option<u64>,
+    /// The host's own count of its snapshots.
+    pub saves: Option<SaveCount>,
 }
 
 impl LocalCopy {
+    fn save_count(&self) -> Option<u64> {
+        self.saves.map(|saves| saves.count)
+    }
+
+    /// Whether the host's counts were reverted, but are on another disk than the data. That may or may not be old too.
+    #[must_use]
+    pub fn may_be_reverted(&self, state: &State, host: &str) -> bool {
+        let recorded = about_copy(state, host, &self.volume.name, &self.volume.copy).recorded_saves;
+        self.saves
+            .is_some_and(|saves| !saves.is_with_data && saves.count < recorded)
+    }
+
     /// Why it must not be saved. A volume whose disk is missing is not even listed.
     fn check(&self, state: &State, host: &str) -> Option<Cause> {
         let evidence = Evidence {

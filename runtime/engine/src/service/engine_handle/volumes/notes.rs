@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use berth_wire::data::{Cause, Evidence};
+use berth_wire::data::{Cause, Evidence, SaveCount};
 
 use super::Volumes;
 
 impl Volumes<'_> {
-    /// The mount point that is noted for a volume's name or a bind's path, if nothing is mounted there now.
+    /// The mount point of the disk that a volume's name or a bind's path waits for.
     #[must_use]
-    pub fn unmounted(self, source: &str) -> Option<String> {
-        self.0.actions.shared.volumes.unmounted(source)
+    pub fn awaited_disk(self, source: &str) -> Option<String> {
+        self.0.actions.shared.volumes.awaited_disk(source)
     }
 
     /// The volumes that are not listed because their disk is missing, each with its mount point.
@@ -44,7 +44,7 @@ impl Volumes<'_> {
 
     /// How many snapshots this host has taken of a copy.
     #[must_use]
-    pub fn noted_saves(self, name: &str, copy: &str) -> Option<u64> {
+    pub fn noted_saves(self, name: &str, copy: &str) -> Option<SaveCount> {
         self.0.actions.shared.volumes.noted_saves(name, copy)
     }
 

@@ -69,7 +69,8 @@ impl Saver {
     #[must_use]
     pub fn counts_to_note(&self) -> Vec<(&SavedVolume, u64)> {
         let entries = self.saved().filter(|(name, _)| *name != CLUSTER);
-        let behind = entries.filter(|(_, entry)| entry.local.saves < Some(entry.record.saves) && !entry.is_reverted);
+        let behind =
+            entries.filter(|(_, entry)| entry.local.save_count() < Some(entry.record.saves) && !entry.is_reverted);
         behind
             .map(|(_, entry)| (&entry.local.volume, entry.record.saves))
             .collect()
@@ -119,7 +120,7 @@ impl Saver {
         } in self.entries.values()
         {
             let (stored, mut record) = (records.get(&local.volume.copy), record.clone());
-            if let Some(noted) = local.saves.filter(|_| !is_reverted) {
+            if let Some(noted) = local.save_count().filter(|_| !is_reverted) {
                 record.saves = record.saves.min(noted);
             }
             if keeper(state, agent.host, local).is_none_or(|keeper| keeper == Keeper::Own)
@@ -239,7 +240,7 @@ impl Entry {
         } else {
             0
         };
-        record.saves = own.max(local.saves.unwrap_or(0));
+        record.saves = own.max(local.save_count().unwrap_or(0));
         let repository = state.backups.setting.as_ref().map(|setting| &setting.repository);
         let is_elsewhere = record
             .last

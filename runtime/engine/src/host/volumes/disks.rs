@@ -1,0 +1,165 @@
+//! The disks on which volumes and binds lie, and what has become of them (ADR 40).
+//!
+//! [`locate`] finds the disks when a container starts, [`writes`] sees what the container writes to them, and
+//! [`absence`] finds what a later start would get without them. The verdict is `berth_wire::data::AbsentDisk::cause`.
+
+pub(super) mod absence;
+mod file_times;
+pub(super) mod locate;
+pub(super) mod writes;
+
+use std::io;
+use std::path::Path;
+
+use berth_exec::Mount;
+use berth_wire::binds::PathKind;
+use berth_wire::clock::NANOS_PER_SECOND;
+use berth_wire::data::{DirectoryId, NotedDisk};
+use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, StatxTimestamp, statfs, statx};
+
+/// File systems whose files never outlive a boot.
+const VOLATILE_TYPES: [&str; 15] = [
+    "binfmt_misc",
+    "bpf",
+    "cgroup",
+    "cgroup2",
+    "debugfs",
+    "devpts",
+    "devtmpfs",
+    "hugetlbfs",
+    "mqueue",
+    "nsfs",
+    "proc",
+    "ramfs",
+    "rpc_pipefs",
+    "sysfs",
+    "tmpfs",
+];
+/// Block devices in memory.
+const VOLATILE_DEVICES: [&str; 2] = ["/dev/ram", "/dev/zram"];
+/// File systems that the kernel gets from a server or a hypervisor.
+const NETWORK_TYPES: [&str; 8] = ["9p", "ceph", "cifs", "lustre", "nfs", "nfs4", "smb3", "virtiofs"];
+/// The `statfs` type of XFS, whose `f_fsid` is its device number.
+const XFS_MAGIC: i128 = 0x5846_5342;
+
+/// Which of the mounts around a source a container depends on. A later one includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    /// Only a mount above the source. Later ones at or inside it reach the running container by propagation.
+    Above,
+    /// Also a mount at the source.
+    Own,
+    /// Also the mounts inside it.
+    Inside,
+}
+
+impl Reach {
+    /// Whether the mount at `point` counts for the source with this resolved path.
+    pub(super) fn includes(self, source: &Path, point: &Path) -> bool {
+        match self {
+            Self::Above => !point.starts_with(source),
+            Self::Own => point == source || !point.starts_with(source),
+            Self::Inside => true,
+        }
+    }
+}
+
+/// A container's use of a volume or bind.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DataSource {
+    /// The name of the volume, or the path of the bind.
+    pub(crate) name: String,
+    pub(crate) reach: Reach,
+}
+
+/// Where a file system keeps its files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Medium {
+    Memory,
+    /// A block device of this host. Reading it is cheap, and does not hang.
+    LocalDisk,
+    Network,
+    /// FUSE, overlays, and types that are unknown here.
+    Other,
+}
+
+impl Medium {
+    fn of(mount: &Mount) -> Self {
+        let (kind, source) = (mount.file_system.as_str(), mount.source.as_str());
+        if VOLATILE_TYPES.contains(&kind) || VOLATILE_DEVICES.iter().any(|device| source.starts_with(device)) {
+            Self::Memory
+        } else if NETWORK_TYPES.contains(&kind) {
+            Self::Network
+        } else if kind == "zfs" || source.starts_with("/dev/") && source != "/dev/fuse" {
+            Self::LocalDisk
+        } else {
+            Self::Other
+        }
+    }
+}
+
+/// Neither triggers an automount, nor asks the server of a network file system.
+fn status(path: &Path, flags: AtFlags) -> io::Result<Statx> {
+    let flags = flags | AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT;
+    let fields = StatxFlags::BASIC_STATS | StatxFlags::BTIME | StatxFlags::MNT_ID;
+    Ok(statx(CWD, path, flags, fields)?)
+}
+
+pub(super) fn mount_id(path: &Path) -> io::Result<u64> {
+    Ok(status(path, AtFlags::empty())?.stx_mnt_id)
+}
+
+/// The device number of a path's file system. Each Btrfs subvolume has its own.
+pub(super) fn device(path: &Path) -> Option<(u32, u32)> {
+    let status = status(path, AtFlags::empty()).ok()?;
+    Some((status.stx_dev_major, status.stx_dev_minor))
+}
+
+fn nanos(time: StatxTimestamp) -> i64 {
+    let seconds = time.tv_sec.saturating_mul(NANOS_PER_SECOND);
+    seconds.saturating_add(time.tv_nsec.into())
+}
+
+/// `None` if the file system records no birth times.
+fn directory_id(path: &Path) -> Option<DirectoryId> {
+    let status = status(path, AtFlags::empty()).ok()?;
+    if status.stx_mask & StatxFlags::BTIME.bits() == 0 {
+        return None;
+    }
+
+    let has_lasting_id = i128::from(statfs(path).ok()?.f_type) != XFS_MAGIC;
+    let file_system = rustix::fs::statvfs(path).ok()?.f_fsid;
+    Some(DirectoryId {
+        file_system: has_lasting_id.then_some(file_system),
+        inode: status.stx_ino,
+        born: nanos(status.stx_btime),
+    })
+}
+
+/// Whether nothing is mounted at a mount point. An error other than a missing directory is no evidence.
+pub(super) fn is_bare(point: &str) -> bool {
+    let point = Path::new(point);
+    match mount_id(point) {
+        Ok(id) => point
+            .parent()
+            .is_some_and(|parent| mount_id(parent).is_ok_and(|outer| outer == id)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Whether a disk is at its mount point, as far as the note can tell it from another.
+pub(super) fn is_in_place(disk: &NotedDisk) -> bool {
+    if is_bare(&disk.mount_point) {
+        return false;
+    }
+    let Some(origin) = &disk.origin else { return true };
+    directory_id(Path::new(&disk.mount_point)) == Some(origin.mounted)
+}
+
+pub(super) fn has_no_files(kind: PathKind) -> bool {
+    matches!(kind, PathKind::Missing | PathKind::EmptyDirectory | PathKind::EmptyFile)
+}
+
+fn has_files(path: &Path) -> bool {
+    !has_no_files(berth_images::path_state(path).kind)
+}

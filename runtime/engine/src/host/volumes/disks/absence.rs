@@ -1,0 +1,127 @@
+//! Finds what a source has in place of its noted disks. While they are all in place, this costs a few `statx` calls.
+
+use std::fs;
+use std::path::Path;
+
+use berth_exec::MountTable;
+use berth_wire::binds::PathKind;
+use berth_wire::data::{AbsentDisk, Found, Note, NotedDisk, Origin, is_bind};
+
+use super::super::{METADATA_FILE, Volume, Volumes};
+use super::{Medium, directory_id, file_times, has_files, is_bare, is_in_place, mount_id};
+
+impl Volumes {
+    /// The noted disks of a source that are not in their place, its own first. Takes no lock of the volume map.
+    pub(in crate::host::volumes) fn absent_disks(&self, source: &str) -> Vec<AbsentDisk> {
+        let note = self.notes.get(source);
+        let inner = note.inner_disks.iter().filter_map(|disk| {
+            let absent = find_absent(disk, Path::new(&disk.mount_point))?;
+            Some(AbsentDisk {
+                is_inner: true,
+                ..absent
+            })
+        });
+        self.absent_own_disk(source, &note).into_iter().chain(inner).collect()
+    }
+
+    pub(in crate::host::volumes) fn absent_own_disk(&self, source: &str, note: &Note) -> Option<AbsentDisk> {
+        let disk = note.disk.as_ref()?;
+        let mut absent = find_absent(disk, &self.path_of(source))?;
+
+        if let Found::Empty {
+            metadata_changed,
+            has_companion,
+        } = &mut absent.found
+        {
+            *metadata_changed = self.metadata_changed(source, note, disk);
+            *has_companion = note.companions.iter().any(|other| self.has_current_files(other));
+        }
+        Some(absent)
+    }
+
+    /// The ctime of a volume's metadata, if that lay on the absent disk and is here all the same.
+    fn metadata_changed(&self, source: &str, note: &Note, disk: &NotedDisk) -> Option<i64> {
+        if is_bind(source) {
+            return None;
+        }
+        let file = self.root.join(source).join(METADATA_FILE).canonicalize().ok()?;
+        if !file.starts_with(&disk.mount_point) {
+            return None;
+        }
+
+        // An older version may have created a namesake on the bare mount point.
+        let volume: Volume = serde_json::from_slice(&fs::read(&file).ok()?).ok()?;
+        if note.copy_id.as_ref().is_some_and(|noted| *noted != volume.copy_id()) {
+            return None;
+        }
+        file_times::last_change(&file)
+    }
+
+    fn has_current_files(&self, source: &str) -> bool {
+        let path = self.path_of(source);
+        let absent = self.notes.get(source).disk.and_then(|disk| find_absent(&disk, &path));
+        has_files(&path) && absent.is_none_or(|absent| absent.cause().is_none())
+    }
+}
+
+/// `data` is where the disk's files should be. `None` if nothing speaks against what is there.
+fn find_absent(disk: &NotedDisk, data: &Path) -> Option<AbsentDisk> {
+    if is_in_place(disk) {
+        return None;
+    }
+
+    let found = if is_bare(&disk.mount_point) {
+        let found = find_underneath(&disk.mount_point, data)?;
+        // Reading the source may have triggered an automount.
+        is_bare(&disk.mount_point).then_some(found)?
+    } else {
+        // Files on another disk were put there on purpose. An empty one is new, unless the old one shows a mix-up.
+        let origin = disk.origin.as_ref().filter(|_| !has_files(data))?;
+        Found::OtherDisk {
+            files_at: find_elsewhere(origin)?,
+        }
+    };
+
+    Some(AbsentDisk {
+        mount_point: disk.mount_point.clone(),
+        is_inner: false,
+        last_write: disk.last_write,
+        found,
+    })
+}
+
+/// What a source has under a bare mount point. `None` if a link now leads it elsewhere, which only a person does.
+fn find_underneath(point: &str, data: &Path) -> Option<Found> {
+    if data.canonicalize().is_ok_and(|resolved| !resolved.starts_with(point)) {
+        return None;
+    }
+
+    Some(match berth_images::path_state(data).kind {
+        PathKind::Missing => Found::Nothing,
+        PathKind::EmptyDirectory | PathKind::EmptyFile => Found::Empty {
+            metadata_changed: None,
+            has_companion: false,
+        },
+        PathKind::Directory | PathKind::File | PathKind::Special => Found::Files {
+            changed: file_times::last_change(data)?,
+        },
+    })
+}
+
+/// The path at which some mount shows the noted directory, if that has files.
+fn find_elsewhere(origin: &Origin) -> Option<String> {
+    let table = MountTable::read().ok()?;
+    for mount in table.mounts().iter().rev() {
+        // Anything else may hang, and so may what covers a local disk.
+        if Medium::of(mount) != Medium::LocalDisk || mount_id(&mount.point).ok() != Some(mount.id) {
+            continue;
+        }
+        let Some(path) = mount.path_on_host(Path::new(&origin.path)) else {
+            continue;
+        };
+        if directory_id(&path) == Some(origin.directory) && has_files(&path) {
+            return Some(path.display().to_string());
+        }
+    }
+    None
+}

@@ -1,0 +1,173 @@
+//! Notes when running containers write to their disks, so that older files under a mount point can be recognized.
+//!
+//! One write after each start is enough: files can be put under a mount point only while the disk is away, so they are
+//! older than the next start on it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use berth_wire::data::NotedDisk;
+
+use super::super::notes::{HostNotes, lock};
+use super::{DataSource, Reach, file_times, has_files, is_in_place};
+use crate::model::clock;
+
+/// How often the thread checks which sources are due. A new container's are due at once.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a source is read until it has a write since its container's start.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+/// How often it is read after that, for files that were copied under the mount point through another mount.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The pause after a search is at least so many times as long as the search, which spares slow servers.
+const PAUSE_FACTOR: u32 = 200;
+
+#[derive(Debug)]
+struct Watched {
+    path: PathBuf,
+    /// By container ID.
+    users: BTreeMap<String, Reach>,
+    /// When the last of them started, in Unix nanoseconds.
+    started: i64,
+    due: Instant,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    by_source: BTreeMap<String, Watched>,
+    has_thread: bool,
+}
+
+/// The sources that are in use and have a noted disk. A thread reads them, and ends when there are none.
+#[derive(Debug, Default)]
+pub(in crate::host::volumes) struct WriteWatch {
+    state: Arc<Mutex<State>>,
+}
+
+impl WriteWatch {
+    /// The widest reach among the running users of a source.
+    pub(in crate::host::volumes) fn reach(&self, source: &str) -> Option<Reach> {
+        lock(&self.state).by_source.get(source)?.users.values().copied().max()
+    }
+
+    pub(in crate::host::volumes) fn add(&self, notes: &Arc<HostNotes>, user: &str, source: &DataSource, path: PathBuf) {
+        let mut state = lock(&self.state);
+        let earlier = state.by_source.remove(&source.name);
+        let mut users = earlier.map(|watched| watched.users).unwrap_or_default();
+        users.insert(user.to_owned(), source.reach);
+
+        let watched = Watched {
+            path,
+            users,
+            started: clock::now(),
+            due: Instant::now(),
+        };
+        state.by_source.insert(source.name.clone(), watched);
+
+        // A server may hang. Unlike a blocking task, a thread then does not delay the daemon's exit.
+        if !state.has_thread {
+            let (own, notes) = (Arc::clone(&self.state), Arc::downgrade(notes));
+            state.has_thread = thread::Builder::new().spawn(move || run(&own, &notes)).is_ok();
+        }
+    }
+
+    /// Reads the sources of a container that has ended once more, since it may have run only briefly.
+    ///
+    /// The caller waits for that: afterwards, an open directory would make the operator's `umount` fail.
+    pub(in crate::host::volumes) fn remove(&self, notes: &HostNotes, user: &str) {
+        let mut left = Vec::new();
+        lock(&self.state).by_source.retain(|source, watched| {
+            if watched.users.remove(user).is_some() {
+                left.push((source.clone(), watched.path.clone()));
+            }
+            !watched.users.is_empty()
+        });
+
+        // Only a local disk has an origin. A server that hangs must not keep the container from stopping.
+        let is_local = |disk: &NotedDisk| disk.origin.is_some();
+        let mut seen = Vec::new();
+        for (source, path) in left {
+            seen.extend(read_disks(notes, &source, &path, &is_local));
+        }
+        notes.note_writes(&seen);
+    }
+}
+
+/// What one disk of a source was seen to have.
+#[derive(Debug)]
+pub(in crate::host::volumes) struct Sighting {
+    pub(in crate::host::volumes) source: String,
+    pub(in crate::host::volumes) mount_point: String,
+    pub(in crate::host::volumes) last_write: Option<i64>,
+}
+
+fn run(state: &Mutex<State>, notes: &Weak<HostNotes>) {
+    loop {
+        thread::sleep(POLL_INTERVAL);
+        let Some(notes) = notes.upgrade() else { return };
+        let Some(due) = take_due(state) else { return };
+
+        let mut seen = Vec::new();
+        for source in due {
+            seen.extend(read_and_reschedule(state, &notes, &source));
+        }
+        notes.note_writes(&seen);
+    }
+}
+
+/// `None` ends the thread.
+fn take_due(state: &Mutex<State>) -> Option<Vec<String>> {
+    let mut state = lock(state);
+    if state.by_source.is_empty() {
+        state.has_thread = false;
+        return None;
+    }
+
+    let now = Instant::now();
+    let due = state.by_source.iter().filter(|(_, watched)| watched.due <= now);
+    Some(due.map(|(source, _)| source.clone()).collect())
+}
+
+fn read_and_reschedule(state: &Mutex<State>, notes: &HostNotes, source: &str) -> Vec<Sighting> {
+    let Some(path) = lock(state).by_source.get(source).map(|watched| watched.path.clone()) else {
+        return Vec::new();
+    };
+    let began = Instant::now();
+    let seen = read_disks(notes, source, &path, &|_| true);
+
+    if let Some(watched) = lock(state).by_source.get_mut(source) {
+        let has_new_writes = !seen.is_empty() && seen.iter().all(|disk| disk.last_write >= Some(watched.started));
+        let pause = if has_new_writes {
+            REFRESH_INTERVAL
+        } else {
+            (began.elapsed() * PAUSE_FACTOR).clamp(SEARCH_INTERVAL, REFRESH_INTERVAL)
+        };
+        watched.due = Instant::now() + pause;
+    }
+    seen
+}
+
+fn read_disks(notes: &HostNotes, source: &str, path: &Path, is_wanted: &dyn Fn(&NotedDisk) -> bool) -> Vec<Sighting> {
+    let note = notes.get(source);
+    let own = note.disk.iter().map(|disk| (disk, path));
+    let inner = note.inner_disks.iter().map(|disk| (disk, Path::new(&disk.mount_point)));
+
+    let mut seen = Vec::new();
+    for (disk, data) in own.chain(inner) {
+        // The container keeps a disk that the host has unmounted. What the host then sees says nothing about it.
+        if !is_wanted(disk) || !is_in_place(disk) {
+            continue;
+        }
+        let last_write = has_files(data).then(|| file_times::last_write(data)).flatten();
+        if is_in_place(disk) {
+            seen.push(Sighting {
+                source: source.to_owned(),
+                mount_point: disk.mount_point.clone(),
+                last_write,
+            });
+        }
+    }
+    seen
+}
