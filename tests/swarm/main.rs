@@ -12,6 +12,7 @@ mod commands;
 mod container_identity;
 mod copied_disk;
 mod credentials;
+mod disks;
 mod drain;
 mod examples;
 mod failover;

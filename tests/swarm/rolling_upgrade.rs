@@ -36,6 +36,9 @@ pub(crate) const STACKS_COMMIT: &str = "c8dbb102";
 /// The Git commit of version 0.2.0, with backups and records of binds.
 pub(crate) const BACKUPS_COMMIT: &str = "64ab2f8d";
 
+/// The Git commit of version 0.3.0, with the hosts' notes about data.
+pub(crate) const DATA_MAP_COMMIT: &str = "d7cffbf0";
+
 /// Builds commit `$2` in directory `$1` with cargo `$3`. All commits share a target directory, so third-party crates
 /// are compiled once. Cargo tells their own sources apart only by time, hence the lock and `tar -m`.
 const BUILD_SCRIPT: &str = r#"mkdir -p "$1/target/debug"; exec 9> "$1/../lock"; flock 9

@@ -92,6 +92,7 @@ pub(crate) const SECOND_TIER_PACKAGES: &[Package] = &[
     SKOPEO,
     UMOCI,
     XFS,
+    package("bindfs", "/usr/bin/bindfs"),
     package("bzip2", "/bin/bzip2"),
     package("conntrack", "/usr/sbin/conntrack"),
     package("e2fsprogs", "/sbin/mke2fs"),
@@ -110,6 +111,7 @@ pub(crate) const SECOND_TIER_PACKAGES: &[Package] = &[
     package("python3-flask", "/usr/lib/python3/dist-packages/flask"),
     package("python3-jsonschema", "/usr/lib/python3/dist-packages/jsonschema"),
     package("python3-yaml", "/usr/lib/python3/dist-packages/yaml"),
+    package("rsync", "/usr/bin/rsync"),
     package("sudo", "/usr/bin/sudo"),
     package("xz-utils", "/usr/bin/xz"),
 ];
