@@ -93,6 +93,19 @@ fn running_task_takes_container_commands() {
         .ok();
 }
 
+#[test]
+fn task_that_stays_disconnected_from_its_network_is_replaced() {
+    let cluster = start(&berth());
+    cluster.docker("network create -d overlay back").ok();
+    let old = cluster.run_service("web", 1, &format!("--network back {IDLE}"));
+
+    let line = format!("network disconnect back {}", old[0].container);
+    cluster.docker_on(old[0].host.unwrap(), &line).ok();
+    cluster.expect_replaced("web", &old);
+    let tasks = cluster.docker("service ps --no-trunc web");
+    assert_prints(&tasks, 0, &["was disconnected from network back"]);
+}
+
 /// The secret and the config of the only task of `web`.
 fn read_files(cluster: &Fixture) -> [String; 2] {
     let task = cluster.expect_running("web", 1).remove(0);

@@ -2,6 +2,7 @@
 //! chooses, one at a time per task. A host without tasks makes no engine calls.
 
 mod commands;
+mod disconnects;
 pub(crate) mod drain;
 pub(crate) mod endpoints;
 pub(crate) mod hooks;

@@ -8,7 +8,9 @@ use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
 use berth_scheduler::{Health, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::network::{Cidr, parse_port_key};
+use tokio::time::Instant;
 
+use super::disconnects::Disconnects;
 use super::hooks::PostStarts;
 use super::slow_start::SlowStarts;
 use super::{publish_fences, steps};
@@ -31,6 +33,7 @@ pub(super) struct TaskObserver {
     searched_at: u64,
     post_starts: PostStarts,
     slow_starts: SlowStarts,
+    disconnects: Disconnects,
 }
 
 impl TaskObserver {
@@ -43,6 +46,7 @@ impl TaskObserver {
         let ids = tokio::select! {
             Some(id) = self.post_starts.next_ended() => vec![id],
             Some(ids) = self.slow_starts.next_poll() => ids,
+            Some(id) = self.disconnects.next_due() => vec![id],
             else => return None,
         };
         self.changed.extend(ids);
@@ -93,6 +97,7 @@ impl TaskObserver {
         let mut all = agent.tasks.records.lock().clone();
         self.slow_starts.spare(state, &mut all);
         self.post_starts.hold_back(agent, state, &mut all).await;
+        self.disconnects.fail_overdue(state, &mut all, Instant::now());
         for local in all.values_mut() {
             if let Some(container) = &mut local.container
                 && let Some(revision) = state.services.revision(&local.record.revision)
