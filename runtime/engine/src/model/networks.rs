@@ -103,7 +103,7 @@ pub struct Network {
     pub range: Option<(Ipv4Addr, u8)>,
     /// Auxiliary addresses, excluded from allocation.
     pub kept: BTreeMap<String, Ipv4Addr>,
-    /// The user specified the subnet.
+    /// The user specified the IPv4 subnet.
     pub(crate) chosen: bool,
     /// The IPv6 configuration.
     pub ipv6: Option<Ipv6NetworkConfig>,

@@ -189,11 +189,16 @@ fn check_addresses(network: &Network, attachment: &Attachment) -> Result<(), Net
             "user specified IP address is supported on user defined networks only",
         ));
     }
-    if !network.chosen {
+
+    // Each family counts by itself. An IPv6 subnet that the engine has chosen is as lasting as the user's.
+    let may_have_ipv4 = network.chosen;
+    let may_have_ipv6 = network.chosen || network.ipv6.is_some();
+    if attachment.ipv4.is_some() && !may_have_ipv4 || attachment.ipv6.is_some() && !may_have_ipv6 {
         return Err(NetworkFailure::Refused(
             "user specified IP address is supported only when connecting to networks with user configured subnets",
         ));
     }
+
     if let Some(address) = attachment.ipv4
         && !network.new_address_pool().contains(address)
     {

@@ -203,6 +203,36 @@ fn invalid_endpoint_settings_are_rejected() {
 }
 
 #[test]
+fn a_static_address_needs_a_subnet_only_of_its_own_family() {
+    const UNDECLARED: &str = "with user configured subnets";
+    const OUTSIDE: &str = "does not belong";
+    let (four, six) = (r#"{"Subnet":"10.9.0.0/24"}"#, r#"{"Subnet":"fd00:9::/64"}"#);
+
+    for (subnets, has_ipv6, ipv4, ipv6, error) in [
+        (six, true, "", "fd00:9::53", None),
+        (six, true, "", "fd00:8::53", Some(OUTSIDE)),
+        (six, true, "10.9.0.53", "", Some(UNDECLARED)),
+        (six, true, "10.9.0.53", "fd00:9::53", Some(UNDECLARED)),
+        (four, true, "10.9.0.53", "", None),
+        (four, false, "", "fd00:9::53", Some(OUTSIDE)),
+        ("", false, "", "fd00:9::53", Some(UNDECLARED)),
+    ] {
+        let mut all = networks_with_default_bridge();
+        let request = format!(r#"{{"Name":"n","EnableIPv6":{has_ipv6},"IPAM":{{"Config":[{subnets}]}}}}"#);
+        create_network(&mut all, &request);
+
+        let settings = format!(r#"{{"IPAMConfig":{{"IPv4Address":"{ipv4}","IPv6Address":"{ipv6}"}}}}"#);
+        let parsed = serde_json::from_str(&settings).expect("settings");
+        let result = Attachment::from_settings(all.find("n").expect("created"), &parsed, &|_| None);
+        match (result, error) {
+            (Ok(attachment), None) => assert_eq!(attachment.ipv6, ipv6.parse().ok()),
+            (Err(failure), Some(text)) => assert!(failure.to_string().contains(text), "{settings}: {failure}"),
+            (result, _) => panic!("{request}, {settings}: {result:?}"),
+        }
+    }
+}
+
+#[test]
 fn finds_networks_by_name_or_id_prefix() {
     let mut all = networks_with_default_bridge();
     create_network(&mut all, r#"{"Name":"0"}"#);
