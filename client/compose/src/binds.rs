@@ -202,6 +202,9 @@ impl<'a> BindPlanner<'a> {
             for (_, volume) in self.volumes_at(&bind.service, &bind.target) {
                 survey.paths.entry(volume.source.clone()).or_default();
             }
+            for volume in self.volumes_left_for(bind) {
+                survey.paths.entry(volume.mountpoint.clone()).or_default();
+            }
             let required = self.requirements.get(&bind.service).into_iter();
             survey
                 .constraints

@@ -264,6 +264,21 @@ impl Facts<'_> {
         ))
     }
 
+    fn describe_unused_volumes(&self, risks: &Risks<'_>) -> Option<String> {
+        let noun = match risks.unused_volumes.len() {
+            0 => return None,
+            1 => "volume",
+            _ => "volumes",
+        };
+
+        let names = Vec::from_iter(risks.unused_volumes.iter().copied()).join(", ");
+        let [target, path] = [self.bind.target.as_str(), risks.path].map(quoted);
+        Some(format!(
+            "{path} is empty, and no service mounts the {noun} {names}. If the data of {target} is there, restore \
+             that mount"
+        ))
+    }
+
     fn describe_better_data(&self, risks: &Risks<'_>) -> String {
         let (forget, hosts) = (self.forget_command(), names(risks.found, |_| true));
         let holder = risks
@@ -345,6 +360,7 @@ impl Facts<'_> {
             location(risks.left).map(|old| format!("it now uses the files on {hosts}. Its former files stay in {old}")),
             location(risks.former).map(|old| format!("it now uses {path} on {hosts}. Its former files stay in {old}")),
             self.describe_volume(risks),
+            self.describe_unused_volumes(risks),
             location(self.written.filter(|_| starts_empty)).map(|old| format!("it starts empty, since {old} is gone")),
         ];
         warnings.into_iter().flatten().collect()

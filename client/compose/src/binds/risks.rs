@@ -1,5 +1,7 @@
 //! Finds what a service would lack or leave behind if its bind stayed live.
 
+use std::collections::BTreeSet;
+
 use berth_wire::binds::{BindUse, PathKind, PathState, RecordedBind};
 use berth_wire::data::{Cause, Evidence};
 use berth_wire::docker::{ContainerSummary, MountPoint};
@@ -35,7 +37,9 @@ pub(super) struct Risks<'a> {
     pub(super) former: Option<&'a RecordedBind>,
     /// The volume with files whose place it would take while it is empty.
     pub(super) volume: Option<(&'a ContainerSummary, &'a MountPoint)>,
-    /// Whether it is empty, and no flag or working copy explains why it replaces one of those two.
+    /// The volumes whose place it may take while it is empty. No container is left to prove that.
+    pub(super) unused_volumes: BTreeSet<&'a str>,
+    /// Whether it is empty, and no flag or working copy explains why it replaces `former` or `volume`.
     pub(super) empties_target: bool,
     /// The record of the service's own files, if it leaves their hosts.
     pub(super) left: Option<&'a RecordedBind>,
@@ -89,6 +93,11 @@ impl<'a> Facts<'a> {
             vanished: names(found, |one| self.has_vanished(path, one)),
             former,
             volume: self.replaced_volume().filter(|_| is_empty && !is_meant),
+            unused_volumes: if is_empty && !is_meant {
+                self.unused_volumes()
+            } else {
+                BTreeSet::new()
+            },
             empties_target: is_empty && !is_meant && !decider.is_local,
             left,
             strays: left.is_some() && !self.placement.is_chosen,

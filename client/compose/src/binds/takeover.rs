@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use berth_wire::binds::{BindRecord, RecordedBind, bound_directory};
-use berth_wire::docker::{ContainerSummary, MountPoint, is_anonymous_volume};
+use berth_wire::docker::{ContainerSummary, MountPoint, VolumeResource, is_anonymous_volume};
 
 use super::BindPlanner;
 use super::declared::{Bind, Origin};
 use super::facts::Facts;
 use super::hosts::{has_content, is_on, kind_on};
 use crate::load::sanitize_project_name;
-use crate::names::{CONFIG_FILES_LABEL, PROJECT_LABEL};
+use crate::names::{CONFIG_FILES_LABEL, PROJECT_LABEL, VOLUME_LABEL};
 use crate::plan::{has_unknown_state, is_one_off, is_running, service_name_of};
 use crate::stack::StackStatus;
 
@@ -26,6 +26,42 @@ impl BindPlanner<'_> {
         let mounts = containers.flat_map(|one| one.mounts.iter().map(move |mount| (one, mount)));
         let is_there = |mount: &MountPoint| Path::new(&mount.destination) == Path::new(target);
         Vec::from_iter(mounts.filter(|(_, mount)| mount.kind == "volume" && mount.rw && is_there(mount)))
+    }
+
+    /// The project's volumes that a new bind may stand in for, if no container shows what its target had, as after
+    /// `down`. These are the ones that nothing mounts any more.
+    pub(super) fn volumes_left_for(&self, bind: &Bind) -> Vec<&VolumeResource> {
+        let known = self.record.find(&bind.service, &bind.target);
+        let is_new = known.is_none_or(|known| known.name != bind.name);
+        if !is_new || !self.may_replace_volume(bind) || self.containers_of(&bind.service).next().is_some() {
+            return Vec::new();
+        }
+
+        let volumes = self.request.volumes.iter();
+        volumes.filter(|volume| self.is_unused_volume(volume)).collect()
+    }
+
+    /// The device of another volume is a renamed volume.
+    fn may_replace_volume(&self, bind: &Bind) -> bool {
+        let required = self.requirements.get(&bind.service);
+        bind.origin == Origin::Mount && !bind.is_read_only && required.is_some_and(|one| !one.is_stateless)
+    }
+
+    /// Whether a volume is this project's, and neither a service nor a container mounts it.
+    fn is_unused_volume(&self, volume: &VolumeResource) -> bool {
+        let label = |name: &str| volume.labels.as_ref()?.get(name);
+        let mut declared = self.project.volumes.iter();
+        let key = match declared.find(|(_, own)| own.create.name == volume.name) {
+            Some((key, _)) => Some(key),
+            // The files may have dropped its declaration together with its mount.
+            None if label(PROJECT_LABEL) == Some(&self.project.name) => label(VOLUME_LABEL),
+            None => None,
+        };
+        let Some(key) = key else { return false };
+
+        let mut services = self.project.services.values();
+        let mut mounts = self.request.containers.iter().flat_map(|one| &one.mounts);
+        !services.any(|service| service.volumes.contains(key)) && !mounts.any(|mount| mount.name == volume.name)
     }
 
     /// Whether the containers already have the volume that replaces a recorded bind, as after a rollback. One with
@@ -107,11 +143,21 @@ impl<'a> Facts<'a> {
         rival?.labels.get(PROJECT_LABEL).map(String::as_str)
     }
 
+    /// The names of those [`BindPlanner::volumes_left_for`] the bind that are not known to be empty.
+    pub(super) fn unused_volumes(&self) -> BTreeSet<&'a str> {
+        let may_have_files = |volume: &&VolumeResource| {
+            let mut kinds = self.decider.hosts.iter().map(|host| kind_on(host, &volume.mountpoint));
+            kinds.any(|kind| kind.is_none_or(has_content))
+        };
+
+        let volumes = self.decider.planner.volumes_left_for(self.bind).into_iter();
+        volumes.filter(may_have_files).map(|one| one.name.as_str()).collect()
+    }
+
     /// The volume at the bind's target, if it has files or its host is down.
     pub(super) fn replaced_volume(&self) -> Option<(&'a ContainerSummary, &'a MountPoint)> {
         let (decider, planner, bind) = (self.decider, self.decider.planner, self.bind);
-        // The device of another volume is a renamed volume.
-        if bind.origin != Origin::Mount || bind.is_read_only || planner.requirements[&bind.service].is_stateless {
+        if !planner.may_replace_volume(bind) {
             return None;
         }
         let mut volumes = planner.volumes_at(&bind.service, &bind.target).into_iter();

@@ -256,7 +256,7 @@ impl World {
             status: &status,
             containers: &own,
             tasks: &[],
-            volumes: &[serde_json::from_value(json!({ "Name": "p_named" })).unwrap()],
+            volumes: &[serde_json::from_value(json!({ "Name": "p_named", "Mountpoint": "/v/p_named" })).unwrap()],
             images: &images,
         };
         let plan = self.decide(verb, BindPlanner::new(&project, request)?)?;
