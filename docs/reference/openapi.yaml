@@ -1643,6 +1643,16 @@ paths:
       responses:
         default: {description: Unspecified.}
 
+  /berth/inspections:
+    post:
+      operationId: inspectVolumes
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: find the disks and last writes of volumes on this host'
+      responses:
+        default: {description: Unspecified.}
+
   /berth/backups/probe:
     post:
       operationId: probeRepository

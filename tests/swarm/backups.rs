@@ -1,6 +1,7 @@
 //! Backups, restores and recovery, with the real restic.
 
 mod databases;
+mod disks;
 mod faults;
 mod files;
 mod freezes;

@@ -7,6 +7,7 @@ mod container_access;
 mod grants;
 mod hosts;
 mod https;
+mod inspections;
 mod log_options;
 mod lost_volumes;
 mod machines;
@@ -96,6 +97,7 @@ impl Api {
             .merge(grants::routes())
             .merge(container_access::routes())
             .merge(old_copies::routes())
+            .merge(inspections::routes())
             .merge(releases::routes())
             .merge(services::routes())
             .merge(service_logs::routes())

@@ -7,6 +7,7 @@ mod lost_copy;
 use std::fmt;
 
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
+use berth_wire::message::shell_line;
 use berth_wire::remedy::Remedy;
 
 pub(crate) use lost_copy::{Loss, LostCopy};
@@ -37,6 +38,12 @@ causes! {
         render_zulu(time.saturating_mul(NANOS_PER_SECOND), false),
         only_if(is_in_earlier_repository, ", once --backup-to names the earlier repository or a copy of it"),
         Remedy::Restore(volume, None)
+    ),
+    // The target is named, since the restore would look for a host that meets the present constraints.
+    HasSnapshotFor { volume: &'a str, time: i64, target: &'a str } => (
+        "go back to the snapshot of {}: {}",
+        render_zulu(time.saturating_mul(NANOS_PER_SECOND), false),
+        with_flags(Remedy::Restore(volume, None), &["--to", target])
     ),
     Restoring { volume: &'a str, target: &'a str, is_stalled: bool } => (
         "volume {volume} is being restored on {target}{}",
@@ -90,8 +97,8 @@ causes! {
         Remedy::AbandonWithHost(volume, host)
     ),
     HolderSilent { volume: &'a str, host: &'a str, offer: Offer<'a> } => (
-        "volume {volume} is on {host}, which does not respond{}. To give it up: {}",
-        then(offer), Remedy::AbandonWithHost(volume, host)
+        "volume {volume} is on {host}, which does not respond. Start {host} again{}. To give it up: {}",
+        or_else(offer), Remedy::AbandonWithHost(volume, host)
     ),
     VolumeAwaited { volume: &'a str, state: &'a str } => (
         "{state}. For a new one, scale its services to 0 (remove a global one), then run: {}",
@@ -119,6 +126,42 @@ causes! {
          constraint node.hostname=={host}, or first move the volume: {}. With the label berth.stateless=true, it \
          would start without its data",
         Remedy::MoveVolumes(host)
+    ),
+    ConstraintsExcludeLostHost { service: &'a str, slot: u64, volume: &'a str, host: &'a str, offer: Offer<'a> } => (
+        "the constraints exclude {host}, where {service}.{slot} has its volume {volume}, and {host} is lost. Take one \
+         of these steps, and deploy again. Start {host}, and move the volume: {}{}. Or give up {host} and the data: {}",
+        Remedy::MoveVolumes(host), or_else(offer), Remedy::AbandonWithHost(volume, host)
+    ),
+
+    // What a host finds in a volume's directory.
+    LeavesDisk { volume: &'a str, host: &'a str, point: &'a str } => (
+        "volume {volume} leaves the disk at {point} on {host}, which keeps the replaced data. If a boot mounts that \
+         disk in the volume, remove that mount, since it would hide the new data"
+    ),
+    HasLeftDisk { volume: &'a str, host: &'a str, point: &'a str } => (
+        "volume {volume} has left the disk at {point} on {host}, which has only an old copy of it"
+    ),
+    InnerMountStays { volume: &'a str, host: &'a str, point: &'a str } => (
+        "the disk at {point} on {host} goes with the replaced data, so volume {volume} will lack its files"
+    ),
+    InnerMountUnsaved { point: &'a str } => (
+        "the snapshot lacks the files of the disk at {point}, since a backup crosses no mount. Give that disk a volume \
+         of its own"
+    ),
+    DirectoryIsMountPoint { volume: &'a str, host: &'a str } => (
+        "the directory of volume {volume} on {host} is a mount point, so it cannot become an old copy. Mount that disk \
+         elsewhere, and make the directory a link to it"
+    ),
+    NewerFiles { volume: &'a str, host: &'a str, time: i64 } => (
+        "volume {volume} on {host} has files that are newer than the snapshot, written as late as {}",
+        render_zulu(time.saturating_mul(NANOS_PER_SECOND), false)
+    ),
+    UnusedNamesake { volume: &'a str, host: &'a str } => (
+        "{host} has a volume {volume} that no replica uses. Check first whether that has newer data than the snapshot"
+    ),
+    OldCopyWithoutDisk { old_copy: &'a str, point: &'a str } => (
+        "{old_copy} is empty, and its files may be on the disk at {point}, which would be set aside; --force promotes \
+         it anyway"
     ),
 
     // Promotions.
@@ -344,6 +387,12 @@ fn only_if(condition: bool, text: &str) -> &str {
     if condition { text } else { "" }
 }
 
+/// A remedy with further arguments inside its backticks.
+fn with_flags(remedy: Remedy<'_>, flags: &[&str]) -> String {
+    let command = remedy.to_string();
+    format!("{} {}`", command.trim_end_matches('`'), shell_line(flags))
+}
+
 /// A further sentence.
 fn then(clause: Option<impl fmt::Display>) -> String {
     let text = clause.map(|clause| clause.to_string()).unwrap_or_default();
@@ -355,7 +404,7 @@ fn then(clause: Option<impl fmt::Display>) -> String {
 /// A further sentence, after one that has named another way out.
 fn or_else(offer: Offer<'_>) -> String {
     match offer {
-        Some(snapshot @ Cause::HasSnapshot { .. }) => format!(". Or {snapshot}"),
+        Some(snapshot @ (Cause::HasSnapshot { .. } | Cause::HasSnapshotFor { .. })) => format!(". Or {snapshot}"),
         other => then(other),
     }
 }

@@ -12,6 +12,7 @@
 pub mod backups;
 pub mod commands;
 pub mod evidence;
+pub mod inspection;
 pub mod mover;
 pub mod namesakes;
 pub mod orders;

@@ -21,6 +21,7 @@ mod contents;
 mod control;
 mod digest;
 mod encoding;
+pub mod inspect;
 mod mirror;
 mod pass;
 pub mod pause;

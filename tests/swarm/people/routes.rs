@@ -39,7 +39,7 @@ const DENIED: &str = "
     /berth/hosts/* /berth/strategy /berth/logging /berth/machines /berth/machines/* /berth/plans /berth/owned/*
     /berth/backups/setting /berth/backups/probe /berth/backups/forget /berth/backups/plans /berth/backups/restores/*
     /berth/backups/jobs /berth/backups/jobs/* /berth/backups/jobs/*/* /berth/backups/recovery
-    /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local /berth/abandonments/steps
+    /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local /berth/abandonments/steps /berth/inspections
     /berth/projects/*/keys /berth/grants /berth/grants/* /berth/certificates/*/warnings";
 
 /// Other spellings of denied paths.

@@ -134,10 +134,17 @@ impl Drain<'_> {
         }
         let has_volume =
             |row: &PlacementRow| row.host == *name && matches!(Pin::parse(&row.stays), Some(Pin::Volume(_)));
-        if !self.moves_volumes && self.engine.placements(None).await?.iter().any(has_volume) {
+        if self.moves_volumes || !self.engine.placements(None).await?.iter().any(has_volume) {
+            return Ok(code);
+        }
+
+        let command = format!("`berth drain --volumes {}`", shell_word(name));
+        if find_host(self.engine, name).await?.silent.is_none() {
+            eprint_message(&format!("to move volumes too, with what uses them: {command}"));
+        } else {
             eprint_message(&format!(
-                "to move volumes too, with what uses them: `berth drain --volumes {}`",
-                shell_word(name)
+                "its volumes can move only once {name} is back: {command}. If it is gone, go back to their snapshots: \
+                 `berth volume restore --lost`"
             ));
         }
         Ok(code)

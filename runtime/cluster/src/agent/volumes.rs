@@ -4,6 +4,7 @@ mod download;
 mod dry_run;
 mod empty_binds;
 mod incoming;
+pub(crate) mod inspection;
 mod outgoing;
 pub(crate) mod restorer;
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
+use berth_scheduler::volumes::backups::Snapshot;
 use berth_scheduler::volumes::mover::Mark;
 use berth_scheduler::volumes::orders::check_creation;
 use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, Promotion, plan_promotion};
@@ -18,8 +20,11 @@ use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
+use super::inspections::inspect_on;
 use super::{ApiResult, json_response, parse};
+use crate::agent::volumes::inspection::InspectionRequest;
 use crate::agent::volumes::run_blocking;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -29,6 +34,9 @@ use crate::state::QUORUM_TIMEOUT;
 use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::url_encode;
+
+/// A promotion may be the way out because the repository is down. After this time, it does without the snapshots.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -54,12 +62,16 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
     };
     joined.identity.require_not_cloned()?;
     joined.store.require_majority("volume", &old_copy).await?;
+    let snapshots = list_snapshots(&joined).await;
+
     // A move hides its volume from both hosts for a moment, so none may begin or end while they are asked.
     let before = joined.store.snapshot();
     let listings = list_volumes(&joined).await;
     plan_promotion(&before, &listings, &old_copy, options)?;
     let view = joined.store.snapshot();
     let mut plan = plan_promotion(&view, &listings, &old_copy, options)?;
+    inspect_copies(&joined, &mut plan, &old_copy, &snapshots, force).await?;
+
     if let Some(holder) = &plan.replaced_on {
         let move_id = new_move_id()?;
         let kept = old_copy_name(&plan.volume, &move_id);
@@ -91,6 +103,44 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
         volume: plan.volume,
         notes: plan.notes,
     })
+}
+
+/// Empty if backups were never on, or the repository cannot be read.
+async fn list_snapshots(joined: &JoinedHost) -> Vec<Snapshot> {
+    let listing = async { joined.agent.repository().await?.snapshots().await };
+    match timeout(LISTING_TIMEOUT, Box::pin(listing)).await {
+        Ok(Ok(snapshots)) => snapshots,
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}
+
+/// Adds to the plan what only the hosts know: whose snapshots the old copy continues, and which disks are left.
+async fn inspect_copies(
+    joined: &JoinedHost,
+    plan: &mut Promotion,
+    old_copy: &str,
+    snapshots: &[Snapshot],
+    force: bool,
+) -> Result<(), ClusterError> {
+    let view = joined.store.snapshot();
+    let request = InspectionRequest::of_disks([old_copy.to_owned(), plan.volume.clone()]);
+    let promoted = inspect_on(joined, &plan.host, &request).await.remove(old_copy);
+    if let Some(promoted) = &promoted {
+        plan.find_origin(&view, snapshots, &promoted.copy);
+    }
+
+    let Some(holder) = &plan.replaced_on else { return Ok(()) };
+    let Some(replaced) = inspect_on(joined, holder, &request).await.remove(&plan.volume) else {
+        return Ok(());
+    };
+    let host = view.host_name(holder);
+    replaced.check_replaceable(&plan.volume, host)?;
+    if let Some(promoted) = promoted.filter(|_| *holder == plan.host && !force) {
+        promoted.check_has_its_disk(old_copy, &replaced)?;
+    }
+
+    plan.notes.extend(replaced.disks_left(&plan.volume, host));
+    Ok(())
 }
 
 /// Hands the users on to the promoted copy, in the store and then in the repository. Returns a warning.

@@ -8,11 +8,14 @@ use axum::routing::get;
 use berth_scheduler::State;
 use berth_scheduler::report::leftovers::leftovers;
 use berth_scheduler::volumes::commands::{drain_progress, drain_with_volumes};
+use berth_scheduler::volumes::original_name;
 use berth_wire::cluster::HostDetails;
 use berth_wire::leftovers::Leftovers;
 use serde::Deserialize;
 
+use super::inspections::inspect_on;
 use super::{ApiResult, BoolQueryParam, InCluster, json_response};
+use crate::agent::volumes::inspection::InspectionRequest;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::membership::monitor::is_full;
 use crate::transport::engine_api::RESPONSE_TIMEOUT;
@@ -56,6 +59,13 @@ async fn find_leftovers(joined: &JoinedHost, host: &str) -> Leftovers {
     let reported = view.status.get(host).map(|status| &status.inventory.volumes);
     let volumes = listed.unwrap_or_else(|_| reported.into_iter().flatten().cloned().collect());
     let mut report = leftovers(&view, host, &volumes, containers.ok().as_deref());
+
+    let old_copies = volumes.iter().filter(|name| original_name(name).is_some());
+    let request = InspectionRequest::of_disks(old_copies.cloned());
+    for (name, found) in inspect_on(joined, host, &request).await {
+        report.remaining.extend(found.disk_kept(&name, view.host_name(host)));
+    }
+
     if is_cut_off && has_full_disk(joined, host).await {
         report.problem = Some(format!(
             "the disk of {} is full, so it cannot use the cluster's store, and no volume can leave it: free some space \

@@ -26,6 +26,8 @@ pub(crate) struct LostCopy<'a> {
     pub(crate) holder: &'a str,
     pub(crate) loss: Loss<'a>,
     pub(crate) offer: Offer<'a>,
+    /// Whether the snapshot is known to be newer than the old copies.
+    pub(crate) is_snapshot_newer: bool,
     /// Each with its host.
     pub(crate) old_copies: Vec<(&'a str, &'a str)>,
     /// Whether another replica has a copy. Nothing records which slot an old copy came from.
@@ -92,17 +94,26 @@ impl fmt::Display for LostCopy<'_> {
         }
         write!(f, "volume {volume} ")?;
         self.write_loss(f)?;
-        f.write_str(&or_else(self.offer))?;
-        self.write_old_copies(f)?;
-        match self.spare {
-            Some(host) => {
-                let switch = switch(host);
-                write!(
-                    f,
-                    ". If {host} has the current data, as after a move, {switch}: {abandon}"
-                )
-            }
-            None => write!(f, ". Or give up its data, for a start without it: {abandon}"),
+        if let Some(host) = self.spare {
+            let switch = switch(host);
+            write!(
+                f,
+                ". If {host} has the current data, as after a move, {switch}: {abandon}"
+            )?;
         }
+
+        // In doubt an old copy comes first, since its promotion is refused if a snapshot is newer.
+        if self.is_snapshot_newer {
+            f.write_str(&or_else(self.offer))?;
+            self.write_old_copies(f)?;
+        } else {
+            self.write_old_copies(f)?;
+            f.write_str(&or_else(self.offer))?;
+        }
+
+        if self.spare.is_none() {
+            write!(f, ". Or give up its data, for a start without it: {abandon}")?;
+        }
+        Ok(())
     }
 }

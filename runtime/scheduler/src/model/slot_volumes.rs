@@ -236,6 +236,27 @@ impl State {
         }
     }
 
+    /// The name of a host other than `host` with a volume of that name that no replica has used. A namesake of `host`
+    /// is preferred.
+    pub(crate) fn spare_holder(&self, host: &str, name: &str) -> Option<&str> {
+        let has_spare =
+            |id: &str| self.reports_volume(id, name) == Some(true) && self.recorded_copy(id, name).is_none();
+        let spares = self
+            .hosts
+            .values()
+            .filter(|other| other.id != host && has_spare(&other.id));
+
+        let holder = self.host_name(host);
+        spares
+            .map(|other| other.name.as_str())
+            .min_by_key(|other| *other != holder)
+    }
+
+    /// Whether any host has files that [`Self::describe_lost_copy`] would offer for the lost copy of `host`.
+    pub(crate) fn has_substitute(&self, host: &str, name: &str) -> bool {
+        self.spare_holder(host, name).is_some() || self.hosts.keys().any(|id| self.old_copy_on(id, name).is_some())
+    }
+
     /// Says what has become of a lost copy, and which commands help.
     #[must_use]
     pub fn describe_lost_copy(&self, host: &str, name: &str) -> String {
@@ -251,20 +272,17 @@ impl State {
             let names = self.old_copies_on(&other.id, name).into_iter();
             old_copies.extend(names.map(|old| (old.as_str(), other.name.as_str())));
         }
-        let has_spare =
-            |id: &str| self.reports_volume(id, name) == Some(true) && self.recorded_copy(id, name).is_none();
-        let spares = self
-            .hosts
-            .values()
-            .filter(|other| other.id != host && has_spare(&other.id));
-        let spare = spares
-            .map(|other| other.name.as_str())
-            .min_by_key(|other| *other != holder);
+        let spare = self.spare_holder(host, name);
+
+        // An old copy on another host dates from before the volume came to this one.
+        let mut records = self.backups.records_of(name);
+        let has_saved = records.any(|(_, record)| record.host == host && record.saves > 0);
         let copy = LostCopy {
             volume: name,
             holder,
             loss: self.loss_of(host, name),
             offer: offer.as_ref(),
+            is_snapshot_newer: has_saved && self.old_copy_on(host, name).is_none(),
             old_copies,
             has_sibling: copies.any(|copy| lost.is_some_and(|lost| lost.is_sibling_of(copy))),
             spare,

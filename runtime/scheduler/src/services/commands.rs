@@ -19,7 +19,8 @@ use super::parse::{ParsedSpec, mode_name, read};
 use super::secrets::may_return_to_removed;
 use super::writers::check_writers;
 use super::{
-    Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, https, keys,
+    Change, Deployment, Phase, Revision, Service, ServiceError, Settings, Task, TaskRef, TaskSpec, error, guard, https,
+    keys,
 };
 use crate::causes::Cause;
 use crate::model::{Image, State, TransactionBuilder, budget};
@@ -141,17 +142,50 @@ fn check_volume_hosts(state: &State, old: &Service, new: &Service, spec: &TaskSp
             && meets_constraints(state, old, task.data_host())
             && !meets_constraints(state, new, task.data_host())
         {
-            let (name, slot, host) = (&old.name, task.slot, state.host_name(task.data_host()));
-            let message = Cause::ConstraintsExcludeData {
-                service: name,
-                slot,
-                volume,
-                host,
-            };
-            return Err(error(409, message));
+            return Err(error(409, describe_excluded_data(state, new, task, volume)));
         }
     }
     Ok(())
+}
+
+/// Says how a task's volume can get to a host that the new constraints allow. A lost host cannot be drained.
+fn describe_excluded_data(state: &State, new: &Service, task: &Task, volume: &str) -> String {
+    let (service, slot, holder) = (new.name.as_str(), task.slot, task.data_host());
+    let host = state.host_name(holder);
+    if !state.is_host_lost(holder) {
+        return Cause::ConstraintsExcludeData {
+            service,
+            slot,
+            volume,
+            host,
+        }
+        .into();
+    }
+
+    let is_free = |id: &str| state.is_host_ready(id) && state.reports_volume(id, volume) != Some(true);
+    let mut hosts = state.hosts.keys();
+    let target = hosts.find(|id| is_free(id) && meets_constraints(state, new, id));
+    let offer = match state.restore_offer(holder, volume) {
+        Some(Cause::HasSnapshot {
+            time,
+            is_in_earlier_repository: false,
+            ..
+        }) => {
+            let target = target.map_or("HOST", |id| state.host_name(id));
+            Some(Cause::HasSnapshotFor { volume, time, target })
+        }
+        other => other,
+    };
+
+    let offer = offer.as_ref();
+    Cause::ConstraintsExcludeLostHost {
+        service,
+        slot,
+        volume,
+        host,
+        offer,
+    }
+    .into()
 }
 
 /// Returns a service to its previous spec. `cause` is why the update failed, or empty for a manual rollback.

@@ -9,11 +9,12 @@ use berth_wire::transaction::Transaction;
 
 use super::commands::{check_not_restoring, volume_moving_error};
 use super::records::Records;
+use super::restores::choice::last_snapshot_of;
 use super::successions::{as_restore, hand_over};
 use super::users::users_of;
 use super::{CopyStatus, is_volume_reported, original_name};
 use crate::causes::Cause;
-use crate::model::backups::Succession;
+use crate::model::backups::{BackupSuccess, Snapshot, Succession};
 use crate::model::restores::VolumeRestore;
 use crate::model::{Feature, State, TransactionBuilder};
 use crate::services::constraints::meets_constraints;
@@ -34,6 +35,10 @@ pub struct Promotion {
     pub replaced_on: Option<String>,
     /// The host and the ID of the copy whose users it gets: the replaced one, or else the only lost one.
     superseded: Option<(String, String)>,
+    /// When the old copy was last current, in Unix seconds.
+    time: i64,
+    /// Its last snapshot until then, which stands for the promoted copy until that has its own.
+    origin: Option<BackupSuccess>,
     /// What the operator still has to do or know.
     pub notes: Vec<String>,
 }
@@ -113,17 +118,45 @@ pub fn plan_promotion(
         volume: volume.to_owned(),
         host: host.clone(),
         replaced_on: replaced_on.cloned(),
+        time: time / NANOS_PER_SECOND,
+        origin: None,
         notes,
     })
 }
 
 impl Promotion {
+    /// Finds the last snapshot of the old copy, which has the ID `copy`. A move hands that ID on, so later snapshots
+    /// are of other data. `snapshots` are newest first.
+    pub fn find_origin(&mut self, state: &State, snapshots: &[Snapshot], copy: &str) {
+        let last = last_snapshot_of(state, snapshots, &self.volume, copy, self.time);
+        let Some((snapshot, setting)) = last.zip(state.backups.setting.as_ref()) else {
+            return;
+        };
+
+        self.origin = Some(BackupSuccess {
+            snapshot: snapshot.id.clone(),
+            repository: setting.repository.clone(),
+            time: snapshot.time,
+            ..BackupSuccess::default()
+        });
+    }
+
+    /// The host and the ID of the copy that the record names as replaced; `None` if there is nothing to record.
+    fn predecessor(&self, state: &State) -> Option<(&str, &str)> {
+        if let Some((host, copy)) = &self.superseded {
+            return Some((host, copy));
+        }
+
+        // The volume was removed before. The record then only keeps the origin.
+        let is_only_copy = state.copies_of(&self.volume).iter().all(|copy| copy.host == self.host);
+        (self.origin.is_some() && is_only_copy).then_some((self.host.as_str(), ""))
+    }
+
     /// Records the finished promotion, which has given the volume this copy ID. `now` is in Unix seconds.
     #[must_use]
     pub fn record(&self, state: &State, copy: &str, now: i64) -> (Transaction, Option<VolumeRestore>) {
         let Some((source, old)) = self
-            .superseded
-            .as_ref()
+            .predecessor(state)
             .filter(|_| Feature::DataMap.is_everywhere(state))
         else {
             return (self.offer(state), None);
@@ -134,13 +167,18 @@ impl Promotion {
             host: self.host.clone(),
             host_name: state.host_name(&self.host).to_owned(),
             time: now,
+            snapshot: self
+                .origin
+                .as_ref()
+                .map(|last| last.snapshot.clone())
+                .unwrap_or_default(),
             ..Succession::default()
         };
         let mut restore = as_restore(&new, source, old);
         restore
             .unreleased
             .retain(|host| Some(host) != self.replaced_on.as_ref());
-        (hand_over(state, &new, &restore, None), Some(restore))
+        (hand_over(state, &new, &restore, self.origin.clone()), Some(restore))
     }
 
     /// Lets the users of a silent host's copy, or of one of several lost ones, follow once that is decided.

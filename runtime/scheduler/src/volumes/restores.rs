@@ -9,7 +9,7 @@
 //! Nothing stops before the commit. The scheduler makes it, so no move or other restore can overlap it. A lost host is
 //! not awaited: it takes the same steps when it returns.
 
-mod choice;
+pub(super) mod choice;
 pub mod plan;
 pub mod restorer;
 mod target;

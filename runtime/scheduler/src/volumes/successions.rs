@@ -59,7 +59,16 @@ pub(super) fn hand_over(
         }
     }
     let known = state.backups.records.get(&new.copy);
-    if state.backups.setting.is_some() && known.is_none() {
+    if let Some(known) = known {
+        // The copy's host may have begun its record already.
+        if known.last.is_none() && last.is_some() {
+            let record = BackupRecord {
+                last,
+                ..BackupRecord::clone(known)
+            };
+            writes.replace(record_key(&new.copy), Some(known), Some(&record));
+        }
+    } else if state.backups.setting.is_some() {
         let record = BackupRecord {
             volume: new.name.clone(),
             host: new.host.clone(),

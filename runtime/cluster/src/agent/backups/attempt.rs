@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use berth_scheduler::volumes::backups::saver::SaveJob;
 use berth_scheduler::volumes::backups::{BackupFailure, BackupSuccess, CLUSTER, Contents, SavedVolume, Snapshot};
+use berth_scheduler::volumes::inspection::Inspection;
 use berth_tasks::spawn_blocking;
 use berth_volumes::restic::{Progress, Source};
 use berth_volumes::{Control, MirrorError, Mirrors, VolumeSettings, is_short_of_space, pause};
@@ -15,6 +16,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::agent::AgentState;
+use crate::agent::volumes::inspection::InspectionRequest;
 use crate::error::ClusterError;
 use crate::identity::machine::now;
 use crate::local_engine::LocalEngine;
@@ -150,7 +152,7 @@ impl Attempt {
         };
         let saved = match self.job.max_pause_ms.map(|limit| Duration::from_millis(limit.into())) {
             Some(limit) => self.save_mirrors(&engine, repository, draft, limit).await?,
-            None => self.save_live(&*engine, repository, draft).await?,
+            None => self.save_live(&engine, repository, draft).await?,
         };
         pause::wait_at("backup-saved").await;
         Ok(saved)
@@ -167,18 +169,25 @@ impl Attempt {
 
     async fn save_live(
         &self,
-        engine: &dyn LocalEngine,
+        engine: &Arc<dyn LocalEngine>,
         repository: &Repository,
         draft: Snapshot,
     ) -> Result<Saved, ClusterError> {
         let mut sources = Vec::new();
-        for volume in self.settings(engine)? {
+        for volume in self.settings(&**engine)? {
             let name = &volume.name;
             sources.push((format!("{name}/_data"), Source::Path(engine.data_dir(name))));
             sources.push((format!("{name}/volume.json"), Source::Text(json!(volume).to_string())));
         }
+
+        // restic sees no mount inside a source. The rest is still worth saving, and the warning fails the backup.
+        let request = InspectionRequest::of_disks(self.job.volumes.iter().map(|volume| volume.name.clone()));
+        let omission = request.run(engine).await.values().find_map(Inspection::disk_unsaved);
+
         let saving = repository.save(draft, self.job.parent.clone(), sources, &self.upload);
-        unless(|| self.settings(engine).is_err(), "it was removed or replaced", saving).await
+        let is_gone = || self.settings(&**engine).is_err();
+        let (snapshot, warning) = unless(is_gone, "it was removed or replaced", saving).await?;
+        Ok((snapshot, omission.or(warning)))
     }
 
     async fn save_mirrors(

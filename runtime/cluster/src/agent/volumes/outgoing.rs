@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::inspection::InspectionRequest;
 use super::run_blocking;
 use crate::agent::AgentState;
 use crate::local_engine::{LocalEngine, VolumeUsers};
@@ -83,6 +84,7 @@ impl Source {
 
     async fn transfer(&self) -> io::Result<()> {
         let volumes = self.check_volumes().await?;
+        self.check_replaceable().await?;
         let peer = self
             .agent
             .engines
@@ -145,6 +147,16 @@ impl Source {
         }
         self.engine.mark_outgoing(&self.moving.volumes, &self.moving.id).await?;
         self.check_volumes().await.map(drop)
+    }
+
+    /// Fails if a volume could not be set aside after the commit, when the move can no longer be aborted.
+    async fn check_replaceable(&self) -> io::Result<()> {
+        let request = InspectionRequest::of_disks(self.moving.volumes.iter().cloned());
+        for (name, found) in request.run(&self.engine).await {
+            let checked = found.check_replaceable(&name, &self.agent.identity.name());
+            checked.map_err(|error| io::Error::other(error.message))?;
+        }
+        Ok(())
     }
 
     /// Asks the engine whether the volumes can move, since the scheduler has decided from a status that may be stale.

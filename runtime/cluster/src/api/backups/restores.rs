@@ -1,6 +1,6 @@
 //! API handlers for `berth volume restore`. The client gets a plan, and sends back the restores that it has confirmed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::routing::{delete, get, post};
 use berth_scheduler::State;
+use berth_scheduler::volumes::inspection::review_restore;
 use berth_scheduler::volumes::restores::plan::plan_restores;
 use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, restore_progress, start_restore};
 use berth_tasks::boxed;
@@ -16,6 +17,8 @@ use berth_wire::restores::RestoreOrder;
 use serde::Deserialize;
 use tokio::task::JoinSet;
 
+use crate::agent::volumes::inspection::InspectionRequest;
+use crate::api::inspections::inspect_on;
 use crate::api::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -58,7 +61,31 @@ async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     let planned = berth_tasks::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
     let mut planned = planned.map_err(|error| ClusterError::internal("planning a restore", &error))??;
     planned.errors.extend(doubts);
+    planned.notes.extend(review(&joined, &planned.restores).await?);
     json_response(&planned)
+}
+
+/// Asks the hosts about the volumes that these restores replace. Returns what the user must know before confirming.
+async fn review(joined: &JoinedHost, restores: &[VolumeRestore]) -> Result<Vec<String>, ClusterError> {
+    let mut requests = BTreeMap::<&String, InspectionRequest>::new();
+    for (name, volume) in restores.iter().flat_map(|restore| &restore.volumes) {
+        for host in volume.replaced.keys() {
+            let request = requests.entry(host).or_default();
+            request.volumes.insert(name.clone());
+            request.reads_files = true;
+        }
+    }
+
+    let mut found = BTreeMap::new();
+    for (host, request) in requests {
+        found.insert(host.clone(), inspect_on(joined, host, &request).await);
+    }
+
+    let (view, mut notes) = (joined.store.snapshot(), Vec::new());
+    for restore in restores {
+        notes.extend(review_restore(&view, restore, &found)?);
+    }
+    Ok(notes)
 }
 
 /// Waits until each host with a backup record responds or is lost. Returns an error for each of the others.

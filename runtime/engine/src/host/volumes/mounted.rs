@@ -188,7 +188,7 @@ pub(super) fn unmount_volume(data: &Path) -> io::Result<()> {
     }
 }
 
-fn is_mounted(data: &Path) -> io::Result<bool> {
+pub(super) fn is_mounted(data: &Path) -> io::Result<bool> {
     let mount = |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
     Ok(mount(data)? != mount(data.parent().unwrap_or(data))?)
 }

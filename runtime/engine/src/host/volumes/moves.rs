@@ -12,7 +12,7 @@ use std::path::Path;
 
 use berth_wire::maps::CollectMap as _;
 
-use super::{Lineage, METADATA_FILE, RemovedVolume, Volume, Volumes};
+use super::{Lineage, METADATA_FILE, RemovedVolume, Volume, Volumes, mounted};
 use crate::model::clock;
 use crate::model::error::Failure;
 
@@ -207,6 +207,11 @@ impl Volumes {
             fs::rename(&directory, self.root.join(&name))
         };
         rename().map_err(failure(old_copy, "promoting it"))?;
+
+        // A disk that has come back with its copy hides nothing, whatever was noted when that was set aside.
+        if mounted::is_mounted(&self.data_dir(&name)).unwrap_or(false) {
+            self.notes.forget(&name);
+        }
         by_name.remove(old_copy);
         by_name.insert(name.clone(), volume);
         sync_directory(&self.root).map_err(failure(old_copy, "promoting it"))?;

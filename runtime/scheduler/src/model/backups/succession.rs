@@ -23,7 +23,7 @@ pub struct Succession {
     pub host_name: String,
     /// When it happened, in Unix seconds.
     pub time: i64,
-    /// The snapshot that it came from; empty after a promotion.
+    /// The snapshot that it came from. After a promotion, the last one of its data; empty if that is unknown.
     pub snapshot: String,
     /// The IDs of the copies that it supersedes.
     pub superseded: Vec<String>,

@@ -117,7 +117,9 @@ fn cause(state: &State, record: &BackupRecord, verdict: RowState) -> String {
     let offer = || state.restore_offer(&record.host, name);
     // Another host takes over the cluster's snapshot.
     if name != CLUSTER {
-        if !state.hosts.contains_key(&record.host) {
+        if state.is_copy_lost(&record.host, name) && state.has_substitute(&record.host, name) {
+            return state.describe_lost_copy(&record.host, name);
+        } else if !state.hosts.contains_key(&record.host) {
             let abandon = state.abandon_command(&record.host, name);
             return Cause::HolderLeft {
                 host,

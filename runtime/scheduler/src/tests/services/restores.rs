@@ -1,5 +1,7 @@
 //! Restores with the real plan, scheduler and restorer, on disks that act instantly.
 
+mod advice;
+
 use berth_wire::restores::{RestoreOrder, RestorePlan};
 use berth_wire::transaction::Transaction;
 use serde_json::json;

@@ -24,6 +24,19 @@ pub(super) fn holders<'a>(state: &'a State, name: &str) -> Vec<DataCopy<'a>> {
     holders
 }
 
+/// The newest snapshot that a copy can be restored from, of those up to `time` in Unix seconds.
+pub(in crate::volumes) fn last_snapshot_of<'a>(
+    state: &'a State,
+    snapshots: &'a [Snapshot],
+    name: &str,
+    copy: &str,
+    time: i64,
+) -> Option<&'a Snapshot> {
+    let mut versions = History::new(state, snapshots, name).versions.into_iter();
+    let last = versions.find(|one| one.copy == copy && one.saved.name == name && one.snapshot.time <= time);
+    last.map(|one| one.snapshot)
+}
+
 /// A state of a volume that the repository has.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Version<'a> {
@@ -53,7 +66,7 @@ pub(super) struct History<'a> {
     state: &'a State,
     name: String,
     pub(super) holders: Vec<DataCopy<'a>>,
-    /// The snapshots, newest first, and then the first states of restored copies.
+    /// The snapshots, newest first, and then the first states of restored and promoted copies.
     pub(super) versions: Vec<Version<'a>>,
 }
 
@@ -141,6 +154,13 @@ impl<'a> History<'a> {
                 format!("{name} has {count} separate copies ({hosts}): choose with --snapshot, --to or --lost"),
             )
         })
+    }
+
+    /// The snapshot to suggest for a copy that has none. What the operator has replaced by that copy comes last.
+    pub(super) fn best_substitute(&self, host: &str) -> Option<Version<'a>> {
+        let own = self.holder_on(host).map(|holder| holder.id);
+        let is_rejected = |one: &Version<'_>| own.is_some_and(|own| self.succeeds(own, one.copy));
+        self.versions.iter().copied().min_by_key(is_rejected)
     }
 
     /// Whether the store records that `new` was restored in place of `old`.

@@ -158,7 +158,7 @@ impl<'a> Planner<'a> {
         let state = self.state;
         let (holder, last) = (state.host_name(host), state.last_backup(host, name));
         let (history, users) = (self.history(name), Users::find(state, host, &[name.to_owned()].into()));
-        let other = history.versions.first().map(|other| other.describe());
+        let other = history.best_substitute(host).map(Version::describe);
         let line = Cause::StaysLost {
             volume: name,
             host: holder,
@@ -206,6 +206,11 @@ impl<'a> Planner<'a> {
             draft
                 .notes
                 .insert("afterwards, start the containers that could not start without it".to_owned());
+        }
+        if holder.is_some_and(|holder| holder.is_lost())
+            && let Some(host) = self.state.spare_holder(source, name)
+        {
+            draft.notes.insert(Cause::UnusedNamesake { volume: name, host }.into());
         }
         self.include_snapshot(&mut draft, name, version);
         if draft.versions.len() > 1 && !self.state.is_host_lost(draft.source) {
