@@ -71,7 +71,7 @@ pub use launch::{
     NetworkRepairState, StartedProcess,
 };
 pub use log::{count_lines, count_newlines as line_ends, lines_in_earlier_files};
-pub use mount_table::{Mount, MountTable};
+pub use mount_table::{Medium, Mount, MountTable};
 pub use netlink::{BridgeConfig, NetworkError};
 pub use nft::{ClusterRules, NetworkConfig};
 pub use ports::RelaySocket;

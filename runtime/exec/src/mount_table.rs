@@ -3,6 +3,42 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+/// File systems whose files never outlive a boot.
+const VOLATILE_TYPES: [&str; 15] = [
+    "binfmt_misc",
+    "bpf",
+    "cgroup",
+    "cgroup2",
+    "debugfs",
+    "devpts",
+    "devtmpfs",
+    "hugetlbfs",
+    "mqueue",
+    "nsfs",
+    "proc",
+    "ramfs",
+    "rpc_pipefs",
+    "sysfs",
+    "tmpfs",
+];
+/// Block devices in memory.
+const VOLATILE_DEVICES: [&str; 2] = ["/dev/ram", "/dev/zram"];
+/// File systems that the kernel gets from a server or a hypervisor.
+const NETWORK_TYPES: [&str; 8] = ["9p", "ceph", "cifs", "lustre", "nfs", "nfs4", "smb3", "virtiofs"];
+
+/// Where a file system keeps its files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Medium {
+    /// They never outlive a boot.
+    Memory,
+    /// A block device of this host. Reading it is cheap, and does not hang.
+    LocalDisk,
+    /// A server.
+    Network,
+    /// FUSE, overlays, and types that are unknown here.
+    Other,
+}
+
 /// One line of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
@@ -53,6 +89,27 @@ impl Mount {
             source: (*source).to_owned(),
             options: (*options).to_owned(),
         })
+    }
+
+    /// Judges by the type and the source.
+    #[must_use]
+    pub fn medium(&self) -> Medium {
+        let (kind, source) = (self.file_system.as_str(), self.source.as_str());
+        if VOLATILE_TYPES.contains(&kind) || VOLATILE_DEVICES.iter().any(|device| source.starts_with(device)) {
+            Medium::Memory
+        } else if NETWORK_TYPES.contains(&kind) {
+            Medium::Network
+        } else if kind == "zfs" || source.starts_with("/dev/") && source != "/dev/fuse" {
+            Medium::LocalDisk
+        } else {
+            Medium::Other
+        }
+    }
+
+    /// Whether it is known to keep files of its own. An overlay or a FUSE mount mostly shows those of another place.
+    #[must_use]
+    pub fn is_storage(&self) -> bool {
+        matches!(self.medium(), Medium::LocalDisk | Medium::Network)
     }
 
     /// Translates a resolved path on this mount into the path within its file system.

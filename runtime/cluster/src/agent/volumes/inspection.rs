@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_exec::{Mount, MountTable};
 use berth_scheduler::volumes::inspection::{Inspection, Inspections};
-use berth_volumes::inspect::{find_disks, last_write};
+use berth_volumes::inspect::last_write;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::machine::now;
@@ -54,15 +56,29 @@ fn inspect(engine: &dyn LocalEngine, name: &str, deadline: Option<Instant>) -> O
     // A driver mounts its own file system, whose server may hang.
     let volume = engine.volume(name).filter(|volume| !volume.has_options)?;
     let data = engine.data_dir(name);
-    let disks = find_disks(&engine.volumes_dir(), &data).ok()?;
 
-    let text = |path: PathBuf| path.to_string_lossy().into_owned();
+    let of_all_volumes = mount_id(&engine.volumes_dir(), AtFlags::empty())?;
+    let of_data = mount_id(&data, AtFlags::empty())?;
+    // A link to another disk can be renamed like any other directory.
+    let of_directory = mount_id(data.parent()?, AtFlags::SYMLINK_NOFOLLOW)?;
+
+    let (table, resolved) = (MountTable::read().ok()?, data.canonicalize().ok()?);
+    let own_disk = table.get(of_data).filter(|_| of_data != of_all_volumes);
+    let is_inner_disk =
+        |mount: &&Mount| mount.parent == of_data && mount.is_storage() && mount.point.starts_with(&resolved);
+    let mount_point = |mount: &Mount| mount.point.to_string_lossy().into_owned();
+
     Some(Inspection {
         copy: volume.copy_id,
         is_empty: fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_none()),
-        own_disk: disks.own.map(text),
-        is_mount_point: disks.is_mount_point,
-        inner_disks: disks.inner.into_iter().map(text).collect(),
+        own_disk: own_disk.map(mount_point),
+        is_mount_point: of_directory != of_all_volumes,
+        inner_disks: table.mounts().iter().filter(is_inner_disk).map(mount_point).collect(),
         last_write: deadline.and_then(|deadline| last_write(&data, now(), deadline)),
     })
+}
+
+fn mount_id(path: &Path, flags: AtFlags) -> Option<u64> {
+    let status = statx(CWD, path, flags | AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID).ok()?;
+    Some(status.stx_mnt_id)
 }

@@ -11,34 +11,11 @@ pub(super) mod writes;
 use std::io;
 use std::path::Path;
 
-use berth_exec::Mount;
 use berth_wire::binds::PathKind;
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::data::{DirectoryId, NotedDisk};
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, StatxTimestamp, statfs, statx};
 
-/// File systems whose files never outlive a boot.
-const VOLATILE_TYPES: [&str; 15] = [
-    "binfmt_misc",
-    "bpf",
-    "cgroup",
-    "cgroup2",
-    "debugfs",
-    "devpts",
-    "devtmpfs",
-    "hugetlbfs",
-    "mqueue",
-    "nsfs",
-    "proc",
-    "ramfs",
-    "rpc_pipefs",
-    "sysfs",
-    "tmpfs",
-];
-/// Block devices in memory.
-const VOLATILE_DEVICES: [&str; 2] = ["/dev/ram", "/dev/zram"];
-/// File systems that the kernel gets from a server or a hypervisor.
-const NETWORK_TYPES: [&str; 8] = ["9p", "ceph", "cifs", "lustre", "nfs", "nfs4", "smb3", "virtiofs"];
 /// The `statfs` type of XFS, whose `f_fsid` is its device number.
 const XFS_MAGIC: i128 = 0x5846_5342;
 
@@ -70,32 +47,6 @@ pub(crate) struct DataSource {
     /// The name of the volume, or the path of the bind.
     pub(crate) name: String,
     pub(crate) reach: Reach,
-}
-
-/// Where a file system keeps its files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Medium {
-    Memory,
-    /// A block device of this host. Reading it is cheap, and does not hang.
-    LocalDisk,
-    Network,
-    /// FUSE, overlays, and types that are unknown here.
-    Other,
-}
-
-impl Medium {
-    fn of(mount: &Mount) -> Self {
-        let (kind, source) = (mount.file_system.as_str(), mount.source.as_str());
-        if VOLATILE_TYPES.contains(&kind) || VOLATILE_DEVICES.iter().any(|device| source.starts_with(device)) {
-            Self::Memory
-        } else if NETWORK_TYPES.contains(&kind) {
-            Self::Network
-        } else if kind == "zfs" || source.starts_with("/dev/") && source != "/dev/fuse" {
-            Self::LocalDisk
-        } else {
-            Self::Other
-        }
-    }
 }
 
 /// Neither triggers an automount, nor asks the server of a network file system.

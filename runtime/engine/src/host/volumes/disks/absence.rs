@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use berth_exec::MountTable;
+use berth_exec::{Medium, MountTable};
 use berth_wire::binds::PathKind;
 use berth_wire::data::{AbsentDisk, Found, Note, NotedDisk, Origin, is_bind};
 
 use super::super::{METADATA_FILE, Volume, Volumes};
-use super::{Medium, directory_id, file_times, has_files, is_bare, is_in_place, mount_id};
+use super::{directory_id, file_times, has_files, is_bare, is_in_place, mount_id};
 
 impl Volumes {
     /// The noted disks of a source that are not in their place, its own first. Takes no lock of the volume map.
@@ -113,7 +113,7 @@ fn find_elsewhere(origin: &Origin) -> Option<String> {
     let table = MountTable::read().ok()?;
     for mount in table.mounts().iter().rev() {
         // Anything else may hang, and so may what covers a local disk.
-        if Medium::of(mount) != Medium::LocalDisk || mount_id(&mount.point).ok() != Some(mount.id) {
+        if mount.medium() != Medium::LocalDisk || mount_id(&mount.point).ok() != Some(mount.id) {
             continue;
         }
         let Some(path) = mount.path_on_host(Path::new(&origin.path)) else {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use berth_exec::{Mount, MountTable};
+use berth_exec::{Medium, Mount, MountTable};
 use berth_wire::data::{NotedDisk, Origin};
 
 use super::super::DATA_DIR;
-use super::{Medium, Reach, directory_id, mount_id};
+use super::{Reach, directory_id, mount_id};
 
 /// A source with more disks inside it, such as the root of a file server, is noted with the first ones.
 const MAX_INNER_DISKS: usize = 64;
@@ -64,7 +64,7 @@ impl Locator {
         if self.data_dir.starts_with(&mount.point) {
             return false;
         }
-        match Medium::of(mount) {
+        match mount.medium() {
             Medium::Memory => false,
             Medium::LocalDisk => true,
             // A container that mounts it may itself depend on the one that would wait.
@@ -83,7 +83,7 @@ impl Locator {
             return false;
         }
 
-        let keeps_data = !mount.is_read_only && matches!(Medium::of(mount), Medium::LocalDisk | Medium::Network);
+        let keeps_data = !mount.is_read_only && mount.is_storage();
         let is_automatic = self
             .table
             .get(mount.parent)
@@ -109,7 +109,7 @@ fn describe(mount: &Mount, data: &Path) -> Option<NotedDisk> {
 }
 
 fn origin(mount: &Mount, data: &Path) -> Option<Origin> {
-    if Medium::of(mount) != Medium::LocalDisk {
+    if mount.medium() != Medium::LocalDisk {
         return None;
     }
     Some(Origin {
