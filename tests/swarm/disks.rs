@@ -128,14 +128,14 @@ mod starts {
 
         after_a_revert_of_the_system_disk_alone:
             Boot("new big $VOLUMES"),
-            Do("deploy data:/data; switch_backups_on; back_up; cp $NOTES $IMAGES/notes; back_up; commit friday"),
-            Boot("cp $IMAGES/notes $NOTES; plug big $VOLUMES"), Starts("friday"),
+            Do("deploy data:/data; switch_backups_on; back_up; take_image $NOTES; back_up; commit friday"),
+            Boot("revert; plug big $VOLUMES"), Starts("friday"),
             Do("back_up");
 
         after_a_revert_that_may_have_spared_the_disk_of_its_files:
             Do("define data:/data; compose create; new big $VOLUMES/shop_data/_data; deploy data:/data; switch_backups_on"),
-            Do("back_up; tar -cf $IMAGES/system --exclude _data $NOTES $VOLUMES; back_up; commit friday"),
-            Boot("tar -xf $IMAGES/system -C /; plug big $VOLUMES/shop_data/_data"), Starts("friday"),
+            Do("back_up; take_image --exclude _data $NOTES $VOLUMES; back_up; commit friday"),
+            Boot("revert; plug big $VOLUMES/shop_data/_data"), Starts("friday"),
             Warns("system disk was reverted"), Do("back_up");
     }
 }
@@ -262,8 +262,8 @@ mod waits {
 
         after_a_revert_of_all_disks:
             Boot("new big $VOLUMES"),
-            Do("deploy data:/data; switch_backups_on; back_up; tar -cf $IMAGES/all $NOTES $VOLUMES; commit friday; back_up"),
-            Boot("plug big $VOLUMES; tar -xf $IMAGES/all -C /"), Waits("older than its last snapshot"),
+            Do("deploy data:/data; switch_backups_on; back_up; take_image $NOTES $VOLUMES; commit friday; back_up"),
+            Boot("plug big $VOLUMES; revert"), Waits("older than its last snapshot"),
             Do("berth volume abandon shop_data"), Starts("orders");
     }
 }

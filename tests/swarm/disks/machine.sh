@@ -123,3 +123,7 @@ switch_backups_on() {
 
 # The host refuses until it has listed the volume.
 back_up() { within 60 berth volume backup shop_data; }
+
+# take_image PATH...: what a revert brings back. The store stays, as if other hosts had it. 0.2.0 has no notes.
+take_image() { tar -cf "$IMAGES/image" --ignore-failed-read "$@"; }
+revert() { tar -xf "$IMAGES/image" -C /; }
