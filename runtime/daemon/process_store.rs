@@ -342,6 +342,15 @@ impl StoreControl for InProcessStore {
         Box::pin(std::future::ready(exchanged.map_err(to_cluster_error)))
     }
 
+    fn resume_role(&self, role: StoreRole) -> ClusterFuture<'_, ()> {
+        let started = tokio::task::block_in_place(|| Handle::current().block_on(self.start(role)));
+        Box::pin(std::future::ready(started.map_err(to_cluster_error)))
+    }
+
+    fn archive_member_data(&self) -> Result<(), ClusterError> {
+        self.directories.archive_current().map_err(to_cluster_error)
+    }
+
     fn check_role_change(&self) -> Result<(), ClusterError> {
         self.check_role_can_change().map_err(to_cluster_error)
     }

@@ -82,6 +82,10 @@ impl StoreDirectories {
         Ok(())
     }
 
+    pub(super) fn archive_current(&self) -> anyhow::Result<()> {
+        self.archive_directory(&self.current)
+    }
+
     pub(super) fn take_archived_dirs(&self) -> Vec<PathBuf> {
         std::mem::take(&mut self.set_aside.lock().unwrap_or_else(PoisonError::into_inner))
     }

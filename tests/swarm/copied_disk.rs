@@ -139,3 +139,22 @@ fn only_host_of_a_cluster_moves_to_a_new_machine_with_its_services() {
         (host_list(&hosts, 1)[0]["host"]["address"] == "192.0.2.2").then_some(())
     });
 }
+
+#[test]
+fn kept_copy_of_a_member_catches_up_with_the_others() {
+    let (mut hosts, ..) = cluster_with_a_clone();
+    until("the original to return", TIMEOUT, || {
+        host_list(&hosts, 0)[2]["silent"].is_null().then_some(())
+    });
+    hosts.start_host(3, "host2");
+    put_key(&hosts, 2, "after", "the-copy");
+    expect_key(&hosts, 2, "after", "the-copy");
+
+    hosts.power_off(2);
+    hosts.run_berth(3, &["cluster", "keep-copy"]).ok();
+    expect_key(&hosts, 3, "after", "the-copy");
+    until("the copy in its original's place", 2 * TIMEOUT, || {
+        let row = host_list(&hosts, 0).remove(2);
+        (row["host"]["address"] == "192.0.2.4" && row["silent"].is_null()).then_some(())
+    });
+}

@@ -28,6 +28,8 @@ use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport};
 const DUPLICATE_MARKER_FILE: &str = "duplicate";
 /// Timeout at startup for looking up this host's recorded address from other members.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the other members get to show their quorum. They may first have to replace the original as their leader.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether another machine is running with this host's identity. Call before starting the store member.
 pub async fn is_cloned_host(data_dir: &Path, own: &LocalHostConfig) -> bool {
@@ -167,6 +169,11 @@ impl Cluster {
             )));
         }
 
+        // The original has voted and acknowledged writes since the copy was made. A leader cannot repair such a member.
+        if own.is_member && joined.others_have_quorum(QUORUM_TIMEOUT).await {
+            self.store_control.archive_member_data()?;
+        }
+
         // From here on, a restart of the daemon completes the command.
         self.dir.remove_file(DUPLICATE_MARKER_FILE)?;
         self.stop_relay().await;
@@ -174,7 +181,7 @@ impl Cluster {
         drop(joined);
 
         let role = startup_store_role(&self.settings.data_dir, &own, &self.odd_voters);
-        self.store_control.set_role(role).await?;
+        self.store_control.resume_role(role).await?;
         self.resume_as_original(own).await?;
         self.copy_kept.send_replace(());
         tracing::warn!("this copy has taken the place of its original");

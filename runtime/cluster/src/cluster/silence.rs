@@ -13,6 +13,7 @@ use super::network::is_removed;
 use crate::identity::DUPLICATE_HOST_MESSAGE;
 use crate::membership::quorum::saved_epoch;
 use crate::state::recovery::Epoch;
+use crate::state::view::host_port;
 
 /// How long a member may take to catch up after its start. After that, it asks the others for a cause.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +47,23 @@ impl JoinedHost {
         })
     }
 
+    /// Whether another member completes a quorum read within `limit`.
+    pub(super) async fn others_have_quorum(&self, limit: Duration) -> bool {
+        let own = self.identity.local_config();
+        let mut others = own.peers.clone();
+        others.retain(|peer| *peer != host_port(&own.address, own.port));
+
+        let target = format!("/v2/keys{}?quorum=true", document_key("hosts", &own.id));
+        let read = send_to_any_member(
+            &self.transport,
+            &own.key,
+            &others,
+            (Method::GET, &target),
+            String::new(),
+        );
+        matches!(timeout(limit, read).await, Ok(Ok(_)))
+    }
+
     /// A member that has lost acknowledged entries ignores its leader. From outside the store, that resembles a closed
     /// port, so only the operator may set its data aside.
     async fn stuck_member_advice(&self) -> Option<String> {
@@ -54,15 +72,9 @@ impl JoinedHost {
         if !own.is_member || self.store.snapshot().is_synced || silent_for < CATCH_UP_TIMEOUT {
             return None;
         }
-        let target = format!("/v2/keys{}?quorum=true", document_key("hosts", &own.id));
-        let read = send_to_any_member(
-            &self.transport,
-            &own.key,
-            &own.peers,
-            (Method::GET, &target),
-            String::new(),
-        );
-        timeout(PROBE_TIMEOUT, read).await.ok()?.ok()?;
+        if !self.others_have_quorum(PROBE_TIMEOUT).await {
+            return None;
+        }
         (!self.store.snapshot().is_synced).then(|| {
             format!(
                 "the other members have quorum, but this one has not caught up since it started, and may run replaced \

@@ -30,6 +30,15 @@ pub trait StoreControl: StoreConnector {
     /// Switches the store to another role. Client addresses stay the same, so clients can reconnect.
     fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()>;
 
+    /// Starts a stopped store as the daemon's start does, which leaves a member without data stopped.
+    fn resume_role(&self, role: StoreRole) -> ClusterFuture<'_, ()>;
+
+    /// Archives the data of a stopped member, which then has to join again.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be renamed.
+    fn archive_member_data(&self) -> Result<(), ClusterError>;
+
     /// Checks that the store's role can be changed.
     ///
     /// # Errors
