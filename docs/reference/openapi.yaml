@@ -2188,6 +2188,7 @@ components:
           is_remote: {type: boolean, description: On a network file system.}
           resembles_data: {type: boolean, description: A binary or private file.}
           unmounted: {type: string, description: 'The mount point of its disk, if the host waits for that.'}
+          files_at: {type: string, description: 'Where that disk has its files, if another one is in its place.'}
           permissions: {type: array, items: {type: integer}, description: 'UID, GID and mode of an empty directory.'}
           time: {type: integer, description: The host's clock in Unix nanoseconds.}
           tree:

@@ -122,6 +122,18 @@ mod starts {
             Do("define data:/data; compose create; new big $VOLUMES/shop_data/_data/videos; deploy data:/data"),
             Boot(""), Starts("orders");
 
+        with_its_only_bind_on_a_disk_that_was_empty_and_is_copied_back:
+            Do("new big disk; deploy \"data:/data, $SRV/disk/spool:/spool\"; compose stop; sleep 0.05"),
+            Boot("plug big old; rsync -a old/ disk"), Do("compose up -d"), Starts("orders");
+
+        without_a_disk_inside_its_bind_that_was_empty:
+            Do("new stick media/stick; deploy \"data:/data, $SRV/media:/media\"; compose stop; umount media/stick"),
+            Do("compose start"), Starts("orders");
+
+        after_disks_were_rotated_inside_its_bind:
+            Do("new first media/backup; echo x > media/backup/monday; deploy \"data:/data, $SRV/media:/media\""),
+            Boot("plug first media/archive; new second media/backup"), Starts("orders");
+
         without_removable_media_whose_mount_point_is_gone:
             Do("new stick media/stick; echo photo > media/stick/photo; deploy \"data:/data, $SRV/media:/media\""),
             Boot("rmdir media/stick"), Starts("orders");
@@ -136,7 +148,7 @@ mod starts {
             Do("define data:/data; compose create; new big $VOLUMES/shop_data/_data; deploy data:/data; switch_backups_on"),
             Do("back_up; take_image --exclude _data $NOTES $VOLUMES; back_up; commit friday"),
             Boot("revert; plug big $VOLUMES/shop_data/_data"), Starts("friday"),
-            Warns("system disk was reverted"), Do("back_up");
+            Warns("a disk of this host was reverted"), Do("back_up");
     }
 }
 
@@ -157,6 +169,12 @@ mod resets {
         with_down_and_its_volumes:
             Boot("new big $VOLUMES"),
             Do("deploy data:/data; compose down -v; compose up -d"), Starts("empty");
+
+        with_down_and_its_volumes_on_a_new_disk_beside_the_old_one:
+            Boot("new big $VOLUMES"),
+            Do("deploy data:/data"),
+            Boot("plug big old; new bigger $VOLUMES"), Waits("where another one is mounted"),
+            Do("compose down -v; compose up -d"), Starts("empty");
 
         with_volume_rm:
             Boot("new big $VOLUMES"),
@@ -217,6 +235,7 @@ mod waits {
         when_two_disks_have_swapped_places:
             Do("new first fast; new second archive; touch archive/2019.tar; deploy $SRV/fast/db:/data"),
             Boot("plug second fast; plug first archive"), Waits("archive/db"),
+            Do("fails 'where another one is mounted' compose up -d"),
             Do("umount fast archive; plug first fast"), Starts("orders");
 
         when_two_xfs_disks_have_swapped_places_and_numbers:
@@ -230,6 +249,17 @@ mod waits {
             Do("compose start; commit june; wait_until_seen db/rows"),
             Boot(""), Waits("the files underneath are older"),
             Do("plug big db"), Starts("june");
+
+        on_old_files_beside_which_another_container_has_started:
+            Do("deploy $SRV/db:/data; compose stop; new big disk; cp -a db/. disk; umount disk; plug big db"),
+            Do("compose start; commit june; compose restart"),
+            Boot(""), Do("berth run --rm -v $SRV/db/public:/www:ro app true; fails 'are older' berth start shop-db-1"),
+            Do("plug big db; compose start"), Starts("june");
+
+        although_another_user_receives_its_disk_by_propagation:
+            Do("mount --make-shared $SYSTEM; new big db; deploy $SRV/db:/data; compose stop"),
+            Do("berth run --name files -v $SRV/db:/files:rslave app true"),
+            Boot(""), Do("fails 'not mounted' berth start shop-db-1; plug big db; compose start"), Starts("orders");
 
         on_old_volumes_under_the_mount_point:
             Do("deploy data:/data"),
@@ -259,6 +289,14 @@ mod waits {
             Do("fails 'not mounted' berth run --rm -v shop_data:/data app true; berth run --rm -v /cache app true"),
             Do("berth volume abandon $VOLUMES; berth volume create new"), Waits("which is not mounted"),
             Do("plug big $VOLUMES"), Starts("orders");
+
+        and_refuses_new_volumes_although_an_unchanged_one_lies_underneath:
+            Do("deploy data:/data; berth run -d --name proxy --restart always -v other:/data app sleep 9999"),
+            Boot("new big disk; cp -a $VOLUMES/. disk; umount disk; plug big $VOLUMES"), Starts("orders"),
+            Do("commit june; compose restart"),
+            Boot(""), Waits("the files underneath are older"),
+            Do("within 30 berth exec proxy true; fails 'not mounted' berth volume create new; berth rm -f proxy"),
+            Do("plug big $VOLUMES"), Starts("june");
 
         after_a_revert_of_all_disks:
             Boot("new big $VOLUMES"),

@@ -67,6 +67,9 @@ pub struct PathState {
     /// The mount point of the disk that it lay on, if the host waits for that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unmounted: Option<String>,
+    /// Where that disk has the path's files, if another one is mounted in its place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files_at: Option<String>,
     /// The UID, GID and mode of an empty directory on a host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub permissions: Option<(u32, u32, u32)>,

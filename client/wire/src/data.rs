@@ -42,6 +42,8 @@ pub struct Evidence {
     /// The mount point of the disk that it waits for, according to a survey of its host. A host of 0.3.0 reports one
     /// whenever nothing is mounted there, so it counts only for an empty source.
     pub unmounted: Option<String>,
+    /// Where that disk's files are, if another one has taken its place.
+    pub files_at: Option<String>,
     /// The disks in its [`Note`] that are not in their place. Only its own host knows these.
     pub absent_disks: Vec<AbsentDisk>,
     /// The [`Note::replaced_disk`], if something is mounted there now.
@@ -110,7 +112,7 @@ impl Evidence {
             return Some(cause);
         }
         if let Some(point) = self.unmounted.filter(|_| self.is_empty) {
-            return Some(Cause::DiskMissing(point));
+            return Some(Cause::of_survey(point, self.files_at));
         }
         if let Some(point) = self.remounted {
             return Some(Cause::DiskReturned(point));
@@ -134,6 +136,15 @@ pub fn is_bind(source: &str) -> bool {
 }
 
 impl Cause {
+    /// The cause behind the fields `unmounted` and `files_at` of a surveyed path.
+    #[must_use]
+    pub fn of_survey(mount_point: String, files_at: Option<String>) -> Self {
+        match files_at {
+            Some(files_at) => Self::DiskDisplaced { mount_point, files_at },
+            None => Self::DiskMissing(mount_point),
+        }
+    }
+
     /// Says what has become of the data in `source`, a volume's name or a host path.
     #[must_use]
     pub fn describe(&self, source: &str) -> String {
@@ -170,7 +181,9 @@ impl Cause {
         let abandon = Remedy::Abandon(source, None);
         let advice = match self {
             Self::DiskMissing(_) => format!("Mount it, or start empty: {abandon}"),
-            Self::InnerDiskMissing(_) => format!("Mount it, or start without them: {abandon}"),
+            Self::InnerDiskMissing(_) => {
+                format!("Mount it. Or remove its mount point, or start without them: {abandon}")
+            }
             Self::OldFilesUnderneath(_) => format!("Mount it, or use the older files: {abandon}"),
             Self::DiskDisplaced { .. } => format!("Mount each disk in its place, or start empty: {abandon}"),
             Self::DiskReturned(_) => format!("Unmount that for good, or use its files: {abandon}"),
@@ -205,7 +218,13 @@ mod tests {
     #[test]
     fn only_evidence_stops_a_start() {
         let text = |text: &str| Some(text.to_owned());
-        let counted = |count, is_with_data| Some(SaveCount { count, is_with_data });
+        let counted = |count, is_with_data| {
+            Some(SaveCount {
+                count,
+                is_with_data,
+                lowest: count,
+            })
+        };
         type Edit<'a> = &'a dyn Fn(&mut Evidence);
         let rows: [(Edit<'_>, Option<Cause>, Option<Cause>); 11] = [
             (&|_| {}, None, None),

@@ -153,12 +153,12 @@ async fn report_remaining_volumes(
             Ok(volume) if state.stack.is_cluster_socket && is_own(&volume) => print_diagnostic(&format!(
                 "warning: volume {name} still exists. Remove it on each host that has it: `berth volume rm {name}`"
             )),
-            // The cluster remembers a lost volume until it is removed.
-            Err(_) if state.stack.is_cluster_socket => match context.client.remove_volume(name, false).await {
+            // The cluster remembers a lost volume until it is removed, and so does a host whose disk is missing.
+            Err(_) => match context.client.remove_volume(name, false).await {
                 Err(error) if error.engine_status() != Some(404) => print_diagnostic(&format!("warning: {error}")),
                 Ok(()) | Err(_) => {}
             },
-            Ok(_) | Err(_) => {}
+            Ok(_) => {}
         }
     }
     Ok(())

@@ -304,6 +304,8 @@ impl Facts<'_> {
         };
         let advice = if matches!(cause, Cause::DiskMissing(_)) {
             format!(". Mount it, or start empty: {forget}")
+        } else if matches!(cause, Cause::DiskDisplaced { .. }) {
+            format!(". Mount each disk in its place, or start empty: {forget}")
         } else if matches!(cause, Cause::LeftBehind(_)) {
             format!(". Copy it back, or do without them: {forget}")
         } else {

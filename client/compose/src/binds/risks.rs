@@ -126,6 +126,7 @@ impl<'a> Facts<'a> {
         Evidence {
             is_empty: found.is_empty() && !path.contains("{{"),
             unmounted: state.and_then(|state| state.unmounted.clone()),
+            files_at: state.and_then(|state| state.files_at.clone()),
             holder: left.map(|known| decider.holders(known)),
             copied_to: left.and_then(|known| decider.later_copy(known, found.host, path)),
             ..Evidence::default()

@@ -11,6 +11,8 @@ pub enum Found {
     Nothing,
     /// Nothing is mounted, and the source has no files.
     Empty {
+        /// Its own ctime.
+        changed: i64,
         /// The ctime of its volume's metadata, if that lay on the disk too and is here now.
         metadata_changed: Option<i64>,
         /// Whether another source that its user had on the disk has current files here.
@@ -37,6 +39,8 @@ pub struct AbsentDisk {
     pub is_inner: bool,
     /// See [`super::NotedDisk::last_write`].
     pub last_write: Option<i64>,
+    /// See [`super::NotedDisk::seen_empty`].
+    pub seen_empty: Option<i64>,
     /// What is there instead.
     pub found: Found,
 }
@@ -51,15 +55,18 @@ impl AbsentDisk {
             Found::Nothing if self.is_inner => None,
             Found::Nothing => Some(Cause::DiskMissing(point)),
 
-            Found::Empty { .. } if self.is_inner => Some(Cause::InnerDiskMissing(point)),
+            Found::Empty { .. } if self.is_inner => self.seen_empty.is_none().then_some(Cause::InnerDiskMissing(point)),
             Found::Empty {
+                changed,
                 metadata_changed,
                 has_companion,
             } => {
                 let has_metadata = metadata_changed.is_some_and(|changed| !self.has_write_after(changed));
                 // A deploy script may create directories and write settings. That does not excuse files which were seen.
                 let came_with_others = *has_companion && self.last_write.is_none();
-                let was_moved_whole = has_metadata || came_with_others;
+                // A mount point is older than that, so a late disk is still waited for.
+                let came_empty = self.seen_empty.is_some_and(|seen| seen < *changed);
+                let was_moved_whole = has_metadata || came_with_others || came_empty;
                 (!was_moved_whole).then_some(Cause::DiskMissing(point))
             }
 
@@ -84,6 +91,7 @@ mod tests {
 
     fn empty(metadata_changed: Option<i64>, has_companion: bool) -> Found {
         Found::Empty {
+            changed: 5,
             metadata_changed,
             has_companion,
         }
@@ -94,6 +102,7 @@ mod tests {
             mount_point: "/d".to_owned(),
             is_inner,
             last_write,
+            seen_empty: None,
             found,
         };
         disk.cause()
@@ -129,6 +138,20 @@ mod tests {
             ("files from before the disk", Some(6), files(5), &old),
         ] {
             assert_eq!(&cause(false, last_write, found), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_source_that_was_seen_empty_waits_only_on_an_older_directory() {
+        for (is_inner, seen, waits) in [(false, 4, false), (false, 6, true), (true, 6, false)] {
+            let disk = AbsentDisk {
+                mount_point: "/d".to_owned(),
+                is_inner,
+                last_write: None,
+                seen_empty: Some(seen),
+                found: empty(None, false),
+            };
+            assert_eq!(disk.cause().is_some(), waits, "{disk:?}");
         }
     }
 

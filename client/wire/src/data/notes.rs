@@ -40,6 +40,9 @@ pub struct NotedDisk {
     /// The latest write to the data that the host has seen there, in Unix nanoseconds. `None` if it saw no files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_write: Option<i64>,
+    /// When the host last found the data without files there, unless a container has started on it since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen_empty: Option<i64>,
 }
 
 /// How many snapshots a host has taken of a copy.
@@ -49,6 +52,8 @@ pub struct SaveCount {
     pub count: u64,
     /// Whether one of them is on the file system of the data. Otherwise a revert may have hit the counts alone.
     pub is_with_data: bool,
+    /// The lower of the two counts.
+    pub lowest: u64,
 }
 
 /// The note about one source.
@@ -149,6 +154,7 @@ mod tests {
                 path: "/db".to_owned(),
             }),
             last_write: Some(id.born + 1),
+            seen_empty: None,
         };
         let note = Note {
             disk: Some(disk),

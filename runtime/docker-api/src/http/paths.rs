@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use axum::body::Body;
 use berth_engine::{path_digest, path_state};
 use berth_wire::binds::{PathKind, PathQuery, PathState, PathStates};
+use berth_wire::data::Found;
 use http::{Request, StatusCode};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -34,7 +35,12 @@ pub(super) async fn probe(api: &Api, request: Request<Body>) -> ApiResult {
         std::thread::spawn(move || {
             for (path, query) in queries.into_iter().filter(|(path, _)| path.starts_with('/')) {
                 let mut state = read(Path::new(&path), query);
-                state.unmounted = engine.volumes().awaited_disk(&path);
+                if let Some(disk) = engine.volumes().awaited_disk(&path) {
+                    state.unmounted = Some(disk.mount_point);
+                    if let Found::OtherDisk { files_at } = disk.found {
+                        state.files_at = Some(files_at);
+                    }
+                }
                 if sender.blocking_send((path, state)).is_err() {
                     break;
                 }

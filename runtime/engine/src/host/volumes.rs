@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_wire::data::Evidence;
+use berth_wire::data::{Evidence, is_bind};
 use serde::{Deserialize, Serialize};
 
 use crate::host::sizes::directory_size;
@@ -126,7 +126,12 @@ impl Volumes {
             let path = root.to_owned();
             move |source| EngineError::Path { path, action, source }
         };
-        create_dir_with_mode(root, PRIVATE_MODE).map_err(failed("creating the directory of volumes"))?;
+        let action = if root.is_symlink() && !root.exists() {
+            "following the link to the volumes, whose disk may not be mounted, at"
+        } else {
+            "creating the directory of volumes"
+        };
+        create_dir_with_mode(root, PRIVATE_MODE).map_err(failed(action))?;
         let (by_name, leftovers) = read_volumes(root, &BTreeMap::new()).map_err(failed("reading the volumes in"))?;
         let numbers = leftovers
             .iter()
@@ -203,12 +208,11 @@ impl Volumes {
     /// All volumes except incoming and vanished ones, and those without their disk, sorted by name.
     pub(crate) fn list(&self) -> Vec<Volume> {
         self.read_late_disks();
-        let by_name = self.lock_volume_map();
-        by_name
-            .values()
-            .filter(|volume| self.is_listed(volume))
-            .cloned()
-            .collect()
+
+        // The event loop needs the map too, so the disks are read without its lock.
+        let mut volumes = Vec::from_iter(self.lock_volume_map().values().cloned());
+        volumes.retain(|volume| self.is_listed(volume));
+        volumes
     }
 
     /// Gets or creates a container's volume; the flag is true if it was created. The name must already be validated.
@@ -348,7 +352,12 @@ impl Volumes {
 
     /// Removes a volume by renaming it, which frees the name at once. The caller deletes the files.
     pub(crate) fn remove(&self, name: &str) -> Result<RemovedVolume, Failure> {
-        let removed = self.move_to_trash(name)?;
+        // The volume itself may be on its missing disk. Whoever removes it waits for that no longer.
+        let removed = self.move_to_trash(name).inspect_err(|error| {
+            if matches!(error, Failure::NoSuchVolume(_)) && !is_bind(name) {
+                self.notes.forget(name);
+            }
+        })?;
         self.sync();
         Ok(removed)
     }

@@ -191,7 +191,7 @@ pub(super) async fn check_data(
             return Err(Failure::usage(match host.paths[path].unmounted.clone() {
                 Some(point) => format!(
                     "service {service}: on {name}, {}",
-                    Cause::DiskMissing(point).advise(path)
+                    Cause::of_survey(point, host.paths[path].files_at.clone()).advise(path)
                 ),
                 None => format!(
                     "service {service}: its data in {path} has vanished from {name}: put it back, or create that path \

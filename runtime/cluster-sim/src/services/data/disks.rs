@@ -30,6 +30,7 @@ impl Disk {
             mount_point: noted.mount_point.clone(),
             is_inner: false,
             last_write: noted.last_write,
+            seen_empty: noted.seen_empty,
             found,
         }]
     }
@@ -60,6 +61,7 @@ fn found_at_bare_mount_point(source: &str, has_files: bool, changed: i64) -> Fou
         return Found::Files { changed };
     }
     Found::Empty {
+        changed,
         metadata_changed: (!is_bind(source)).then_some(changed),
         has_companion: false,
     }

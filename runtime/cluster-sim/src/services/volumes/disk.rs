@@ -89,6 +89,7 @@ impl Disk {
         Some(SaveCount {
             count: in_notes.max(self.beside_metadata.saves(name, copy).unwrap_or(0)),
             is_with_data: true,
+            lowest: in_notes,
         })
     }
 

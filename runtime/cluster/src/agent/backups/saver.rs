@@ -50,7 +50,7 @@ impl Jobs {
             if self.doubted.insert(copy.volume.copy.clone()) {
                 tracing::warn!(
                     volume = copy.volume.name,
-                    "this host's system disk was reverted. If the volume's own disk was too, its last snapshot is newer"
+                    "a disk of this host was reverted. If it has this volume's files, the last snapshot is newer than those"
                 );
             }
         }

@@ -28,7 +28,7 @@ pub(super) struct AwaitedDisks {
     /// Those that were not in place when the volumes were first read, with the state in which they were last read.
     mount_points: Mutex<BTreeMap<String, MountState>>,
     /// When each volume was last found to have only old files.
-    old_files: Mutex<BTreeMap<String, Instant>>,
+    old_files: Mutex<BTreeMap<String, (Instant, AbsentDisk)>>,
 }
 
 impl Volumes {
@@ -53,25 +53,25 @@ impl Volumes {
         }
     }
 
-    /// The mount point of the disk that a volume or bind lay on, if it waits for that.
-    pub(crate) fn awaited_disk(&self, source: &str) -> Option<String> {
+    /// The disk that a volume or bind lay on, if it waits for that.
+    pub(crate) fn awaited_disk(&self, source: &str) -> Option<AbsentDisk> {
         let note = self.notes.get(source);
         let point = &note.disk.as_ref()?.mount_point;
 
-        let found_at = lock(&self.awaited.old_files).get(source).copied();
-        if found_at.is_some_and(|time| time.elapsed() < OLD_FILES_TTL) && is_bare(point) {
-            return Some(point.clone());
+        let recent = lock(&self.awaited.old_files).get(source).cloned();
+        if let Some((_, disk)) = recent.filter(|(time, _)| time.elapsed() < OLD_FILES_TTL && is_bare(point)) {
+            return Some(disk);
         }
 
-        let absent = self
+        let disk = self
             .absent_own_disk(source, &note)
-            .filter(|disk| disk.cause().is_some());
-        let mut old_files = lock(&self.awaited.old_files);
-        old_files.retain(|_, time| time.elapsed() < OLD_FILES_TTL);
-        if !is_bind(source) && matches!(absent.as_ref()?.found, Found::Files { .. }) {
-            old_files.insert(source.to_owned(), Instant::now());
+            .filter(|disk| disk.cause().is_some())?;
+        if !is_bind(source) && matches!(disk.found, Found::Files { .. }) {
+            let mut old_files = lock(&self.awaited.old_files);
+            old_files.retain(|_, (time, _)| time.elapsed() < OLD_FILES_TTL);
+            old_files.insert(source.to_owned(), (Instant::now(), disk.clone()));
         }
-        absent.map(|disk| disk.mount_point)
+        Some(disk)
     }
 
     /// Such a volume is not listed, so that nothing saves or moves what lies underneath, and a restore can replace it.
@@ -84,7 +84,8 @@ impl Volumes {
         noted.filter(|(name, _)| self.lacks_disk(name)).collect()
     }
 
-    /// The disk of the volumes' directory, if all volumes from it wait. It would hide a new one on its return.
+    /// The disk of the volumes' directory, if a volume waits for it and none has been brought here since.
+    /// It would hide a new one on its return.
     pub(super) fn absent_disk_of_directory(&self) -> Option<AbsentDisk> {
         let disk = self.notes.get(self.root.to_str()?).disk?;
         if is_in_place(&disk) {
@@ -93,14 +94,17 @@ impl Volumes {
 
         let mut volumes = self.notes.volumes_on_disks();
         volumes.retain(|(_, point)| *point == disk.mount_point);
-        if volumes.is_empty() || !volumes.iter().all(|(name, _)| self.lacks_disk(name)) {
+        let awaited = Vec::from_iter(volumes.iter().filter_map(|(name, _)| self.awaited_disk(name)));
+        let last_write = awaited.iter().map(|disk| disk.last_write).max()?;
+        if self.has_volume_since(last_write) {
             return None;
         }
 
         Some(AbsentDisk {
             mount_point: disk.mount_point,
             is_inner: false,
-            last_write: None,
+            last_write,
+            seen_empty: None,
             found: Found::Nothing,
         })
     }

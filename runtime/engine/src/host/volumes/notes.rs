@@ -28,13 +28,18 @@ pub(super) struct HostNotes {
 impl HostNotes {
     /// A file that cannot be read counts as empty, since a missing note proves nothing.
     pub(super) fn open(file: &Path) -> Self {
-        let text = fs::read_to_string(file).unwrap_or_default();
+        let text = fs::read_to_string(file).unwrap_or_else(|_| "{}".to_owned());
+        let notes = berth_wire::json::from_str(&text).unwrap_or_else(|error| {
+            tracing::warn!(?file, %error, "the notes about disks are damaged, so no container waits for its disk this time");
+            Notes::default()
+        });
+
         let directory = file.parent().and_then(|parent| parent.canonicalize().ok());
         Self {
             file: directory
                 .zip(file.file_name())
                 .map(|(directory, name)| directory.join(name)),
-            notes: Mutex::new(berth_wire::json::from_str(&text).unwrap_or_default()),
+            notes: Mutex::new(notes),
         }
     }
 
@@ -107,7 +112,7 @@ impl HostNotes {
             for disk in note.disk.iter_mut().chain(&mut note.inner_disks) {
                 let is_of_disk = |one: &&Sighting| one.source == source && one.mount_point == disk.mount_point;
                 if let Some(sighting) = seen.iter().find(is_of_disk) {
-                    disk.last_write = sighting.last_write;
+                    sighting.add_to(disk);
                 }
             }
         });

@@ -64,12 +64,7 @@ impl Volumes {
 
         let mut located = Vec::new();
         for source in sources {
-            let reach = self
-                .writes
-                .reach(&source.name)
-                .unwrap_or(source.reach)
-                .max(source.reach);
-            located.extend(self.locate(&locator, &source.name, reach));
+            located.extend(self.locate(&locator, &source.name, source.reach));
         }
         self.store(&located, &|source, note| note.companions = companions(source, &located));
 
@@ -77,10 +72,12 @@ impl Volumes {
             let is_on_disk = located.iter().any(|one| one.name == source.name && one.has_disks());
             if is_on_disk && !self.has_mount_options(&source.name) {
                 let path = self.path_of(&source.name);
-                self.writes.add(&self.notes, container, source, path);
+                self.writes.add(&self.notes, container, &source.name, path);
             }
         }
-        if located.iter().any(|one| self.keeps_named_data(&one.name)) {
+
+        let has_named_volume = located.iter().any(|one| self.keeps_named_data(&one.name));
+        if has_named_volume && self.absent_disk_of_directory().is_none() {
             self.note_volumes_directory(&locator);
         }
     }
@@ -114,15 +111,16 @@ impl Volumes {
             );
         }
 
+        let known = self.notes.get(name);
         let location = if self.has_mount_options(name) {
             // A driver mounts its own file system while the volume is used. The disk has only the metadata.
-            let mut location = locator.locate(&self.root.join(name), Reach::Own)?;
+            let mut location = locator.locate(&self.root.join(name), Reach::Own, &known)?;
             if let Some(disk) = &mut location.disk {
                 disk.origin = None;
             }
             location
         } else {
-            locator.locate(&self.path_of(name), reach)?
+            locator.locate(&self.path_of(name), reach, &known)?
         };
 
         Some(Located {
@@ -157,7 +155,7 @@ impl Volumes {
     /// Notes where the directory of all volumes is now, which from then on is the place for new ones.
     fn note_volumes_directory(&self, locator: &Locator) {
         let Some(name) = self.root.to_str() else { return };
-        let Some(location) = locator.locate(&self.root, Reach::Own) else {
+        let Some(location) = locator.locate(&self.root, Reach::Own, &Note::default()) else {
             return;
         };
         let directory = Located {

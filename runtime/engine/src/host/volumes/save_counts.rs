@@ -32,6 +32,7 @@ impl Volumes {
 
         Some(SaveCount {
             count: in_notes.max(beside.unwrap_or(0)),
+            lowest: in_notes.min(beside.unwrap_or(in_notes)),
             is_with_data: has_notes || has_metadata && beside.is_some(),
         })
     }

@@ -161,6 +161,7 @@ fn check_disks(state: &State, deployment: &Deployment, hosts: &[SurveyedHost]) -
             let evidence = host.paths.get(&path).map(|found| Evidence {
                 is_empty: is_empty(found),
                 unmounted: found.unmounted.clone(),
+                files_at: found.files_at.clone(),
                 ..Evidence::default()
             });
             if let Some(cause) = evidence.and_then(Evidence::check) {

@@ -61,12 +61,11 @@ impl LocalCopy {
         self.saves.map(|saves| saves.count)
     }
 
-    /// Whether the host's counts were reverted, but are on another disk than the data. That may or may not be old too.
+    /// Whether a disk with a count was reverted, without proof that this has hit the data.
     #[must_use]
     pub fn may_be_reverted(&self, state: &State, host: &str) -> bool {
         let recorded = about_copy(state, host, &self.volume.name, &self.volume.copy).recorded_saves;
-        self.saves
-            .is_some_and(|saves| !saves.is_with_data && saves.count < recorded)
+        self.saves.is_some_and(|saves| saves.lowest < recorded) && self.check(state, host).is_none()
     }
 
     /// Why it must not be saved. A volume whose disk is missing is not even listed.

@@ -1,7 +1,7 @@
 //! Finds what a source has in place of its noted disks. While they are all in place, this costs a few `statx` calls.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use berth_exec::{Medium, MountTable};
 use berth_wire::binds::PathKind;
@@ -14,9 +14,14 @@ impl Volumes {
     /// The noted disks of a source that are not in their place, its own first. Takes no lock of the volume map.
     pub(in crate::host::volumes) fn absent_disks(&self, source: &str) -> Vec<AbsentDisk> {
         let note = self.notes.get(source);
+        let path = self.path_of(source);
         let inner = note.inner_disks.iter().filter_map(|disk| {
             let absent = find_absent(disk, Path::new(&disk.mount_point))?;
-            Some(AbsentDisk {
+
+            // The source still has its files if the disk has only moved within it.
+            let resolved = path.canonicalize().ok()?;
+            let mut places = disk.origin.iter().flat_map(find_elsewhere);
+            (!places.any(|place| place.starts_with(&resolved))).then_some(AbsentDisk {
                 is_inner: true,
                 ..absent
             })
@@ -31,6 +36,7 @@ impl Volumes {
         if let Found::Empty {
             metadata_changed,
             has_companion,
+            ..
         } = &mut absent.found
         {
             *metadata_changed = self.metadata_changed(source, note, disk);
@@ -57,6 +63,22 @@ impl Volumes {
         file_times::last_change(&file)
     }
 
+    /// Whether a named volume was put into the volumes' directory after `last_write`, by a copy or a restore.
+    pub(in crate::host::volumes) fn has_volume_since(&self, last_write: Option<i64>) -> bool {
+        let mut names = Vec::new();
+        for volume in self.lock_volume_map().values() {
+            if !volume.anonymous && volume.options.is_empty() {
+                names.push(volume.name.clone());
+            }
+        }
+
+        names.retain(|name| !self.lacks_disk(name));
+        let mut changes = names
+            .iter()
+            .map(|name| file_times::last_change(&self.root.join(name).join(METADATA_FILE)));
+        changes.any(|changed| changed.is_some() && changed >= last_write)
+    }
+
     fn has_current_files(&self, source: &str) -> bool {
         let path = self.path_of(source);
         let absent = self.notes.get(source).disk.and_then(|disk| find_absent(&disk, &path));
@@ -71,14 +93,14 @@ fn find_absent(disk: &NotedDisk, data: &Path) -> Option<AbsentDisk> {
     }
 
     let found = if is_bare(&disk.mount_point) {
-        let found = find_underneath(&disk.mount_point, data)?;
+        let found = find_underneath(disk, data)?;
         // Reading the source may have triggered an automount.
         is_bare(&disk.mount_point).then_some(found)?
     } else {
         // Files on another disk were put there on purpose. An empty one is new, unless the old one shows a mix-up.
         let origin = disk.origin.as_ref().filter(|_| !has_files(data))?;
         Found::OtherDisk {
-            files_at: find_elsewhere(origin)?,
+            files_at: find_elsewhere(origin).first()?.display().to_string(),
         }
     };
 
@@ -86,42 +108,44 @@ fn find_absent(disk: &NotedDisk, data: &Path) -> Option<AbsentDisk> {
         mount_point: disk.mount_point.clone(),
         is_inner: false,
         last_write: disk.last_write,
+        seen_empty: disk.seen_empty,
         found,
     })
 }
 
 /// What a source has under a bare mount point. `None` if a link now leads it elsewhere, which only a person does.
-fn find_underneath(point: &str, data: &Path) -> Option<Found> {
-    if data.canonicalize().is_ok_and(|resolved| !resolved.starts_with(point)) {
+fn find_underneath(disk: &NotedDisk, data: &Path) -> Option<Found> {
+    if data
+        .canonicalize()
+        .is_ok_and(|resolved| !resolved.starts_with(&disk.mount_point))
+    {
         return None;
     }
 
     Some(match berth_images::path_state(data).kind {
         PathKind::Missing => Found::Nothing,
         PathKind::EmptyDirectory | PathKind::EmptyFile => Found::Empty {
+            changed: file_times::last_change(data)?,
             metadata_changed: None,
             has_companion: false,
         },
         PathKind::Directory | PathKind::File | PathKind::Special => Found::Files {
-            changed: file_times::last_change(data)?,
+            changed: file_times::arrival(data, disk.last_write)?,
         },
     })
 }
 
-/// The path at which some mount shows the noted directory, if that has files.
-fn find_elsewhere(origin: &Origin) -> Option<String> {
-    let table = MountTable::read().ok()?;
-    for mount in table.mounts().iter().rev() {
+/// The paths at which mounts show the noted directory, if that has files. The latest mount comes first.
+fn find_elsewhere(origin: &Origin) -> Vec<PathBuf> {
+    let mut places = Vec::new();
+    for mount in MountTable::read().unwrap_or_default().mounts().iter().rev() {
         // Anything else may hang, and so may what covers a local disk.
         if mount.medium() != Medium::LocalDisk || mount_id(&mount.point).ok() != Some(mount.id) {
             continue;
         }
-        let Some(path) = mount.path_on_host(Path::new(&origin.path)) else {
-            continue;
-        };
-        if directory_id(&path) == Some(origin.directory) && has_files(&path) {
-            return Some(path.display().to_string());
-        }
+
+        let place = mount.path_on_host(Path::new(&origin.path));
+        places.extend(place.filter(|path| directory_id(path) == Some(origin.directory) && has_files(path)));
     }
-    None
+    places
 }

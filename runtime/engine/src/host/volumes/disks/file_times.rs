@@ -15,58 +15,72 @@ use crate::model::clock;
 /// How many entries are searched for a write. A write further down stays unseen, which is no evidence.
 const MAX_WRITTEN_ENTRIES: usize = 2_000;
 /// How many are searched for a sign of a copy. It is more, so that it covers the copy of any write that was seen.
-const MAX_COPIED_ENTRIES: usize = 5 * MAX_WRITTEN_ENTRIES;
+const MAX_COPIED_ENTRIES: usize = 10 * MAX_WRITTEN_ENTRIES;
 
-/// The latest write to a tree. Copying the tree with its times, as `cp -a` and `rsync -a` do, is none.
-pub(super) fn last_write(root: &Path) -> Option<i64> {
+/// The latest write to a tree whose user runs since `started`. A copy that keeps times, as of `cp -a`, is none.
+pub(super) fn last_write(root: &Path, started: i64) -> Option<i64> {
     let top = status(root, AtFlags::empty()).ok()?;
 
     // Anybody can set an mtime, and a server has its own clock. A time in the future would outdate every later copy.
     let now = clock::now();
     let written = |entry: &Statx| nanos(entry.stx_mtime).min(nanos(entry.stx_ctime)).min(now);
-
-    // The root directory does not count, since its mtime changes when a copy is put into it.
-    if is_directory(&top) {
-        newest_below(root, &top, MAX_WRITTEN_ENTRIES, &written)
-    } else {
-        Some(written(&top))
+    if !is_directory(&top) {
+        return Some(written(&top));
     }
+
+    // The root's mtime also changes when a copy is put into it, but that happens before a start.
+    let of_root = Some(written(&top)).filter(|time| *time >= started);
+    let below = entries_below(root, &top).take(MAX_WRITTEN_ENTRIES);
+    below.map(|entry| written(&entry)).max().max(of_root)
 }
 
-/// The newest ctime in a tree, which for a copy is when it was made.
-pub(super) fn last_change(root: &Path) -> Option<i64> {
+/// When the files of a tree arrived: their newest ctime, or the first that is no older than `wanted`.
+pub(super) fn arrival(root: &Path, wanted: Option<i64>) -> Option<i64> {
     let top = status(root, AtFlags::empty()).ok()?;
-    let changed = |entry: &Statx| nanos(entry.stx_ctime);
-    newest_below(root, &top, MAX_COPIED_ENTRIES, &changed).max(Some(changed(&top)))
-}
+    let all = std::iter::once(top).chain(entries_below(root, &top).take(MAX_COPIED_ENTRIES));
 
-/// Follows no link and enters no other mount. Entries that vanish meanwhile are skipped.
-fn newest_below(root: &Path, top: &Statx, limit: usize, time_of: &dyn Fn(&Statx) -> i64) -> Option<i64> {
-    let mut directories = VecDeque::from([root.to_owned()]);
-    let mut remaining = limit;
+    // A directory whose two times are equal has only gained an entry, such as the source of another bind. One that
+    // was copied or renamed has a later ctime.
+    let arrived = all.filter(|entry| !is_directory(entry) || nanos(entry.stx_ctime) != nanos(entry.stx_mtime));
     let mut newest = None;
-
-    while remaining > 0
-        && let Some(directory) = directories.pop_front()
-    {
-        let Ok(entries) = fs::read_dir(directory) else { continue };
-        for entry in entries.map_while(Result::ok).take(remaining) {
-            remaining -= 1;
-            let path = entry.path();
-            let Ok(found) = status(&path, AtFlags::SYMLINK_NOFOLLOW) else {
-                continue;
-            };
-            if found.stx_mnt_id != top.stx_mnt_id {
-                continue;
-            }
-
-            newest = newest.max(Some(time_of(&found)));
-            if is_directory(&found) {
-                directories.push_back(path);
-            }
+    for entry in arrived {
+        newest = newest.max(Some(nanos(entry.stx_ctime)));
+        if newest >= wanted {
+            break;
         }
     }
     newest
+}
+
+/// The ctime of one file or directory.
+pub(super) fn last_change(path: &Path) -> Option<i64> {
+    Some(nanos(status(path, AtFlags::empty()).ok()?.stx_ctime))
+}
+
+/// Follows no link and enters no other mount. Entries that vanish meanwhile are skipped.
+fn entries_below(root: &Path, top: &Statx) -> impl Iterator<Item = Statx> + use<> {
+    let mount = top.stx_mnt_id;
+    let mut pending = VecDeque::from([root.to_owned()]);
+    let mut current: Option<fs::ReadDir> = None;
+
+    std::iter::from_fn(move || {
+        loop {
+            let Some(Ok(entry)) = current.as_mut().and_then(Iterator::next) else {
+                current = fs::read_dir(pending.pop_front()?).ok();
+                continue;
+            };
+
+            let path = entry.path();
+            let found = status(&path, AtFlags::SYMLINK_NOFOLLOW).ok();
+            let Some(found) = found.filter(|found| found.stx_mnt_id == mount) else {
+                continue;
+            };
+            if is_directory(&found) {
+                pending.push_back(path);
+            }
+            return Some(found);
+        }
+    })
 }
 
 fn is_directory(entry: &Statx) -> bool {
@@ -87,22 +101,34 @@ mod tests {
 
         let copied_from = SystemTime::now() - Duration::from_secs(3_600);
         file.set_modified(copied_from).unwrap();
-        assert_eq!(last_write(root.path()), Some(clock::unix_nanos(copied_from)));
-        assert!(last_change(root.path()) > last_write(root.path()));
+        assert_eq!(last_write(root.path(), i64::MAX), Some(clock::unix_nanos(copied_from)));
+        assert!(arrival(root.path(), Some(i64::MAX)) > last_write(root.path(), i64::MAX));
 
         file.set_modified(SystemTime::now() + Duration::from_secs(3_600))
             .unwrap();
-        assert!(last_write(root.path()) <= last_change(root.path()));
+        assert!(last_write(root.path(), i64::MAX) <= arrival(root.path(), Some(i64::MAX)));
+    }
+
+    #[test]
+    fn a_new_directory_among_old_files_is_no_arrival() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("rows"), "january").unwrap();
+        let before = arrival(root.path(), Some(i64::MAX));
+
+        std::thread::sleep(Duration::from_millis(20));
+        fs::create_dir(root.path().join("public")).unwrap();
+        assert_eq!(arrival(root.path(), Some(i64::MAX)), before);
+        assert!(last_write(root.path(), 0) > before);
     }
 
     #[test]
     fn a_link_is_not_followed() {
         let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::os::unix::fs::symlink(other.path(), root.path().join("link")).unwrap();
-        let before = last_write(root.path());
+        let before = last_write(root.path(), i64::MAX);
 
         std::thread::sleep(Duration::from_millis(20));
         fs::write(other.path().join("rows"), "later").unwrap();
-        assert_eq!(last_write(root.path()), before);
+        assert_eq!(last_write(root.path(), i64::MAX), before);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use berth_exec::{Medium, Mount, MountTable};
-use berth_wire::data::{NotedDisk, Origin};
+use berth_wire::data::{Note, NotedDisk, Origin};
 
 use super::super::DATA_DIR;
 use super::{Reach, directory_id, mount_id};
@@ -30,14 +30,19 @@ pub(in crate::host::volumes) struct Locator {
 }
 
 impl Locator {
+    /// Finds the disks within a user's reach, and those of `known` that still count: other users may reach these.
     /// `None` if the source cannot be read.
-    pub(in crate::host::volumes) fn locate(&self, source: &Path, reach: Reach) -> Option<Location> {
+    pub(in crate::host::volumes) fn locate(&self, source: &Path, reach: Reach, known: &Note) -> Option<Location> {
         let source = source.canonicalize().ok()?;
         let own = self.skip_self_binds(self.table.get(mount_id(&source).ok()?)?);
-        let is_counted = self.can_go_missing(own) && reach.includes(&source, &own.point);
+        let is_wanted = |mount: &Mount| {
+            reach.includes(&source, &mount.point)
+                || known.disks().any(|disk| mount.point == Path::new(&disk.mount_point))
+        };
+        let is_counted = self.can_go_missing(own) && is_wanted(own);
 
         let mounts = self.table.mounts().iter();
-        let inner = mounts.filter(|mount| self.is_inner_disk(&source, mount) && reach.includes(&source, &mount.point));
+        let inner = mounts.filter(|mount| self.is_inner_disk(&source, mount) && is_wanted(mount));
         let visible = inner.filter(|mount| mount_id(&mount.point).is_ok_and(|top| top == mount.id));
         let inner_disks = visible.filter_map(|mount| describe(mount, &mount.point));
 
@@ -104,7 +109,7 @@ fn describe(mount: &Mount, data: &Path) -> Option<NotedDisk> {
     Some(NotedDisk {
         mount_point: mount.point.to_str()?.to_owned(),
         origin: origin(mount, data),
-        last_write: None,
+        ..NotedDisk::default()
     })
 }
 

@@ -3,16 +3,17 @@
 //! One write after each start is enough: files can be put under a mount point only while the disk is away, so they are
 //! older than the next start on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use berth_wire::binds::PathKind;
 use berth_wire::data::NotedDisk;
 
 use super::super::notes::{HostNotes, lock};
-use super::{DataSource, Reach, file_times, has_files, is_in_place};
+use super::{file_times, is_in_place};
 use crate::model::clock;
 
 /// How often the thread checks which sources are due. A new container's are due at once.
@@ -24,11 +25,11 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The pause after a search is at least so many times as long as the search, which spares slow servers.
 const PAUSE_FACTOR: u32 = 200;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Watched {
     path: PathBuf,
-    /// By container ID.
-    users: BTreeMap<String, Reach>,
+    /// The IDs of its running containers.
+    users: BTreeSet<String>,
     /// When the last of them started, in Unix nanoseconds.
     started: i64,
     due: Instant,
@@ -47,16 +48,11 @@ pub(in crate::host::volumes) struct WriteWatch {
 }
 
 impl WriteWatch {
-    /// The widest reach among the running users of a source.
-    pub(in crate::host::volumes) fn reach(&self, source: &str) -> Option<Reach> {
-        lock(&self.state).by_source.get(source)?.users.values().copied().max()
-    }
-
-    pub(in crate::host::volumes) fn add(&self, notes: &Arc<HostNotes>, user: &str, source: &DataSource, path: PathBuf) {
+    pub(in crate::host::volumes) fn add(&self, notes: &Arc<HostNotes>, user: &str, source: &str, path: PathBuf) {
         let mut state = lock(&self.state);
-        let earlier = state.by_source.remove(&source.name);
+        let earlier = state.by_source.remove(source);
         let mut users = earlier.map(|watched| watched.users).unwrap_or_default();
-        users.insert(user.to_owned(), source.reach);
+        users.insert(user.to_owned());
 
         let watched = Watched {
             path,
@@ -64,7 +60,7 @@ impl WriteWatch {
             started: clock::now(),
             due: Instant::now(),
         };
-        state.by_source.insert(source.name.clone(), watched);
+        state.by_source.insert(source.to_owned(), watched);
 
         // A server may hang. Unlike a blocking task, a thread then does not delay the daemon's exit.
         if !state.has_thread {
@@ -79,8 +75,8 @@ impl WriteWatch {
     pub(in crate::host::volumes) fn remove(&self, notes: &HostNotes, user: &str) {
         let mut left = Vec::new();
         lock(&self.state).by_source.retain(|source, watched| {
-            if watched.users.remove(user).is_some() {
-                left.push((source.clone(), watched.path.clone()));
+            if watched.users.remove(user) {
+                left.push((source.clone(), watched.clone()));
             }
             !watched.users.is_empty()
         });
@@ -88,8 +84,8 @@ impl WriteWatch {
         // Only a local disk has an origin. A server that hangs must not keep the container from stopping.
         let is_local = |disk: &NotedDisk| disk.origin.is_some();
         let mut seen = Vec::new();
-        for (source, path) in left {
-            seen.extend(read_disks(notes, &source, &path, &is_local));
+        for (source, watched) in left {
+            seen.extend(read_disks(notes, &source, &watched, &is_local));
         }
         notes.note_writes(&seen);
     }
@@ -100,7 +96,25 @@ impl WriteWatch {
 pub(in crate::host::volumes) struct Sighting {
     pub(in crate::host::volumes) source: String,
     pub(in crate::host::volumes) mount_point: String,
-    pub(in crate::host::volumes) last_write: Option<i64>,
+    /// `None` if it has no files.
+    last_write: Option<i64>,
+    time: i64,
+}
+
+impl Sighting {
+    pub(in crate::host::volumes) fn add_to(&self, disk: &mut NotedDisk) {
+        if self.last_write.is_none() {
+            // An earlier time says as much, and saves a write of the notes.
+            disk.seen_empty = disk.seen_empty.or(Some(self.time));
+            disk.last_write = None;
+            return;
+        }
+
+        // Each search reads only a part of a large tree. An earlier write counts unless the clock was ahead then.
+        let earlier = disk.last_write.filter(|earlier| *earlier <= self.time);
+        disk.last_write = self.last_write.max(earlier);
+        disk.seen_empty = None;
+    }
 }
 
 fn run(state: &Mutex<State>, notes: &Weak<HostNotes>) {
@@ -131,11 +145,11 @@ fn take_due(state: &Mutex<State>) -> Option<Vec<String>> {
 }
 
 fn read_and_reschedule(state: &Mutex<State>, notes: &HostNotes, source: &str) -> Vec<Sighting> {
-    let Some(path) = lock(state).by_source.get(source).map(|watched| watched.path.clone()) else {
+    let Some(watched) = lock(state).by_source.get(source).cloned() else {
         return Vec::new();
     };
     let began = Instant::now();
-    let seen = read_disks(notes, source, &path, &|_| true);
+    let seen = read_disks(notes, source, &watched, &|_| true);
 
     if let Some(watched) = lock(state).by_source.get_mut(source) {
         let has_new_writes = !seen.is_empty() && seen.iter().all(|disk| disk.last_write >= Some(watched.started));
@@ -149,9 +163,14 @@ fn read_and_reschedule(state: &Mutex<State>, notes: &HostNotes, source: &str) ->
     seen
 }
 
-fn read_disks(notes: &HostNotes, source: &str, path: &Path, is_wanted: &dyn Fn(&NotedDisk) -> bool) -> Vec<Sighting> {
+fn read_disks(
+    notes: &HostNotes,
+    source: &str,
+    watched: &Watched,
+    is_wanted: &dyn Fn(&NotedDisk) -> bool,
+) -> Vec<Sighting> {
     let note = notes.get(source);
-    let own = note.disk.iter().map(|disk| (disk, path));
+    let own = note.disk.iter().map(|disk| (disk, watched.path.as_path()));
     let inner = note.inner_disks.iter().map(|disk| (disk, Path::new(&disk.mount_point)));
 
     let mut seen = Vec::new();
@@ -160,12 +179,25 @@ fn read_disks(notes: &HostNotes, source: &str, path: &Path, is_wanted: &dyn Fn(&
         if !is_wanted(disk) || !is_in_place(disk) {
             continue;
         }
-        let last_write = has_files(data).then(|| file_times::last_write(data)).flatten();
+
+        // A tree that cannot be read, as when its server has died, proves nothing.
+        let last_write = match berth_images::path_state(data).kind {
+            PathKind::EmptyDirectory | PathKind::EmptyFile => None,
+            PathKind::Missing => continue,
+            PathKind::Directory | PathKind::File | PathKind::Special => {
+                let Some(time) = file_times::last_write(data, watched.started) else {
+                    continue;
+                };
+                Some(time)
+            }
+        };
+
         if is_in_place(disk) {
             seen.push(Sighting {
                 source: source.to_owned(),
                 mount_point: disk.mount_point.clone(),
                 last_write,
+                time: clock::now(),
             });
         }
     }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use berth_wire::data::{Cause, Evidence, SaveCount};
+use berth_wire::data::{AbsentDisk, Cause, Evidence, SaveCount};
 
 use super::Volumes;
 
 impl Volumes<'_> {
-    /// The mount point of the disk that a volume's name or a bind's path waits for.
+    /// The disk that a volume's name or a bind's path waits for.
     #[must_use]
-    pub fn awaited_disk(self, source: &str) -> Option<String> {
+    pub fn awaited_disk(self, source: &str) -> Option<AbsentDisk> {
         self.0.actions.shared.volumes.awaited_disk(source)
     }
 
