@@ -341,8 +341,10 @@ pub(crate) struct ShutdownListener {
 impl ShutdownListener {
     pub(crate) fn new(until_stdin_ends: bool) -> anyhow::Result<Self> {
         raise_file_limit();
+        let signals = StopSignals::new()?;
+        berth_exec::stop_exiting_on_signals();
         Ok(Self {
-            signals: StopSignals::new()?,
+            signals,
             stdin: until_stdin_ends.then(|| berth_tasks::spawn(wait_for_stdin_eof())),
             requested: false,
         })

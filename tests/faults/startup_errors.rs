@@ -1,8 +1,11 @@
 //! Startup failures and their error messages, which must name the cause.
 
 use std::net::TcpListener;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::time::Duration;
 
-use berth_harness::{Berth, Scratch, Store, request};
+use berth_harness::{Berth, Process, Scratch, Store, request, until};
 
 use crate::berth;
 
@@ -158,4 +161,65 @@ fn corrupt_data_directory_error_suggests_a_remedy() {
         &[&["store", "--data-dir", data.to_str().unwrap()], &listen[..]].concat(),
         &["remove this member and add it again, or restore a backup", "is damaged"],
     );
+}
+
+#[test]
+fn a_start_logs_its_fallback_to_the_older_snapshot() {
+    let scratch = Scratch::new();
+    let data = scratch.join("store");
+    let mut store = Store::start_in(&berth(), &data, &["--snapshot-count", "10"]);
+    let snapshots = || {
+        let entries = std::fs::read_dir(data.join("snapshots")).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path());
+        Vec::from_iter(paths.filter(|path| path.extension().is_none()))
+    };
+    let mut written = 0;
+    until("two snapshots", Duration::from_secs(60), || {
+        for _ in 0..10 {
+            written += 1;
+            request(
+                store.address(),
+                "PUT",
+                &format!("/v2/keys/key?value={written}"),
+                &[],
+                b"",
+            )
+            .unwrap();
+        }
+        (snapshots().len() >= 2).then_some(())
+    });
+    store.stop();
+
+    let newest = snapshots().into_iter().max().unwrap();
+    std::fs::write(newest.join("image/chunks"), "damaged").unwrap();
+    store.restart();
+    assert!(
+        store.log().contains("falling back to an older snapshot"),
+        "{}",
+        store.log()
+    );
+    let read = request(store.address(), "GET", "/v2/keys/key", &[], b"").unwrap();
+    assert_eq!(read.json()["node"]["value"], written.to_string());
+}
+
+#[test]
+fn sigterm_ends_a_store_that_still_reads_its_flags() {
+    for (name, arguments) in [("berth", &["store", "--config"][..]), ("etcd", &["--config-file"])] {
+        // Nothing is written to this file, so the store stays at the very beginning of its start.
+        let scratch = Scratch::new();
+        let config = scratch.join("config");
+        nix::unistd::mkfifo(&config, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let mut process = Process::start(berth().command(arguments).arg0(name).arg(&config), &scratch.join("log"));
+        let _writer = until("a reader of the configuration", Duration::from_secs(30), || {
+            let mut options = std::fs::File::options();
+            options
+                .write(true)
+                .custom_flags(nix::libc::O_NONBLOCK)
+                .open(&config)
+                .ok()
+        });
+
+        let status = process.stop();
+        assert!(status.success(), "{name} ended with {status}: {}", process.output());
+    }
 }

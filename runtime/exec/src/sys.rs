@@ -2,6 +2,7 @@
 
 #![allow(unsafe_code)]
 
+mod early_signals;
 mod fork;
 mod network;
 mod watchdog;
@@ -16,6 +17,7 @@ use rustix::event::Timespec;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
+pub use early_signals::{exit_on_early_signals, stop_exiting_on_signals};
 pub(crate) use fork::{ChildStack, Fork};
 pub(crate) use network::{attach_tun, set_icmp_filter};
 pub(crate) use watchdog::Watchdog;

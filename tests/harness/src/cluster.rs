@@ -411,7 +411,7 @@ impl Cluster {
     /// If the member is not running or its exit status is not 0.
     pub fn stop(&mut self, index: usize) {
         let mut process = self.members[index].process.take().expect("a running member");
-        // A member that was just started would die of the signal.
+        // No program can handle a signal while the kernel and the dynamic linker are still loading it.
         until("the member's signal handler", START_TIMEOUT, || {
             (process.catches(Signal::SIGTERM) || process.exit_status().is_some()).then_some(())
         });

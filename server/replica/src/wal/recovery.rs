@@ -98,6 +98,9 @@ fn select_snapshot<F: Files, I: SavedSnapshots<Error = F::Error>>(
     }
     match suffix {
         Ok(suffix) => {
+            if let Some(((damaged, _), _)) = unreadable.first() {
+                log_fallback(*damaged, &newest);
+            }
             for (position, _) in unreadable {
                 snapshots.quarantine(position)?;
             }
@@ -107,5 +110,17 @@ fn select_snapshot<F: Files, I: SavedSnapshots<Error = F::Error>>(
             Some((_, error)) => Err(error),
             None => Err(corruption_error(log_dir, 0, reason).into()),
         },
+    }
+}
+
+/// Without this line, the error about the snapshot would not show whether data was lost.
+fn log_fallback(damaged: u64, used: &LoadedSnapshot) {
+    match used {
+        Some((meta, _)) => tracing::warn!(
+            damaged,
+            used = meta.index,
+            "falling back to an older snapshot and the log after it; no write is lost"
+        ),
+        None => tracing::warn!(damaged, "falling back to the whole log; no write is lost"),
     }
 }
