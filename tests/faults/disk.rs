@@ -13,10 +13,10 @@ use crate::berth;
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A small dedicated file system, unmounted on drop.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(pub(crate) PathBuf);
 
 impl SmallDisk {
-    fn mount_tmpfs(dir: &Path, megabytes: u32) -> Self {
+    pub(crate) fn mount_tmpfs(dir: &Path, megabytes: usize) -> Self {
         let size = format!("size={megabytes}m");
         Self::mount(
             dir,

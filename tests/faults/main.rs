@@ -14,7 +14,9 @@ mod mass_expiry;
 mod memory;
 mod memory_stress;
 mod raw;
+mod received_snapshots;
 mod single_host;
+mod small_disks;
 mod startup_errors;
 
 use berth_harness::Berth;

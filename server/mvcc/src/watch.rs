@@ -198,6 +198,13 @@ impl<T> Watches<T> {
         }
     }
 
+    /// Lets go of the keys and their history, so that they can be freed. The next call must be [`Watches::advance`].
+    pub fn release_keyspace(&mut self) {
+        let mut empty = Keyspace::default();
+        (empty.revision, empty.compacted) = (self.keyspace.revision, self.keyspace.compacted);
+        self.keyspace = Arc::new(empty);
+    }
+
     /// Takes in the changes of a newer keyspace version, and calls `wake` for each idle watch that now has
     /// changes to read.
     pub fn advance(&mut self, keyspace: &Arc<Keyspace>, mut wake: impl FnMut(&T)) {

@@ -8,6 +8,7 @@
 //! forced                    present after --force-new-cluster
 //! supersedes                present after berth cluster restore-quorum
 //! removed                   present if the member was removed from its cluster
+//! received.tmp              for a moment, the name of a snapshot from the leader (disk/spool.rs)
 //! log/<number>.wal          the write-ahead log (disk/log.rs)
 //! snapshots/<index>-<term>/ snapshots, the newest two (disk/snapshots.rs)
 //! ```
@@ -25,6 +26,8 @@ mod preload;
 mod snapshot_database;
 mod snapshot_file;
 mod snapshots;
+mod space;
+mod spool;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -36,6 +39,8 @@ pub(crate) use identity::{Identity, MemberBootstrapInfo, NewMember};
 pub(crate) use known_peers::KnownPeers;
 pub(crate) use preallocate::FreeSpace;
 pub(crate) use snapshots::Snapshots;
+pub(crate) use space::{DiskUsage, ReclaimStep};
+pub(crate) use spool::Spool;
 pub(crate) use stats::DiskMetrics;
 
 use berth_replica::wal::SavedSnapshots as _;
@@ -46,6 +51,7 @@ use lock::DataDirLock;
 use log::Log;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use throttle::IoThrottle;
 
@@ -62,9 +68,12 @@ const REMOVED_MARKER: &str = "removed";
 /// WAL segment size: large enough that rotation is rare, small enough that two segments suit a 100 MB disk.
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// Free disk space reserved for other programs and for snapshots, which allow log compaction. Below it, new
-/// proposals are rejected.
+/// Free disk space reserved for other programs and for the writes in flight, beyond that for the next snapshot.
+/// Below it, new proposals are rejected.
 const RESERVED_DISK_SPACE_BYTES: u64 = 32 << 20;
+
+/// The space for the next snapshot follows the state's size in steps of this many bytes.
+pub(crate) const SNAPSHOT_SPACE_STEP_BYTES: u64 = 1 << 20;
 
 /// How long a write waits for disk space once the spare segment is also used up.
 const DISK_SPACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -185,7 +194,10 @@ impl Disk {
         files::create_dir(&snapshots_dir)?;
         let metrics = Arc::new(DiskMetrics::default());
         let snapshots = Snapshots::open(&snapshots_dir, IoThrottle::new(Arc::clone(&metrics)))?;
-        let open_log = |needed_from| Log::open(&log_dir, &options, origin.is_none(), needed_from, Arc::clone(&metrics));
+        let open_log = |needed_from| {
+            let (metrics, space) = (Arc::clone(&metrics), snapshots.space());
+            Log::open(&log_dir, &options, origin.is_none(), needed_from, metrics, space)
+        };
         let (mut log, replay, preloaded) = preload::read(&log_dir, &snapshots, open_log)?;
         let origin = match origin {
             Some(origin) => origin,
@@ -245,6 +257,10 @@ impl Disk {
         self.stop_on_error(|disk| disk.log.compact(through, disk.snapshots.first_log_index_to_keep()))
     }
 
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
     /// A handle for the thread that writes snapshots.
     pub(crate) fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
@@ -253,6 +269,59 @@ impl Disk {
     /// Whether there is enough disk space to accept new proposals.
     pub(crate) fn free_space(&self) -> FreeSpace {
         self.log.free_space()
+    }
+
+    /// Measures the data directory. `applied` and `last` are log indexes, and `next_snapshot` is an estimate in bytes.
+    pub(crate) fn usage(&self, applied: u64, last: u64, next_snapshot: u64) -> Result<DiskUsage, DiskError> {
+        let newest = self.snapshots.newest_first().first().map_or(0, |(index, _)| *index);
+        let covered = self.log.bytes_before(newest);
+        let mut usage = DiskUsage {
+            free: files::free_bytes(&self.data_dir.join("log"))?,
+            reserve: self.options.reserve_bytes,
+            segment: self.options.segment_bytes,
+            next_snapshot,
+            log_since_snapshot: self.log.bytes_before(applied).saturating_sub(covered),
+            has_new_entries: applied > newest,
+            awaits_entries: self.log.bytes_before(last) > self.log.bytes_before(applied),
+            ..DiskUsage::default()
+        };
+        if usage.headroom().is_some() || newest == 0 {
+            return Ok(usage);
+        }
+
+        let given_up = self.log.bytes_before(self.snapshots.first_log_index_to_keep());
+        usage.newest_snapshot = self.snapshots.newest_bytes();
+        usage.fallback = self.snapshots.fallback_bytes() + covered.saturating_sub(given_up);
+        Ok(usage)
+    }
+
+    /// Sets how much free space the WAL leaves to the next snapshot.
+    pub(crate) fn hold_for_snapshot(&self, bytes: u64) {
+        let space = self.snapshots.space();
+        if space.held.load(Ordering::Relaxed).abs_diff(bytes) >= SNAPSHOT_SPACE_STEP_BYTES {
+            space.held.store(bytes, Ordering::Relaxed);
+            self.recheck_space();
+        }
+    }
+
+    /// Has [`Disk::free_space`] updated now, instead of within a second.
+    pub(crate) fn recheck_space(&self) {
+        self.log.preparer().recheck_space();
+    }
+
+    /// Whether [`Disk::free_space`] does not reflect the latest compaction or [`Disk::recheck_space`] yet.
+    pub(crate) fn is_checking_space(&self) -> bool {
+        self.log.preparer().is_checking_space()
+    }
+
+    /// Lets the WAL's next segment come out of the reserve.
+    pub(crate) fn use_reserve(&self) {
+        self.log.preparer().use_reserve();
+    }
+
+    /// The largest write that fits in the WAL's preallocated space.
+    pub(crate) fn max_batch_bytes(&self) -> usize {
+        self.log.max_batch_bytes()
     }
 
     /// Whether the WAL has enough preallocated space left for small writes, beyond those in flight, even if
@@ -276,11 +345,14 @@ impl Disk {
     }
 
     /// Saves a received snapshot, retrying while the disk is full, since that may be temporary.
-    fn save_received_snapshot(&self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
+    fn save_received_snapshot(&mut self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
         let mut waited = Duration::ZERO;
         loop {
             match self.snapshots.save(mark, store) {
                 Err(DiskError::NoSpace { .. }) if waited < self.options.space_timeout => {
+                    if waited.is_zero() && self.snapshots.give_up_fallback() {
+                        self.log.compact(u64::MAX, self.snapshots.first_log_index_to_keep())?;
+                    }
                     std::thread::sleep(SNAPSHOT_RETRY_INTERVAL);
                     waited += SNAPSHOT_RETRY_INTERVAL;
                 }

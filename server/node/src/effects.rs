@@ -1,6 +1,7 @@
 //! Performs the actions (effects) that the Raft replica requests: WAL writes, replies, watch events,
 //! snapshots, and making new state visible to readers.
 
+mod received_snapshot;
 mod snapshot_thread;
 
 use self::snapshot_thread::SnapshotThread;
@@ -9,8 +10,9 @@ use crate::clock::ClockOffsetEstimator;
 use crate::disk::{Disk, DiskError};
 use crate::membership::ChangeOutcome;
 use crate::metrics::Metrics;
-use crate::peers::Peers;
-use crate::requests::{PendingReply, PublishedState, Request, SharedNodeState, WatchResponse};
+use crate::peers::{Peers, ReceivedSnapshot};
+use crate::published::PublishedState;
+use crate::requests::{PendingReply, Request, SharedNodeState, WatchResponse};
 use crate::watch_hub::WatchHub;
 use berth_replica::{
     ChangeError, ChangeReply, Effect, Input, Millis, Persist, Replica, Reply, ReplyError, RequestId, Role,
@@ -22,7 +24,7 @@ use berth_wire::failure::chain;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::SyncSender;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -60,13 +62,17 @@ pub(crate) struct Effects {
     /// Quorum reads awaiting a reply. The replica limits their number.
     pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<Millis, ReplyError>>>,
     times: ClockOffsetEstimator,
-    /// The store index and Raft status last made visible to request handlers.
-    published: PublishedStateVersion,
+    /// The store index and Raft status last made visible to request handlers; `None` after the state was replaced.
+    published: Option<PublishedStateVersion>,
     /// The keyspace last passed to the v3 watches.
     watched_keyspace: Arc<Keyspace>,
     /// Channel on which the snapshot thread reports completion.
     requests: SyncSender<Request>,
     snapshot: SnapshotThread,
+    /// Disconnects once the snapshot thread has let go of the state that it saves.
+    saved_state_released: Option<Receiver<()>>,
+    /// The data of the snapshots that the replica has been offered since its last flush.
+    pub(crate) received_snapshots: Vec<ReceivedSnapshot>,
     /// Runtime used to drop compacted history off the event loop.
     runtime: tokio::runtime::Handle,
     inputs: Vec<Input>,
@@ -105,10 +111,12 @@ impl Effects {
             proposals: HashMap::new(),
             reads: HashMap::new(),
             times: ClockOffsetEstimator::new(times),
-            published: position,
+            published: Some(position),
             watched_keyspace: fed,
             requests,
             snapshot: SnapshotThread::default(),
+            saved_state_released: None,
+            received_snapshots: Vec::new(),
             runtime,
             inputs: Vec::new(),
             peers,
@@ -116,6 +124,38 @@ impl Effects {
             internal_change: None,
             changes: HashMap::new(),
         }
+    }
+
+    pub(crate) fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    /// See [`Disk::compact`].
+    pub(crate) fn compact_log(&mut self, through: u64) {
+        if let Err(error) = self.disk.compact(through) {
+            exit_with_error("cannot compact the log", &error);
+        }
+    }
+
+    /// Deletes the older snapshot in the background. The receiver gets whether that has succeeded.
+    pub(crate) fn give_up_fallback(&mut self) -> Receiver<bool> {
+        let (snapshots, requests) = (self.disk.snapshots(), self.requests.clone());
+        let (outcome_tx, outcome) = sync_channel(1);
+        let delete = move || {
+            if outcome_tx.send(snapshots.give_up_fallback()).is_ok() {
+                drop(requests.try_send(Request::Wake));
+            }
+        };
+        if let Err(error) = self.snapshot.run(Box::new(delete)) {
+            tracing::error!(%error, "older snapshot not deleted: cannot spawn a thread");
+        }
+        outcome
+    }
+
+    /// Has the next step run without waiting for a request.
+    pub(crate) fn wake_event_loop(&self) {
+        // If the queue is full, the loop does not wait anyway.
+        drop(self.requests.try_send(Request::Wake));
     }
 
     /// Whether the WAL still has space for TTL renewals even if the disk is full.
@@ -136,7 +176,7 @@ impl Effects {
             .store(replica.bytes_applied_during_snapshot(), Ordering::Relaxed);
         self.hub.position = store.position();
         let status = replica.status();
-        let position = PublishedStateVersion::new(replica.store().index(), &status);
+        let position = Some(PublishedStateVersion::new(replica.store().index(), &status));
         if position == self.published {
             return;
         }
@@ -177,7 +217,7 @@ impl Effects {
         }
         if *times != before {
             let published = self.shared.published.load_full();
-            self.shared.published.store(Arc::new(PublishedState {
+            self.shared.published.swap(Arc::new(PublishedState {
                 view: published.view.clone(),
                 status: published.status,
                 level: published.level,
@@ -228,11 +268,7 @@ impl Effects {
                     },
                 ),
                 Effect::TakeSnapshot { meta: mark, store } => self.take_snapshot(mark, store),
-                Effect::Compact { through } => {
-                    if let Err(error) = self.disk.compact(through) {
-                        exit_with_error("cannot compact the log", &error);
-                    }
-                }
+                Effect::Compact { through } => self.compact_log(through),
                 Effect::Send(message) => self.peers.send(message),
                 Effect::SendSnapshot { message, index, store } => self.peers.send_snapshot(message, index, store),
                 Effect::LeaderChanged { leader, .. } => {
@@ -353,6 +389,8 @@ impl Effects {
         let index = mark.index;
         let shared = Arc::clone(&self.shared);
         let clock = self.peers.cluster().clock;
+        let (state_in_use, released) = sync_channel::<()>(0);
+        self.saved_state_released = Some(released);
         let save = move || {
             let started = clock.now();
             let result: Result<(), DiskError> = snapshots.save(&mark, &store);
@@ -362,6 +400,7 @@ impl Effects {
                 tracing::error!(index, error = %chain(error), "snapshot not saved; keeping the log until a snapshot succeeds");
             }
             free_store_after_mass_delete(&store.view(), &shared);
+            drop((store, state_in_use));
             let saved = result.is_ok();
             // Ignore a send error: the event loop may already have stopped.
             drop(requests.send(Request::SnapshotDone { index, saved }));

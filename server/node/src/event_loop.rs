@@ -19,6 +19,7 @@
 //! When many clients write, the loop sends the pending replies and then
 //! waits briefly so that more requests share the next fsync ([`group_commit`]).
 
+mod disk_space;
 mod group_commit;
 mod members;
 mod queue;
@@ -33,11 +34,13 @@ use crate::forwarded_writes::ForwardedWrites;
 use crate::handle::{Handle, MAX_QUEUED_REQUESTS};
 use crate::peers::{Cluster, Peers, Timeouts};
 use crate::pending_writes::PendingWrites;
-use crate::requests::{PublishedState, Request, SharedNodeState, StateSnapshot, stage, value_bytes};
+use crate::published::PublishedState;
+use crate::requests::{Request, SharedNodeState, StateSnapshot, stage, value_bytes};
 use crate::tls::Tls;
 use crate::v3_shared::ServingState;
 use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
 use berth_store::Command;
+use disk_space::Reclaimer;
 use group_commit::{GroupCommit, MAX_CLIENTS, MAX_POLLS, MAX_WAIT, POLL_INTERVAL};
 use queue::Queue;
 use std::path::PathBuf;
@@ -137,6 +140,7 @@ struct EventLoop {
     odd_voters: Option<Arc<AtomicBool>>,
     /// Whether the WAL has disk space to grow.
     free_space: FreeSpace,
+    reclaimer: Reclaimer,
     /// When this member last tried to transfer leadership because its disk was full.
     last_transfer_at: Millis,
     /// The member to which this one last tried to transfer leadership because its own disk was full.
@@ -193,7 +197,7 @@ impl EventLoop {
             clock,
             timeouts,
         );
-        let cluster = cluster.with_tls(setup.tls);
+        let cluster = cluster.with_tls(setup.tls).with_data_dir(setup.data_dir);
         let cluster = Arc::new(cluster.with_dynamic_addresses(setup.odd_voters.is_some()));
         let mut peers = Peers::new(Arc::clone(&cluster), setup.runtime.clone());
         peers.sync_membership(replica.membership());
@@ -217,6 +221,7 @@ impl EventLoop {
             last_promoted: 0,
             odd_voters: setup.odd_voters,
             free_space,
+            reclaimer: Reclaimer::default(),
             last_transfer_at: 0,
             last_transfer_target: 0,
             leads_with_full_disk: false,
@@ -387,6 +392,7 @@ impl EventLoop {
 
     fn drain_peer_inbox(&mut self) {
         for arrival in self.effects.peers.cluster().inbox.take() {
+            self.effects.received_snapshots.extend(arrival.snapshot);
             self.handle_peer_input(arrival.input);
         }
         // If the leader was just lost, hold new writes back; the replica would reject them.
@@ -397,14 +403,15 @@ impl EventLoop {
         let now = self.clock.now();
         if let Input::Message(message) = input {
             if message.get_msg_type() == MessageType::MsgPropose {
-                if self.free_space.accepts_maintenance_writes() || self.replica.status().role != Role::Leader {
+                let has_space = self.free_space.accepts_maintenance_writes() || self.expects_disk_space(now);
+                if has_space || self.replica.status().role != Role::Leader {
                     self.forwarded_writes.add(message, now);
                 } else {
                     // Drop the forwarded write: the remaining WAL space is reserved for writes that were
                     // already accepted.
                     tracing::debug!(from = message.from, "a forwarded write was dropped: the disk is full");
                 }
-            } else if self.lacks_wal_space_for(&message) {
+            } else if self.lacks_wal_space_for(&message) || !self.claim_wal_space(&message) {
                 tracing::debug!(from = message.from, "entries were dropped: the disk is full");
             } else {
                 self.replica.queue(Input::Message(message), now);
@@ -460,8 +467,14 @@ impl EventLoop {
                 self.change_members(request, reply_tx, now);
                 None
             }
-            Request::SnapshotDone { index, saved: true } => Some(Input::SnapshotSaved { index }),
-            Request::SnapshotDone { index, saved: false } => Some(Input::SnapshotFailed { index }),
+            Request::SnapshotDone { index, saved } => {
+                self.reclaimer.on_snapshot_done(saved, now);
+                Some(if saved {
+                    Input::SnapshotSaved { index }
+                } else {
+                    Input::SnapshotFailed { index }
+                })
+            }
             Request::Wake => {
                 // Drain the peer inbox again: more messages may have arrived since it was last drained, and
                 // they will not trigger another wakeup.
@@ -496,7 +509,8 @@ impl EventLoop {
     /// Runs one iteration: the replica processes the queued input, and its effects are executed.
     fn step(&mut self) {
         let now = self.clock.now();
-        if now >= self.next_tick {
+        let is_tick = now >= self.next_tick;
+        if is_tick {
             // Ticks missed during a slow write are skipped, since catching up would only trigger early elections.
             self.next_tick = now + self.tick_ms;
             self.replica.queue(Input::Tick, now);
@@ -522,16 +536,31 @@ impl EventLoop {
             self.replica.queue(Input::Persisted { number }, now);
         }
         let status = self.replica.status();
-        for input in self.forwarded_writes.route(&status, &self.effects.peers, now) {
+        let max_bytes = self.max_forwarded_bytes(now);
+        for input in self
+            .forwarded_writes
+            .route(&status, &self.effects.peers, max_bytes, now)
+        {
             self.replica.queue(input, now);
         }
-        let effects = self.replica.flush(now);
+        let mut effects = self.replica.flush(now);
+        let has_new_state = self
+            .effects
+            .load_accepted_snapshot(&mut self.replica, &mut effects, now);
         self.effects.publish(&self.replica, now);
         self.effects.notify_v3_watches(&effects, self.replica.store().v3());
         self.written = self.effects.execute(effects);
+        if has_new_state && let Some(number) = self.written {
+            // No request may find the new state with the old log position.
+            self.replica.queue(Input::Persisted { number }, now);
+        }
         for input in self.effects.take_inputs() {
+            if matches!(input, Input::SnapshotFailed { .. }) {
+                self.reclaimer.on_snapshot_done(false, now);
+            }
             self.replica.queue(input, now);
         }
+        self.reclaim_disk_space(is_tick, now);
         if std::mem::take(&mut self.effects.membership_changed) {
             self.effects.peers.sync_membership(self.replica.membership());
         }

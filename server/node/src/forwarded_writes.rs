@@ -54,17 +54,25 @@ impl ForwardedWrites {
         status.role == Role::Leader && self.transfer_deadline.is_some_and(|deadline| now < deadline)
     }
 
-    /// Forwards buffered proposals to the leader if possible, and returns those for the local replica.
-    pub(crate) fn route(&mut self, status: &Status, peers: &Peers, now: Millis) -> Vec<Input> {
+    /// Forwards buffered proposals to the leader if possible, and returns those for the local replica. A leader
+    /// takes no more once it has `max_bytes` of them.
+    pub(crate) fn route(&mut self, status: &Status, peers: &Peers, max_bytes: usize, now: Millis) -> Vec<Input> {
         if status.role != Role::Leader || self.transfer_deadline.is_some_and(|deadline| now >= deadline) {
             self.transfer_deadline = None;
         }
         if self.buffered.is_empty() || self.transfer_deadline.is_some() {
             return Vec::new();
         }
-        let mut own = Vec::new();
+
+        let (mut own, mut bytes) = (Vec::new(), 0);
         let leads = status.role == Role::Leader;
         for (deadline, mut forward) in std::mem::take(&mut self.buffered) {
+            if leads && bytes >= max_bytes {
+                self.buffered.extend((now < deadline).then_some((deadline, forward)));
+                continue;
+            }
+            bytes += payload_bytes(&forward);
+
             let is_local = forward.from == status.id;
             if is_local && (leads || peers.is_reachable(status.leader)) {
                 let entries = forward.entries;

@@ -39,6 +39,7 @@ mod pages;
 mod peers;
 mod pending_writes;
 mod proxy;
+mod published;
 mod random;
 mod requests;
 mod send_cost;

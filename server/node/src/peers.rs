@@ -31,6 +31,7 @@ pub(crate) use inbox::Inbox;
 pub(crate) use link::Link;
 pub(crate) use listener::{PeerServerHandle, serve};
 pub(crate) use log_space::LogSpace;
+pub(crate) use snapshot::ReceivedSnapshot;
 pub(crate) use stats::PeerStats;
 
 use crate::clock::Clock;
@@ -47,6 +48,7 @@ use inbound::InboundConnections;
 use log_space::AtomicLogSpace;
 use outbox::Outbox;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -86,6 +88,8 @@ struct PeerHandshake {
 pub(crate) struct Cluster {
     pub(crate) identity: Identity,
     data_dir_id: u64,
+    /// Where a snapshot from the leader waits for the event loop.
+    data_dir: PathBuf,
     /// The initial members; empty if bootstrapped as a single member. After a join, the members at that time.
     initial_members: Vec<Member>,
     token: Option<String>,
@@ -140,6 +144,7 @@ impl Cluster {
             },
             identity: origin.identity,
             data_dir_id: origin.data_dir_id,
+            data_dir: PathBuf::new(),
             initial_members: origin.initial_members,
             token: origin.token,
             timeouts,
@@ -168,6 +173,10 @@ impl Cluster {
     /// Sets the TLS settings for connecting to peers with HTTPS URLs.
     pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Cluster {
         Cluster { tls, ..self }
+    }
+
+    pub(crate) fn with_data_dir(self, data_dir: PathBuf) -> Cluster {
+        Cluster { data_dir, ..self }
     }
 
     /// Sets whether members may change their addresses.

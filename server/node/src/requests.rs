@@ -7,11 +7,11 @@ use crate::config::ClientLimits;
 use crate::keys_render;
 use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::metrics::Metrics;
+use crate::published::{Published, PublishedState};
 use crate::send_cost::EventSendTimeAverage;
 use crate::v3_shared::V3Shared;
-use arc_swap::ArcSwap;
-use berth_replica::{LeaseQuery, Millis, Reply, ReplyError, Status};
-use berth_store::{Command, Event, Key, Kind, Position, Store, View, WatchId};
+use berth_replica::{LeaseQuery, Millis, Reply, ReplyError};
+use berth_store::{Command, Event, Key, Kind, Position, Store, WatchId};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::num::NonZeroU64;
@@ -122,18 +122,6 @@ pub(crate) enum WatchResponse {
     ShuttingDown,
 }
 
-/// A read-only copy of the store and Raft status, which the event loop publishes to request handlers after
-/// each batch of requests.
-#[derive(Debug)]
-pub(crate) struct PublishedState {
-    pub(crate) view: View,
-    pub(crate) status: Status,
-    /// The command set version that all members are known to support, based on committed entries; see
-    /// [`berth_replica::Replica::feature_level`].
-    pub(crate) level: u16,
-    pub(crate) times: ClockOffsets,
-}
-
 /// The phases of node shutdown, in order. A node never returns to an earlier phase.
 pub(crate) mod stage {
     pub(crate) const SERVING: u8 = 0;
@@ -146,7 +134,7 @@ pub(crate) mod stage {
 /// State shared by the event loop and its handles.
 #[derive(Debug)]
 pub(crate) struct SharedNodeState {
-    pub(crate) published: ArcSwap<PublishedState>,
+    pub(crate) published: Published,
     pub(crate) metrics: Metrics,
     pub(crate) stage: AtomicU8,
     pub(crate) limits: ClientLimits,
@@ -164,7 +152,7 @@ impl SharedNodeState {
     pub(crate) fn new(published: PublishedState, limits: ClientLimits) -> SharedNodeState {
         SharedNodeState {
             v3: V3Shared::new(published.view.v3(), limits.v3.quota_bytes),
-            published: ArcSwap::from_pointee(published),
+            published: Published::new(published),
             metrics: Metrics::default(),
             stage: AtomicU8::new(stage::SERVING),
             limits,

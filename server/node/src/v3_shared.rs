@@ -4,6 +4,7 @@ mod counts;
 
 pub(crate) use counts::{CallCounts, GRPC_CODE_NAMES, LATENCY_BOUNDS_MS, V3Counters};
 
+use crate::published::block_only_this_task;
 use berth_mvcc::{EventEncoder, Keyspace, Watches};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -59,6 +60,8 @@ pub(crate) type WatchOwner = (Arc<WatchNotifier>, i64);
 #[derive(Debug)]
 pub(crate) struct V3Shared {
     watches: Mutex<Watches<WatchOwner>>,
+    /// Whether the event loop holds `watches` for as long as it loads a snapshot.
+    is_replacing: AtomicBool,
     encoder: Mutex<EventEncoder>,
     pub(crate) condition: watch::Sender<ServingState>,
     pub(crate) counts: V3Counters,
@@ -67,6 +70,8 @@ pub(crate) struct V3Shared {
     is_full: AtomicBool,
     /// Set when a container writes while the history leaves it little space. The compactor clears it.
     pub(crate) containers_need_space: AtomicBool,
+    /// Set while the history leaves too little disk space for snapshots.
+    pub(crate) disk_needs_space: AtomicBool,
     /// Limits the warning about their failed writes to one a minute.
     pub(crate) half_full_warning_minute: AtomicU64,
 }
@@ -75,19 +80,34 @@ impl V3Shared {
     pub(crate) fn new(keyspace: &Arc<Keyspace>, quota: u64) -> V3Shared {
         V3Shared {
             watches: Mutex::new(Watches::new(Arc::clone(keyspace))),
+            is_replacing: AtomicBool::new(false),
             encoder: Mutex::default(),
             condition: watch::Sender::new(ServingState::Serving),
             counts: V3Counters::default(),
             quota: AtomicU64::new(quota),
             half_full_warning_minute: AtomicU64::new(0),
             containers_need_space: AtomicBool::new(false),
+            disk_needs_space: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
         }
     }
 
     /// Locks the watch registry. Holding the lock can block the event loop.
     pub(crate) fn watches(&self) -> MutexGuard<'_, Watches<WatchOwner>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+        let lock = || self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.is_replacing.load(Ordering::Relaxed) {
+            return block_only_this_task(lock);
+        }
+        lock()
+    }
+
+    /// Has the watches let go of their keyspace, and wait until `load` returns the next.
+    pub(crate) fn replace_watched_keyspace(&self, load: impl FnOnce() -> Arc<Keyspace>) {
+        self.is_replacing.store(true, Ordering::Relaxed);
+        let mut watches = self.watches();
+        watches.release_keyspace();
+        watches.advance(&load(), |(notifier, id)| notifier.notify(*id));
+        self.is_replacing.store(false, Ordering::Relaxed);
     }
 
     /// Locks the watch event encoder that all streams share; `None` if another thread is using it.

@@ -37,6 +37,8 @@ pub(crate) struct SnapshotScheduler {
     writing: Option<u64>,
     /// The last one was not saved, so the next comes sooner.
     pub(crate) has_failed: bool,
+    /// The driver has asked for the next one, however short the log is.
+    pub(crate) is_requested: bool,
 }
 
 impl SnapshotScheduler {
@@ -50,6 +52,7 @@ impl SnapshotScheduler {
             next_trim: MIN_RETAINED_BYTES,
             writing: None,
             has_failed: false,
+            is_requested: false,
         }
     }
 
@@ -61,6 +64,11 @@ impl SnapshotScheduler {
 
     pub(crate) fn bytes_applied_during_snapshot(&self) -> u64 {
         self.writing.map_or(0, |_| self.bytes)
+    }
+
+    /// Whether a snapshot is being written or has been requested.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.writing.is_some() || self.is_requested
     }
 
     /// Returns whether a snapshot at index `applied` is due, and if so marks it as started. One is due after
@@ -75,11 +83,13 @@ impl SnapshotScheduler {
             applied >= self.last.saturating_add(self.entry_interval) && self.bytes / LOG_PER_STATE >= state_bytes;
         let max_bytes = (state_bytes / 2).clamp(self.max_bytes, self.max_bytes.saturating_mul(MAX_LIMITS_PER_LOG));
         let large = applied > self.last && self.bytes > max_bytes;
-        let due = self.writing.is_none() && (many || large);
+        let requested = self.is_requested && applied > 0;
+        let due = self.writing.is_none() && (many || large || requested);
         if due {
             self.writing = Some(applied);
             self.bytes = 0;
             self.has_failed = false;
+            self.is_requested = false;
         }
         due
     }
@@ -147,6 +157,17 @@ mod tests {
         assert!(snapshots.start_if_due(51, 0));
         assert!(snapshots.finish(51));
         assert!(!snapshots.start_if_due(52, 0));
+    }
+
+    #[test]
+    fn a_requested_snapshot_needs_no_new_entries_and_waits_for_the_running_one() {
+        let mut snapshots = new_scheduler(u64::MAX);
+        assert!(snapshots.start_if_due(150, 0));
+        snapshots.is_requested = true;
+        assert!(!snapshots.start_if_due(150, 0));
+        assert!(snapshots.finish(150) && snapshots.is_pending());
+        assert!(snapshots.start_if_due(150, 1 << 30));
+        assert!(snapshots.finish(150) && !snapshots.is_pending());
     }
 
     #[test]

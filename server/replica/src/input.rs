@@ -26,7 +26,8 @@ pub enum Input {
     Snapshot {
         /// The `MsgSnapshot` message.
         message: Message,
-        /// The store state decoded from the received snapshot data.
+        /// The store state decoded from the received snapshot data, or an empty one if the driver calls
+        /// [`crate::Replica::load_accepted_snapshot`].
         store: Box<Store>,
     },
     /// A write. Produces exactly one [`crate::Effect::Reply`].
@@ -99,6 +100,8 @@ pub enum Input {
         /// Sequence number of the completed WAL write ([`crate::Persist::number`]).
         number: u64,
     },
+    /// Asks for an [`crate::Effect::TakeSnapshot`] before one is due, because the disk is short of space.
+    RequestSnapshot,
     /// The snapshot requested by [`crate::Effect::TakeSnapshot`] is durable.
     SnapshotSaved {
         /// The snapshot's index.

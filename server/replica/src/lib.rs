@@ -38,4 +38,5 @@ pub use leases::LeaseQuery;
 pub use members::{Member, Membership, RaftMembershipChange};
 pub use raft::StateRole as Role;
 pub use raft::eraftpb::{Entry, HardState, Message, MessageType};
+pub use ready::snapshot_index;
 pub use replica::Replica;

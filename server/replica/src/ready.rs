@@ -10,7 +10,8 @@ mod fast_election;
 mod members;
 mod snapshot_meta;
 
-pub(crate) use snapshot_meta::{parse_snapshot_meta, snapshot_index};
+pub(crate) use snapshot_meta::parse_snapshot_meta;
+pub use snapshot_meta::snapshot_index;
 
 use crate::change;
 use crate::compaction;
@@ -386,6 +387,18 @@ impl Consensus {
         self.node.mut_store().reset_to_snapshot(meta);
         self.installing = Some((number, meta.clone(), store.clone()));
         Ok((meta.clone(), store))
+    }
+
+    /// The index of the leader's snapshot that is being written to disk.
+    pub(crate) fn installing_index(&self) -> Option<u64> {
+        self.installing.as_ref().map(|(_, meta, _)| meta.index)
+    }
+
+    /// Supplies the state of that snapshot.
+    pub(crate) fn set_installing_state(&mut self, state: &Store) {
+        if let Some((_, _, store)) = &mut self.installing {
+            **store = state.clone();
+        }
     }
 
     /// Sets the current term on forwarded proposals, which raft-rs leaves unset.

@@ -162,6 +162,7 @@ impl Replica {
                     self.install_snapshot(&meta, *store);
                 }
             }
+            Input::RequestSnapshot => self.snapshots.is_requested = true,
             Input::SnapshotSaved { index } => self.on_snapshot_saved(index),
             Input::SnapshotFailed { index } => self.snapshots.has_failed |= self.snapshots.finish(index),
             Input::Renewals { possible } => {

@@ -246,6 +246,12 @@ impl Disk {
         Ok(())
     }
 
+    /// Deletes the older snapshot, and the log before the newest.
+    pub(crate) fn give_up_fallback(&mut self) -> Result<(), DiskError> {
+        self.snapshot_files.give_up_fallback()?;
+        self.compact(u64::MAX)
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.files.0.borrow().full
     }

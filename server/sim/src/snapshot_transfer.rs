@@ -52,6 +52,17 @@ impl World {
         Ok(())
     }
 
+    /// Takes the steps of a member that is short of disk space, as its disk fills up and as it recovers.
+    pub(crate) fn reclaim_disk_space(&mut self, at: usize, generation: u64) -> CheckResult {
+        if self.members[at].replica_for_generation(generation).is_none() {
+            return Ok(());
+        }
+        if let Err(error) = self.members[at].disk.give_up_fallback() {
+            return self.on_disk_error(at, &error);
+        }
+        self.step(at, Input::RequestSnapshot)
+    }
+
     pub(crate) fn on_snapshot_written(
         &mut self,
         at: usize,

@@ -77,7 +77,17 @@ impl SnapshotFiles {
         self.files.rename(&temp_path, &path)?;
         self.files.sync_dir(Path::new(SNAPSHOT_DIR))?;
         let retired = self.retained.borrow_mut().add_and_prune(position);
-        for position in retired {
+        self.delete(retired)
+    }
+
+    /// Keeps only the newest snapshot, as a member does when its disk is full.
+    pub(crate) fn give_up_fallback(&self) -> Result<(), DiskError> {
+        let older = self.retained.borrow_mut().give_up_fallback();
+        self.delete(older)
+    }
+
+    fn delete(&self, positions: Vec<LogPosition>) -> Result<(), DiskError> {
+        for position in positions {
             let trash = snapshot_path(position).with_extension("tmp");
             self.files.rename(&snapshot_path(position), &trash)?;
             self.files.remove(&trash)?;

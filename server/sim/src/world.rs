@@ -421,6 +421,7 @@ impl World {
         if std::mem::replace(&mut self.members[at].expiry_paused, paused) != paused {
             self.record_coverage("time paused or resumed");
             self.step(at, Input::Renewals { possible: !paused })?;
+            self.reclaim_disk_space(at, generation)?;
         }
         self.step(at, Input::Tick)
     }

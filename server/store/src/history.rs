@@ -8,6 +8,9 @@ use std::sync::Arc;
 /// The number of indexes kept in the event history. Clients rely on this number; older events are discarded.
 pub const MAX_HISTORY_EVENTS: usize = 1000;
 
+/// The most that a node of an event takes in a snapshot beside its key and value.
+const STORED_NODE_OVERHEAD_BYTES: usize = 48;
+
 /// The event history: one slot per index, empty if the index has no visible event.
 #[derive(Clone, Default)]
 pub(crate) struct History {
@@ -28,6 +31,15 @@ fn retained_bytes(event: &Event) -> usize {
     let values = [Some(&event.node), event.prev.as_ref()]
         .map(|node| node.and_then(|node| node.value.as_deref()).map_or(0, <[u8]>::len));
     event.node.key.as_bytes().len() + values[0].max(values[1])
+}
+
+/// Estimates an event's size in a snapshot, where it shares nothing with the keys or with other events.
+fn stored_bytes(event: &Event) -> u64 {
+    let nodes = std::iter::once(&event.node).chain(&event.prev);
+    let bytes = nodes.map(|node| {
+        STORED_NODE_OVERHEAD_BYTES + node.key.as_bytes().len() + node.value.as_deref().map_or(0, <[u8]>::len)
+    });
+    bytes.sum::<usize>() as u64
 }
 
 impl History {
@@ -63,6 +75,19 @@ impl History {
         self.bytes += event.as_deref().map_or(0, retained_bytes);
         self.slots.push_back(event);
         self.newest += 1;
+    }
+
+    /// Drops the oldest slots until the others take at most `max_bytes` in a snapshot.
+    pub(crate) fn shorten(&mut self, max_bytes: u64) {
+        let mut total = 0;
+        let last_dropped = self.slots.iter().rposition(|slot| {
+            total += slot.as_deref().map_or(0, stored_bytes);
+            total > max_bytes
+        });
+        let Some(last_dropped) = last_dropped else { return };
+
+        let kept = self.slots.split_off(last_dropped + 1);
+        *self = History::from_slots(kept, self.newest, self.hash);
     }
 
     /// The oldest retained index, or `None` if no event has been discarded.

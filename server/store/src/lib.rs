@@ -48,7 +48,7 @@ pub use key::{Key, KeyError, MAX_DEPTH, MAX_KEY_BYTES, Value};
 pub use pages::RemovedNodes;
 pub use position::Position;
 pub use read::{NodeView, View};
-pub use snapshot::{CHUNK_BYTES, Restorer, SnapshotChunks, SnapshotError, restore};
+pub use snapshot::{CHUNK_BYTES, Restorer, SnapshotChecker, SnapshotChunks, SnapshotError, restore};
 pub use stats::{OutcomeCounts, Stats};
 pub use transaction::{Precondition, Transaction};
 pub use v3::{RANGE_READ_OVERHEAD_BYTES, TokenKey, V3Applied, V3Command, V3Write};

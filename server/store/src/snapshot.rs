@@ -4,8 +4,10 @@
 //! (if ever used), leases (if any), the nodes in key order, the history slots, and an end record with a hash
 //! of everything.
 
+mod check;
 mod stream;
 
+pub use check::SnapshotChecker;
 pub(crate) use stream::RecordStream;
 
 use crate::apply::Store;
@@ -42,6 +44,13 @@ const VERSION_FLAG_LEASES: u64 = 2;
 
 /// Flag added to the snapshot's format version if the snapshot contains v3 records.
 const VERSION_FLAG_V3: u64 = 4;
+
+/// Flag added to the snapshot's format version if the v2 event history was shortened. The header then ends with
+/// the number of its slots. 0.3.0 and older releases cannot read such a snapshot.
+const VERSION_FLAG_SHORT_HISTORY: u64 = 8;
+
+/// What a node or a key version may take in a snapshot beyond [`Store::stored_bytes`], once indexes are large.
+const MAX_EXTRA_RECORD_BYTES: u64 = 16;
 
 /// Maximum record size when reading: an event with two values of the maximum command size.
 const MAX_RECORD_BYTES: usize = 2 * crate::command::MAX_COMMAND_BYTES + (64 << 10);
@@ -127,6 +136,33 @@ impl Store {
             sequence: 0,
         }
     }
+
+    /// A generous estimate of a snapshot's size without the v2 event history, in bytes.
+    pub fn snapshot_bytes(&self) -> u64 {
+        let versions = self.v3().key_count().max(self.v3().history_len());
+        self.stored_bytes() + (self.tree.len() + versions) as u64 * MAX_EXTRA_RECORD_BYTES
+    }
+
+    /// Drops the oldest v2 events until the others take at most `max_bytes` in a snapshot. The digest stays the
+    /// same, and a watch from a dropped index fails like one from before the history.
+    pub fn shorten_history(&mut self, max_bytes: u64) {
+        self.history.shorten(max_bytes);
+    }
+}
+
+/// The number of slots in a history that was not shortened.
+fn full_history_slots(index: u64) -> usize {
+    usize::try_from(index).unwrap_or(usize::MAX).min(MAX_HISTORY_EVENTS)
+}
+
+/// Reads a snapshot's format version, and returns its flags.
+fn read_version_flags(from: &mut Reader<'_>) -> Result<u64, CodecError> {
+    let version = from.varint()?;
+    let flags = version.wrapping_sub(SNAPSHOT_VERSION);
+    if flags & !(VERSION_FLAG_AUTH | VERSION_FLAG_LEASES | VERSION_FLAG_V3 | VERSION_FLAG_SHORT_HISTORY) != 0 {
+        return Err(CodecError::Version { version });
+    }
+    Ok(flags)
 }
 
 /// An iterator over a snapshot's chunks.
@@ -232,7 +268,11 @@ fn encode_header_record(store: &Store) -> Vec<u8> {
     out.byte(TAG_HEADER);
     let auth = u64::from(!store.auth.is_untouched()) * VERSION_FLAG_AUTH;
     let leases = u64::from(!store.leases.is_empty()) * VERSION_FLAG_LEASES;
-    out.varint(SNAPSHOT_VERSION + auth + leases + u64::from(store.has_v3()) * VERSION_FLAG_V3);
+    let v3 = u64::from(store.has_v3()) * VERSION_FLAG_V3;
+    let slots = store.history.slots().len();
+    let is_short = slots < full_history_slots(store.index);
+    out.varint(SNAPSHOT_VERSION + auth + leases + v3 + u64::from(is_short) * VERSION_FLAG_SHORT_HISTORY);
+
     out.varint(store.index);
     out.varint(store.cluster_ms);
     out.varint(store.tree.len() as u64);
@@ -240,6 +280,9 @@ fn encode_header_record(store: &Store) -> Vec<u8> {
     out.varint(store.history.hash());
     for number in store.stats.to_array() {
         out.varint(number);
+    }
+    if is_short {
+        out.varint(slots as u64);
     }
     out.finish()
 }
@@ -500,11 +543,7 @@ impl Restorer {
     }
 
     fn restore_header(&mut self, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
-        let version = from.varint()?;
-        let parts = version.wrapping_sub(SNAPSHOT_VERSION);
-        if parts & !(VERSION_FLAG_AUTH | VERSION_FLAG_LEASES | VERSION_FLAG_V3) != 0 {
-            return Err(CodecError::Version { version }.into());
-        }
+        let parts = read_version_flags(from)?;
         self.store.index = from.varint()?;
         if self.store.index > MAX_STORE_INDEX {
             return Err(SnapshotError::Header);
@@ -518,9 +557,13 @@ impl Restorer {
             *number = from.varint()?;
         }
         self.store.stats = Stats::from_array(numbers);
-        let slots = usize::try_from(self.store.index)
-            .unwrap_or(usize::MAX)
-            .min(MAX_HISTORY_EVENTS);
+
+        let mut slots = full_history_slots(self.store.index);
+        if parts & VERSION_FLAG_SHORT_HISTORY != 0 {
+            let kept = usize::try_from(from.varint()?).ok().filter(|kept| *kept < slots);
+            slots = kept.ok_or(SnapshotError::Header)?;
+        }
+
         self.header = Some(Header {
             nodes,
             slots,

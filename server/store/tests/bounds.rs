@@ -7,7 +7,7 @@
 
 use berth_store::{
     CHUNK_BYTES, CodecError, Command, EXPIRIES_PER_TICK, Event, Key, Kind, MAX_COMMAND_BYTES, MAX_HISTORY_EVENTS, Put,
-    RegisterOutcome, Restorer, SnapshotError, Store, WatchId, Watches, restore,
+    RegisterOutcome, Restorer, SnapshotChecker, SnapshotError, Store, WatchId, Watches, restore,
 };
 use std::sync::Arc;
 
@@ -95,9 +95,10 @@ fn unknown_versions_are_refused() {
     let (number, mut chunk) = Store::new().snapshot_chunks().next().unwrap();
     // The snapshot version is the third byte, after the header record's length and tag.
     assert_eq!(chunk[2], 1);
-    chunk[2] = 9;
+    chunk[2] = 17;
     let error = Restorer::new().push(&number, &chunk).unwrap_err();
-    assert_eq!(error, SnapshotError::Record(CodecError::Version { version: 9 }));
+    assert_eq!(error, SnapshotError::Record(CodecError::Version { version: 17 }));
+    assert_eq!(SnapshotChecker::default().push(&number, &chunk), Err(error));
     let mut command = Command::bump_index().encode();
     command[0] = 2;
     assert_eq!(Command::decode(&command), Err(CodecError::Version { version: 2 }));
@@ -175,4 +176,53 @@ fn values_and_names_may_be_any_bytes() {
         restored.view().get(&name, false).unwrap().value.as_deref(),
         Some(&b"\x00\xff"[..])
     );
+}
+
+#[test]
+fn a_shortened_history_survives_snapshots_and_grows_back() {
+    let mut store = Store::new();
+    for _ in 0..50 {
+        set_key(&mut store, "/a", &[1; 10_000]);
+    }
+    let digest = store.digest();
+    store.shorten_history(70_000);
+
+    let bytes: usize = store.snapshot_chunks().map(|(_, chunk)| chunk.len()).sum();
+    assert!(bytes as u64 <= store.snapshot_bytes() + 70_000, "{bytes}");
+    let mut store = restore(store.snapshot_chunks()).unwrap();
+    assert_eq!(store.digest(), digest);
+
+    // Three events fit, each with its new and its previous value.
+    let watch_from = |since| Watches::default().register(WatchId(1), key("/a"), false, false, Some(since), &store);
+    assert!(matches!(watch_from(47), RegisterOutcome::Cleared { oldest: 48, .. }));
+    assert!(matches!(watch_from(48), RegisterOutcome::FromHistory(events) if events[0].index == 48));
+
+    let version = |store: &Store| store.snapshot_chunks().next().unwrap().1[2];
+    assert_eq!(version(&store), 9);
+    for _ in 0..MAX_HISTORY_EVENTS {
+        set_key(&mut store, "/b", b"1");
+    }
+    assert_eq!(version(&store), 1, "older releases can read it again");
+}
+
+#[test]
+fn the_checker_accepts_only_a_whole_and_undamaged_snapshot() {
+    let check = |chunks: &[([u8; 8], Vec<u8>)]| {
+        let mut checker = SnapshotChecker::default();
+        for (number, chunk) in chunks {
+            checker.push(number, chunk)?;
+        }
+        checker.finish()
+    };
+    let mut store = Store::new();
+    for number in 0..3 {
+        set_key(&mut store, &format!("/{number}"), &[1; CHUNK_BYTES]);
+    }
+    let mut chunks = Vec::from_iter(store.snapshot_chunks());
+
+    assert_eq!(check(&chunks), Ok(3));
+    assert_eq!(check(&chunks[..2]), Err(SnapshotError::Incomplete));
+    assert_eq!(check(&chunks[1..]), Err(SnapshotError::Sequence { expected: 0 }));
+    chunks[1].1[CHUNK_BYTES / 2] ^= 1;
+    assert_eq!(check(&chunks), Err(SnapshotError::Hash));
 }

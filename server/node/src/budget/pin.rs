@@ -75,6 +75,13 @@ impl MemoryBudget {
             }
         }
     }
+
+    /// Closes all connections whose reads keep a version of the store in memory.
+    pub(crate) fn close_pinning_readers(&self) {
+        for pin in lock(&self.pins).open.values() {
+            pin.account.close();
+        }
+    }
 }
 
 impl Drop for StoreVersionPin {

@@ -170,6 +170,18 @@ pub(super) fn remove_tree(path: &Path) -> Result<(), DiskError> {
     }
 }
 
+/// The size of the files at or under `path`. What cannot be read counts as empty.
+pub(super) fn tree_bytes(path: &Path) -> u64 {
+    let Ok(metadata) = path.symlink_metadata() else {
+        return 0;
+    };
+    if !metadata.is_dir() {
+        return metadata.len();
+    }
+    let children = list_dir(path).unwrap_or_default();
+    children.iter().map(|child| tree_bytes(child)).sum()
+}
+
 /// Available bytes on the filesystem that contains `path`.
 pub(super) fn free_bytes(path: &Path) -> Result<u64, DiskError> {
     let stats = rustix::fs::statvfs(path).map_err(|error| io_error(path, "query free space at")(error.into()))?;

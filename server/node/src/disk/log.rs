@@ -4,6 +4,7 @@ use crate::clock::Clock;
 use crate::disk::error::{DiskError, io_error};
 use crate::disk::preallocate::{FreeSpace, SegmentPreparer};
 use crate::disk::preload::PreloadedSnapshots;
+use crate::disk::space::SnapshotSpace;
 use crate::disk::stats::DiskMetrics;
 use crate::disk::throttle::IoThrottle;
 use crate::disk::{Options, files};
@@ -28,6 +29,7 @@ impl Log {
         fresh: bool,
         needed_from: u64,
         metrics: Arc<DiskMetrics>,
+        snapshot_space: Arc<SnapshotSpace>,
     ) -> Result<(Log, ReplayedLog), DiskError> {
         let OpenedJournal {
             journal,
@@ -44,12 +46,25 @@ impl Log {
             fresh,
             needed_from,
         )?;
-        let preparer = SegmentPreparer::start(dir, options, IoThrottle::new(metrics), spares, next)?;
+        let preparer = SegmentPreparer::start(dir, options, IoThrottle::new(metrics), snapshot_space, spares, next)?;
         Ok((Log { journal, preparer }, replay))
     }
 
     pub(super) fn free_space(&self) -> FreeSpace {
         self.preparer.free_space()
+    }
+
+    pub(super) fn preparer(&self) -> &SegmentPreparer {
+        &self.preparer
+    }
+
+    /// See [`Journal::bytes_before`].
+    pub(super) fn bytes_before(&self, keep_from: u64) -> u64 {
+        self.journal.bytes_before(keep_from)
+    }
+
+    pub(super) fn max_batch_bytes(&self) -> usize {
+        self.journal.max_batch_bytes(self.preparer.has_spare())
     }
 
     /// Whether a spare segment exists or half of the current segment is free.

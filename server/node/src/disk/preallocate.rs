@@ -3,6 +3,7 @@
 
 use crate::disk::error::{DiskError, io_error};
 use crate::disk::log::OsFiles;
+use crate::disk::space::{MIN_FREE_BYTES, SnapshotSpace};
 use crate::disk::throttle::{FilesPendingDeletion, IoThrottle};
 use crate::disk::{Options, files};
 use berth_replica::wal;
@@ -31,6 +32,7 @@ pub(crate) struct FreeSpace(Arc<SpaceFlags>);
 #[derive(Debug)]
 struct SpaceFlags {
     available: AtomicBool,
+    is_exhausted: AtomicBool,
     accepts_maintenance: AtomicBool,
 }
 
@@ -38,14 +40,29 @@ impl FreeSpace {
     fn new(available: bool) -> FreeSpace {
         FreeSpace(Arc::new(SpaceFlags {
             available: AtomicBool::new(available),
+            is_exhausted: AtomicBool::new(false),
             accepts_maintenance: AtomicBool::new(true),
         }))
     }
 
-    /// If `false`, the WAL cannot grow by another segment and new proposals must be rejected. Recovers about
-    /// a second after space is freed.
+    /// If `false`, the WAL cannot grow by another segment and new proposals must wait or be rejected. Recovers
+    /// about a second after space is freed.
     pub(crate) fn is_available(&self) -> bool {
         self.0.available.load(Ordering::Acquire)
+    }
+
+    /// Whether space is lacking, and the member has found no way to free more.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.0.is_exhausted.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_exhausted(&self, is_exhausted: bool) {
+        self.0.is_exhausted.store(is_exhausted, Ordering::Release);
+    }
+
+    /// Whether space is lacking, but the member may still free some.
+    pub(crate) fn is_reclaiming(&self) -> bool {
+        !self.is_available() && !self.is_exhausted()
     }
 
     /// Whether the WAL still has space for TTL renewals and deletes, the last writes accepted on a full disk.
@@ -71,6 +88,7 @@ struct SegmentWorker {
     dir: PathBuf,
     options: Options,
     throttle: IoThrottle,
+    snapshot_space: Arc<SnapshotSpace>,
     state: Mutex<SegmentQueues>,
     changed: Condvar,
     free_space: FreeSpace,
@@ -82,6 +100,11 @@ struct SegmentQueues {
     next: u64,
     /// Segments to remove, oldest first.
     retired: VecDeque<PathBuf>,
+    /// The WAL is nearly full, so the next segment may come out of the reserve.
+    may_use_reserve: bool,
+    /// How many checks of the free space were requested, and how many of those are done.
+    requested_checks: u64,
+    finished_checks: u64,
     /// The error that stopped the preallocation thread, if any.
     failed: Option<DiskError>,
     stop: bool,
@@ -94,6 +117,7 @@ impl SegmentPreparer {
         dir: &Path,
         options: &Options,
         throttle: IoThrottle,
+        snapshot_space: Arc<SnapshotSpace>,
         ready: VecDeque<PreallocatedSegment>,
         next: u64,
     ) -> Result<SegmentPreparer, DiskError> {
@@ -102,10 +126,14 @@ impl SegmentPreparer {
             dir: dir.to_path_buf(),
             options: options.clone(),
             throttle,
+            snapshot_space,
             state: Mutex::new(SegmentQueues {
                 ready,
                 next,
                 retired: VecDeque::new(),
+                may_use_reserve: false,
+                requested_checks: 0,
+                finished_checks: 0,
                 failed: None,
                 stop: false,
             }),
@@ -134,8 +162,13 @@ impl SegmentPreparer {
 
     /// Takes the next spare segment, waiting for disk space up to the configured timeout.
     pub(super) fn take(&self) -> Result<PreallocatedSegment, DiskError> {
-        let state = self.shared.lock();
-        self.shared.throttle.set_disabled(state.ready.is_empty());
+        let mut state = self.shared.lock();
+        if state.ready.is_empty() {
+            self.shared.throttle.set_disabled(true);
+            state.may_use_reserve = true;
+            self.shared.request_check(&mut state);
+        }
+
         let missing = |state: &mut SegmentQueues| state.ready.is_empty() && state.failed.is_none();
         let waited = self
             .shared
@@ -149,7 +182,7 @@ impl SegmentPreparer {
         let spare = state.ready.pop_front().ok_or_else(|| DiskError::NoSpace {
             path: self.shared.dir.clone(),
         })?;
-        self.shared.changed.notify_all();
+        self.shared.request_check(&mut state);
         Ok(spare)
     }
 
@@ -159,8 +192,29 @@ impl SegmentPreparer {
 
     /// Queues segments for removal in FIFO order.
     pub(super) fn queue_for_removal(&self, segments: Vec<PathBuf>) {
-        self.shared.lock().retired.extend(segments);
-        self.shared.changed.notify_all();
+        if segments.is_empty() {
+            return;
+        }
+        let mut state = self.shared.lock();
+        state.retired.extend(segments);
+        self.shared.request_check(&mut state);
+    }
+
+    pub(super) fn recheck_space(&self) {
+        self.shared.request_check(&mut self.shared.lock());
+    }
+
+    pub(super) fn is_checking_space(&self) -> bool {
+        let state = self.shared.lock();
+        state.finished_checks < state.requested_checks
+    }
+
+    pub(super) fn use_reserve(&self) {
+        let mut state = self.shared.lock();
+        if state.ready.is_empty() && !state.may_use_reserve {
+            state.may_use_reserve = true;
+            self.shared.request_check(&mut state);
+        }
     }
 }
 
@@ -182,10 +236,18 @@ impl SegmentWorker {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn request_check(&self, state: &mut SegmentQueues) {
+        state.requested_checks += 1;
+        self.changed.notify_all();
+    }
+
     fn run(&self) {
         if let Err(error) = self.maintain_segments() {
             self.set_space_available(false);
-            self.lock().failed = Some(error);
+            let mut state = self.lock();
+            state.failed = Some(error);
+            // No check is pending from now on, so that writes fail instead of waiting for one.
+            state.finished_checks = u64::MAX;
             self.changed.notify_all();
         }
     }
@@ -193,7 +255,8 @@ impl SegmentWorker {
     fn maintain_segments(&self) -> Result<(), DiskError> {
         let mut state = self.lock();
         while !state.stop || !state.retired.is_empty() {
-            let number = state.next;
+            let (number, check) = (state.next, state.requested_checks);
+            let may_use_reserve = state.may_use_reserve;
             let wanted = !state.stop && state.ready.len() < SPARE_SEGMENTS;
             let retired = state.retired.pop_front();
             drop(state);
@@ -201,7 +264,7 @@ impl SegmentWorker {
             // needed space. A failure is fatal because segments must be deleted in order.
             retired.map_or(Ok(()), |segment| self.remove_segment(&segment))?;
             let done = if wanted {
-                self.preallocate_segment(number).map(Some)
+                self.preallocate_segment(number, may_use_reserve).map(Some)
             } else {
                 self.update_space_available().map(|()| None)
             };
@@ -210,7 +273,10 @@ impl SegmentWorker {
                 Ok(Some(spare)) => {
                     state.next = number + 1;
                     state.ready.push_back(spare);
-                    self.set_space_available(true);
+                    state.may_use_reserve = false;
+                    if !may_use_reserve {
+                        self.set_space_available(true);
+                    }
                     self.changed.notify_all();
                     continue;
                 }
@@ -219,7 +285,8 @@ impl SegmentWorker {
                 Err(error) => return Err(error),
             }
             let can_prepare = state.ready.len() < SPARE_SEGMENTS && self.free_space.is_available();
-            if !state.stop && !can_prepare && state.retired.is_empty() {
+            if !state.stop && !can_prepare && state.retired.is_empty() && check == state.requested_checks {
+                state.finished_checks = check;
                 let woken = self.changed.wait_timeout(state, SPACE_POLL_INTERVAL);
                 state = woken.unwrap_or_else(PoisonError::into_inner).0;
             }
@@ -227,8 +294,18 @@ impl SegmentWorker {
         Ok(())
     }
 
-    fn preallocate_segment(&self, number: u64) -> Result<PreallocatedSegment, DiskError> {
-        let needed = self.options.segment_bytes + self.options.reserve_bytes;
+    /// The free space that the WAL must leave.
+    fn bytes_to_leave(&self, may_use_reserve: bool) -> u64 {
+        let snapshot = self.snapshot_space.still_needed();
+        if may_use_reserve {
+            // The segment is for deletes, or else the member would exit. A snapshot of fewer keys must still fit.
+            return self.options.reserve_bytes.min(MIN_FREE_BYTES) + snapshot / 2;
+        }
+        self.options.reserve_bytes + snapshot
+    }
+
+    fn preallocate_segment(&self, number: u64, may_use_reserve: bool) -> Result<PreallocatedSegment, DiskError> {
+        let needed = self.options.segment_bytes + self.bytes_to_leave(may_use_reserve);
         if !has_space(&self.dir, needed)? {
             return Err(DiskError::NoSpace {
                 path: wal::path(&self.dir, number),
@@ -248,20 +325,14 @@ impl SegmentWorker {
     }
 
     fn update_space_available(&self) -> Result<(), DiskError> {
-        self.set_space_available(has_space(&self.dir, self.options.reserve_bytes)?);
+        self.set_space_available(has_space(&self.dir, self.bytes_to_leave(false))?);
         Ok(())
     }
 
     fn set_space_available(&self, available: bool) {
-        if self.free_space.0.available.swap(available, Ordering::AcqRel) != available {
-            if available {
-                tracing::info!(dir = %self.dir.display(), "disk space is available again");
-            } else {
-                tracing::warn!(
-                    dir = %self.dir.display(),
-                    "not enough disk space for the log: rejecting all writes except renewals and deletes"
-                );
-            }
+        self.free_space.0.available.store(available, Ordering::Release);
+        if available {
+            self.free_space.set_exhausted(false);
         }
     }
 }

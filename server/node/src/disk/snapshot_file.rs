@@ -2,13 +2,12 @@
 
 use crate::disk::error::{DiskError, corruption_error, io_error};
 use crate::disk::files;
+use crate::disk::space::{MIN_FREE_BYTES, SnapshotSpace};
 use crate::disk::throttle::{IoThrottle, WRITE_STEP_BYTES};
 use berth_store::{CHUNK_BYTES, Restorer, Store};
 use std::io::{Read as _, Write as _};
 use std::path::Path;
-
-/// Free space required before each step. The WAL has priority for the remaining disk space.
-const MIN_FREE_BYTES: u64 = 8 << 20;
+use std::sync::atomic::Ordering;
 
 /// Snapshot writing stops being throttled once the WAL has grown by this much, because the state that it
 /// holds stays in memory until it is done.
@@ -18,7 +17,12 @@ const FILE_NAME: &str = "chunks";
 
 /// Writes the snapshot into a new directory and verifies it by reading it back. Returns the file's name, length and
 /// checksum.
-pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<(String, (u64, u32)), DiskError> {
+pub(super) fn write(
+    dir: &Path,
+    store: &Store,
+    throttle: &IoThrottle,
+    space: &SnapshotSpace,
+) -> Result<(String, (u64, u32)), DiskError> {
     files::create_dir(dir)?;
     let path = dir.join(FILE_NAME);
     let mut file = files::create(&path)?;
@@ -33,6 +37,7 @@ pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<
             return Err(DiskError::NoSpace { path });
         }
         job.begin_step();
+        space.written.fetch_add(step.len() as u64, Ordering::Relaxed);
         file.write_all(&step).map_err(io_error(&path, "write"))?;
         (length, crc) = (length + step.len() as u64, crc32c::crc32c_append(crc, &step));
         step.clear();

@@ -3,6 +3,7 @@
 
 use crate::disk::checksummed_file::{self, ChecksummedFile};
 use crate::disk::error::{DiskError, corruption_error, io_error};
+use crate::disk::space::{self, SnapshotSpace};
 use crate::disk::throttle::{FilesPendingDeletion, IoThrottle};
 use crate::disk::{files, snapshot_database, snapshot_file};
 use berth_replica::wal::{LogPosition, RetainedSnapshots, SavedSnapshots};
@@ -11,6 +12,7 @@ use berth_store::{BASE_FEATURE_LEVEL, Store};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Format version for a snapshot in a sled database, as 0.2.0 wrote small ones without v3. Unknown versions are rejected.
@@ -34,6 +36,7 @@ pub(crate) struct Snapshots {
 struct SnapshotDirState {
     dir: PathBuf,
     throttle: IoThrottle,
+    space: Arc<SnapshotSpace>,
     /// Held while saving, so that only one snapshot is written at a time.
     saving: Mutex<()>,
     /// The complete snapshots currently on disk.
@@ -51,14 +54,20 @@ impl Snapshots {
                 generations.extend(parse_snapshot_position(&path));
             }
         }
-        Ok(Snapshots {
+        let snapshots = Snapshots {
             inner: Arc::new(SnapshotDirState {
                 dir: dir.to_path_buf(),
                 throttle,
+                space: Arc::default(),
                 saving: Mutex::new(()),
                 generations: Mutex::new(RetainedSnapshots::new(generations)),
             }),
-        })
+        };
+
+        // Until the state is loaded, the newest snapshot is the best estimate of the next.
+        let held = snapshots.newest_bytes();
+        snapshots.inner.space.held.store(held, Ordering::Relaxed);
+        Ok(snapshots)
     }
 
     /// Writes a snapshot; it is durable when this returns. Blocks, for seconds if the snapshot is large.
@@ -68,10 +77,22 @@ impl Snapshots {
         if lock_ignoring_poison(&self.inner.generations).contains(position) {
             return Ok(());
         }
+
+        let free = files::free_bytes(&self.inner.dir)?;
+        let mut store = store.clone();
+        store.shorten_history(space::max_history_bytes(free, store.snapshot_bytes()));
+
+        let saved = self.write_and_prune(mark, &store);
+        self.inner.space.written.store(0, Ordering::Relaxed);
+        saved
+    }
+
+    fn write_and_prune(&self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
+        let position = (mark.index, mark.term);
         let path = self.path(position);
         let temp_path = path.with_extension("tmp");
         files::remove_tree(&temp_path)?;
-        let built = write_snapshot_dir(&temp_path, mark, store, &self.inner.throttle);
+        let built = write_snapshot_dir(&temp_path, mark, store, &self.inner);
         if built.is_err() {
             // Delete the partial snapshot now, since the disk may be full. If that fails, the next start deletes it.
             files::remove_tree(&temp_path)?;
@@ -84,6 +105,77 @@ impl Snapshots {
             self.delete_from_disk(position);
         }
         Ok(())
+    }
+
+    /// Deletes all snapshots but the newest, and releases the log before it. Returns whether that succeeded. Blocks.
+    pub(crate) fn give_up_fallback(&self) -> bool {
+        let _guard = lock_ignoring_poison(&self.inner.saving);
+        let Some(&newest) = self.newest_first().first() else {
+            return false;
+        };
+
+        if let Err(error) = self.keep_only(newest) {
+            let error = &error as &dyn std::error::Error;
+            tracing::error!(
+                error,
+                "the disk is nearly full, but the older snapshot and its log must stay"
+            );
+            return false;
+        }
+        tracing::info!(
+            index = newest.0,
+            "the disk is nearly full: keeping only the newest snapshot and its log"
+        );
+        true
+    }
+
+    fn keep_only(&self, newest: LogPosition) -> Result<(), DiskError> {
+        // It is about to become the only copy, and may have been written long ago.
+        let generation = self.path(newest);
+        let snapshot = database_path(&generation);
+        if checksums(&snapshot)? != read_manifest(&manifest_path(&generation))?.files {
+            return Err(corruption_error(
+                &snapshot,
+                0,
+                "the checksums of its files do not match",
+            ));
+        }
+
+        let older = lock_ignoring_poison(&self.inner.generations).give_up_fallback();
+        for position in older {
+            self.delete_from_disk(position);
+        }
+        // Those that are damaged, or that could not be deleted before.
+        self.paths_beside_newest()
+            .iter()
+            .try_for_each(|path| files::remove_tree(path))
+    }
+
+    /// The size of the newest snapshot on disk.
+    pub(super) fn newest_bytes(&self) -> u64 {
+        let newest = self.newest_first().first().copied();
+        newest.map_or(0, |newest| files::tree_bytes(&self.path(newest)))
+    }
+
+    /// The size of the snapshots that [`Snapshots::give_up_fallback`] deletes.
+    pub(super) fn fallback_bytes(&self) -> u64 {
+        let paths = self.paths_beside_newest();
+        paths.iter().map(|path| files::tree_bytes(path)).sum()
+    }
+
+    /// The older, damaged and unfinished snapshots.
+    fn paths_beside_newest(&self) -> Vec<PathBuf> {
+        let newest = self.newest_first().first().map(|newest| self.path(*newest));
+        let mut paths = files::list_dir(&self.inner.dir).unwrap_or_default();
+        paths.retain(|path| {
+            let is_ours = path.extension().is_none_or(|end| end == "tmp" || end == "damaged");
+            is_ours && parse_snapshot_position(&path.with_extension("")).is_some() && Some(path) != newest.as_ref()
+        });
+        paths
+    }
+
+    pub(super) fn space(&self) -> Arc<SnapshotSpace> {
+        Arc::clone(&self.inner.space)
     }
 
     /// Sets whether the WAL is waiting for the snapshot in progress. Snapshot I/O is throttled only while it is not.
@@ -175,10 +267,10 @@ fn write_snapshot_dir(
     generation: &Path,
     mark: &SnapshotMeta,
     store: &Store,
-    throttle: &IoThrottle,
+    dir: &SnapshotDirState,
 ) -> Result<(), DiskError> {
     files::create_dir(generation)?;
-    let file = snapshot_file::write(&database_path(generation), store, throttle)?;
+    let file = snapshot_file::write(&database_path(generation), store, &dir.throttle, &dir.space)?;
     write_manifest(
         generation,
         mark,

@@ -15,7 +15,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct SnapshotThread(Option<(SyncSender<Job>, JoinHandle<()>)>);
 
 impl SnapshotThread {
-    /// Does not block, since the replica requests a snapshot only after the last one is done.
+    /// Does not block, since at most one snapshot and one deletion are in progress.
     pub(super) fn run(&mut self, job: Job) -> io::Result<()> {
         let (jobs, thread) = self.0.take().map_or_else(spawn, Ok)?;
         jobs.send(job).map_err(|_| io::Error::other("the thread has ended"))?;

@@ -208,7 +208,7 @@ impl EventLoop {
             self.leads_with_full_disk = false;
             return;
         }
-        if now < self.last_transfer_at + TRANSFER_RETRY_MS {
+        if self.expects_disk_space(now) || now < self.last_transfer_at + TRANSFER_RETRY_MS {
             return;
         }
         let peers = &self.effects.peers;

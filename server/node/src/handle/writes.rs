@@ -8,6 +8,7 @@ use berth_replica::Reply;
 use berth_store::{Kind, MAX_HISTORY_EVENTS};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -17,6 +18,9 @@ const SMALL_WRITE_BYTES: usize = 16 << 10;
 /// Maximum concurrent writes per memory pool (small and large writes each have a pool). Half of the replica's
 /// limit on pending requests, so that small writes cannot crowd out large ones or those of cluster hosts.
 const MAX_WRITES_PER_MEMORY_POOL: usize = MAX_QUEUED_REQUESTS / 2;
+
+/// How long a write waits for a snapshot to free disk space. It then fails without effect.
+const DISK_SPACE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Events trimmed from the v2 history per step.
 const TRIM_BATCH_EVENTS: usize = 250;
@@ -52,7 +56,7 @@ impl Handle {
     }
 
     async fn submit(&self, kind: Kind, permits: [Permit; 2]) -> Result<oneshot::Receiver<Reply>, AdmissionError> {
-        if !self.accepts_write(&kind) {
+        if !self.accepts_write(&kind) && !Box::pin(self.wait_for_disk_space(&kind)).await {
             return Err(AdmissionError::DiskFull);
         }
         let (reply_tx, reply) = PendingReply::new(permits);
@@ -62,6 +66,20 @@ impl Handle {
         })
         .await?;
         Ok(reply)
+    }
+
+    /// Waits while the member frees disk space. Returns whether the write is accepted then.
+    async fn wait_for_disk_space(&self, kind: &Kind) -> bool {
+        let accepted = async {
+            while !self.accepts_write(kind) {
+                if self.free_space.is_exhausted() {
+                    return false;
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+            true
+        };
+        timeout(DISK_SPACE_WAIT_TIMEOUT, accepted).await.unwrap_or(false)
     }
 
     async fn admit_write(&self, class: ConnectionClass, kind: &Kind) -> Result<Permit, AdmissionError> {

@@ -1,8 +1,8 @@
 //! The queue of peer input for the event loop.
 
-use crate::peers::locked;
+use crate::peers::{ReceivedSnapshot, locked};
 use crate::requests::Request;
-use berth_replica::Input;
+use berth_replica::{Input, Message};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::mpsc::SyncSender;
@@ -21,6 +21,8 @@ pub(crate) struct Inbox {
 #[derive(Debug)]
 pub(crate) struct QueuedInput {
     pub(crate) input: Input,
+    /// The data of an [`Input::Snapshot`], whose own state is empty.
+    pub(crate) snapshot: Option<ReceivedSnapshot>,
     pub(crate) _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -33,9 +35,26 @@ impl Inbox {
     }
 
     pub(crate) fn push(&self, input: Input, permit: Option<OwnedSemaphorePermit>) {
+        self.enqueue(QueuedInput {
+            input,
+            snapshot: None,
+            _permit: permit,
+        });
+    }
+
+    pub(crate) fn push_snapshot(&self, message: Message, snapshot: ReceivedSnapshot) {
+        let store = Box::default();
+        self.enqueue(QueuedInput {
+            input: Input::Snapshot { message, store },
+            snapshot: Some(snapshot),
+            _permit: None,
+        });
+    }
+
+    fn enqueue(&self, input: QueuedInput) {
         let mut queue = locked(&self.queue);
         let first = queue.is_empty();
-        queue.push_back(QueuedInput { input, _permit: permit });
+        queue.push_back(input);
         drop(queue);
         if first {
             // Ignore a failed wakeup: if the channel is full the event loop is already awake, and if it is

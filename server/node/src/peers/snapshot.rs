@@ -1,16 +1,17 @@
 //! Snapshot transfer to lagging members. Each snapshot uses a dedicated connection and checksummed chunks.
 
+use crate::disk::{DiskError, Spool};
 use crate::peers::frame::{self, FrameError, FrameKind, StreamKind};
 use crate::peers::listener::{self, InboundError};
 use crate::peers::sender::{self, LinkError};
 use crate::peers::wire::{self, PeerStream};
 use crate::peers::{Cluster, Link};
-use berth_replica::{Input, Message, MessageType, encode_message};
-use berth_store::{Restorer, Store};
+use berth_replica::{Input, Message, MessageType, encode_message, snapshot_index};
+use berth_store::{SnapshotChecker, Store};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 /// How long a snapshot waits for a transfer slot. It is then reported as failed, and Raft retries.
@@ -21,10 +22,29 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the receiver to finish restoring the snapshot and acknowledge it.
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The receiver acknowledges a snapshot after this long at the latest, well within the sender's timeout.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Chunks are batched into writes of this size.
 const WRITE_BATCH_BYTES: usize = 256 << 10;
-/// Maximum accepted snapshot size: the current state and the received one must both fit in memory.
+/// Maximum accepted snapshot size: its state must fit in memory.
 const MAX_SNAPSHOT_BYTES: u64 = 8 << 30;
+
+/// The checked data of a leader's snapshot. Its state is built only once Raft has accepted it.
+#[derive(Debug)]
+pub(crate) struct ReceivedSnapshot {
+    /// The log index of its last entry.
+    pub(crate) index: u64,
+    spool: Spool,
+    /// Dropped with the data, which ends the transfer.
+    _in_use: oneshot::Sender<()>,
+}
+
+impl ReceivedSnapshot {
+    /// Builds the state. Blocks.
+    pub(crate) fn restore(self) -> Result<Store, DiskError> {
+        self.spool.restore()
+    }
+}
 
 /// Guard that marks a snapshot transfer to a peer as in progress.
 struct SnapshotInFlight<'a>(&'a Link);
@@ -123,29 +143,39 @@ pub(crate) async fn receive(
     if message.get_msg_type() != MessageType::MsgSnapshot {
         return Err(InboundError::WrongMember);
     }
-    match receive_chunks(&mut socket, &mut bytes).await? {
-        Ok(store) => {
-            let message = Box::new(message);
-            tracing::info!(member = %format_args!("{from:x}"), index = store.index(), "snapshot received");
-            let store = Box::new(store);
-            cluster.inbox.push(
-                Input::Snapshot {
-                    message: *message,
-                    store,
-                },
-                None,
-            );
-            bytes.clear();
-            frame::append_frame(&mut bytes, FrameKind::Done, &[]);
-            listener::write_response(&mut socket, &bytes).await
-        }
-        Err(reason) => reject_snapshot(&mut socket, &reason).await,
+
+    let mut checker = SnapshotChecker::default();
+    let spool = match receive_chunks(&mut socket, &mut bytes, &mut checker, Spool::new(&cluster.data_dir)).await? {
+        Ok(spool) => spool,
+        Err(reason) => return reject_snapshot(&mut socket, &reason).await,
+    };
+    match checker.finish() {
+        Ok(index) => tracing::info!(member = %format_args!("{from:x}"), index, "snapshot received"),
+        Err(error) => return reject_snapshot(&mut socket, &error.to_string()).await,
     }
+
+    let (in_use, released) = oneshot::channel();
+    let snapshot = ReceivedSnapshot {
+        index: snapshot_index(&message),
+        spool,
+        _in_use: in_use,
+    };
+    cluster.inbox.push_snapshot(message, snapshot);
+    // The leader keeps the entries after the snapshot for as long as the transfer lasts.
+    let _released = timeout(RESTORE_TIMEOUT, released).await;
+
+    bytes.clear();
+    frame::append_frame(&mut bytes, FrameKind::Done, &[]);
+    listener::write_response(&mut socket, &bytes).await
 }
 
-/// Restores a store from the incoming chunks. The inner error is the reason to send to the peer.
-async fn receive_chunks(socket: &mut PeerStream, bytes: &mut Vec<u8>) -> Result<Result<Store, String>, InboundError> {
-    let mut restorer = Restorer::new();
+/// Checks the incoming chunks, and adds them to `spool`. The inner error is the reason to send to the peer.
+async fn receive_chunks(
+    socket: &mut PeerStream,
+    bytes: &mut Vec<u8>,
+    checker: &mut SnapshotChecker,
+    mut spool: Spool,
+) -> Result<Result<Spool, String>, InboundError> {
     let (mut count, mut sum, mut total) = (0_u64, 0_u32, 0_u64);
     loop {
         let kind = listener::read_frame(socket, bytes, CHUNK_TIMEOUT).await?;
@@ -164,8 +194,19 @@ async fn receive_chunks(socket: &mut PeerStream, bytes: &mut Vec<u8>) -> Result<
         let Some((number, chunk)) = bytes.split_at_checked(8) else {
             return Ok(Err("chunk is too short".to_owned()));
         };
-        if let Err(error) = restorer.push(number, chunk) {
+        if let Err(error) = checker.push(number, chunk) {
             return Ok(Err(error.to_string()));
+        }
+
+        if spool.append(chunk) {
+            let stored = berth_tasks::spawn_blocking(move || {
+                spool.store_block();
+                spool
+            });
+            spool = match stored.await {
+                Ok(spool) => spool,
+                Err(error) => return Ok(Err(error.to_string())),
+            };
         }
     }
     let mut expected = count.to_be_bytes().to_vec();
@@ -173,7 +214,7 @@ async fn receive_chunks(socket: &mut PeerStream, bytes: &mut Vec<u8>) -> Result<
     if *bytes != expected {
         return Ok(Err("chunk count or checksum mismatch".to_owned()));
     }
-    Ok(restorer.finish().map_err(|error| error.to_string()))
+    Ok(Ok(spool))
 }
 
 async fn reject_snapshot(socket: &mut PeerStream, reason: &str) -> Result<(), InboundError> {

@@ -11,7 +11,8 @@ use crate::budget::{
     ConnectionClass, ConnectionMemory, MemoryGuard, Permit, RequestBodyMemory, Reservation, StoreVersionPin,
 };
 use crate::client::Client;
-use crate::requests::{PublishedState, SharedNodeState};
+use crate::published::PublishedState;
+use crate::requests::SharedNodeState;
 use crate::v3_shared::ServingState;
 use berth_etcd3::{Done, Error, ResponseHeader};
 use berth_mvcc::{Keyspace, TxnOutcome};

@@ -34,7 +34,9 @@ pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) 
             let published = handle.latest_state();
             let keyspace = published.view.v3();
             // Only the member that a container writes to knows of it, so that one compacts even as a follower.
-            let is_needed = handle.shared.v3.containers_need_space.load(Ordering::Relaxed);
+            // The same goes for a member's own disk.
+            let is_needed = handle.shared.v3.containers_need_space.load(Ordering::Relaxed)
+                || handle.shared.v3.disk_needs_space.load(Ordering::Relaxed);
             let is_full = handle.shared.v3.is_out_of_space(keyspace) || is_needed;
             let due = compactor.revision_to_compact(handle.clock.now(), keyspace, is_full);
             if due.is_some() {

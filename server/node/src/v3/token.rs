@@ -6,7 +6,7 @@
 use super::call::Call;
 use super::failure::RpcFailure;
 use crate::handle::Handle;
-use crate::requests::PublishedState;
+use crate::published::PublishedState;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use berth_etcd3::Error;

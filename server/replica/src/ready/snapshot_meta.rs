@@ -5,7 +5,7 @@ use crate::members::Membership;
 use raft::eraftpb::{Message, Snapshot};
 
 /// The index that a snapshot message carries; 0 if it carries none.
-pub(crate) fn snapshot_index(message: &Message) -> u64 {
+pub fn snapshot_index(message: &Message) -> u64 {
     let snapshot = message.snapshot.as_ref();
     let meta = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());
     meta.map_or(0, |meta| meta.index)

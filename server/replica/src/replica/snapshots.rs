@@ -22,6 +22,42 @@ impl Replica {
         self.snapshots.bytes_applied_during_snapshot()
     }
 
+    /// Whether a snapshot of this member's own state is being written or has been requested.
+    pub fn is_taking_snapshot(&self) -> bool {
+        self.snapshots.is_pending()
+    }
+
+    /// The index of the leader's snapshot that Raft has accepted, until its write is reported as durable.
+    pub fn accepted_snapshot(&self) -> Option<u64> {
+        self.consensus.installing_index()
+    }
+
+    /// Frees the state, and only then calls `load` for that of the accepted snapshot, so that the two are never in
+    /// memory together. `effects` are those of the flush that accepted it, and are completed here.
+    ///
+    /// The state is committed, so it may be read at once. But the next input must be the [`crate::Input::Persisted`]
+    /// for these effects. After an error, the replica accepts no further input.
+    pub fn load_accepted_snapshot<E>(
+        &mut self,
+        effects: &mut Vec<Effect>,
+        load: impl FnOnce() -> Result<Store, E>,
+    ) -> Result<(), E> {
+        let previous_index = self.store.index();
+        self.store = Store::new();
+        self.store = load().inspect_err(|_| self.stopped = true)?;
+
+        self.consensus.set_installing_state(&self.store);
+        for effect in effects.iter_mut() {
+            if let Effect::Persist(persist) = effect
+                && let Some((_, store)) = &mut persist.snapshot
+            {
+                **store = self.store.clone();
+            }
+        }
+        self.watches.catch_up(previous_index, &self.store, effects);
+        Ok(())
+    }
+
     pub(super) fn handle_snapshot(&mut self, message: Message, store: Box<Store>) {
         let reason = self.consensus.validate_message(&message).err();
         if reason.is_some() || message.get_msg_type() != MessageType::MsgSnapshot {
@@ -120,7 +156,9 @@ impl Replica {
             let unneeded = self.applied.saturating_sub(self.config.limits.catch_up_entries);
             self.consensus.log_mut().compact(unneeded);
         }
-        let due = self.snapshots.start_if_due(self.applied, self.store.stored_bytes());
+        // While the leader's snapshot is installed, the log no longer has the applied entry.
+        let is_installing = self.accepted_snapshot().is_some();
+        let due = !is_installing && self.snapshots.start_if_due(self.applied, self.store.stored_bytes());
         let wanted = self.consensus.log().take_snapshot_request() && self.applied > 0;
         if !due && !wanted {
             return;

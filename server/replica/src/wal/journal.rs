@@ -102,6 +102,18 @@ impl<F: Files> Journal<F> {
         self.current.offset <= self.segment_bytes / 2
     }
 
+    /// The largest batch that needs no segment beyond the current one and, if there is one, a spare.
+    pub fn max_batch_bytes(&self, has_spare: bool) -> usize {
+        let used = if has_spare { 0 } else { self.current.offset };
+        self.segment_bytes.saturating_sub(used)
+    }
+
+    /// The size of the segments that [`Journal::compact`] can drop if the log is needed from index `keep_from` on.
+    pub fn bytes_before(&self, keep_from: u64) -> u64 {
+        let segments = self.older.iter().take_while(|sealed| sealed.max_index < keep_from);
+        segments.count() as u64 * self.segment_bytes as u64
+    }
+
     /// The segment directory.
     pub fn dir(&self) -> &Path {
         &self.dir

@@ -1,5 +1,5 @@
 //! Snapshot retention: the latest two are kept, so that if the latest is unreadable, the previous one plus
-//! the log reproduce the same state.
+//! the log reproduce the same state. A full disk gives up this fallback.
 
 /// Number of snapshots to retain.
 const RETAINED_SNAPSHOTS: usize = 2;
@@ -12,6 +12,8 @@ pub type LogPosition = (u64, u64);
 pub struct RetainedSnapshots {
     /// Log positions of the retained snapshots, oldest first.
     positions: Vec<LogPosition>,
+    /// The log before this index was given up together with the older snapshots.
+    given_up_before: u64,
 }
 
 impl RetainedSnapshots {
@@ -19,7 +21,10 @@ impl RetainedSnapshots {
     pub fn new(found: impl IntoIterator<Item = LogPosition>) -> RetainedSnapshots {
         let mut kept: Vec<LogPosition> = found.into_iter().collect();
         kept.sort_unstable();
-        RetainedSnapshots { positions: kept }
+        RetainedSnapshots {
+            positions: kept,
+            given_up_before: 0,
+        }
     }
 
     /// Formats a snapshot's name from its index and term.
@@ -52,6 +57,16 @@ impl RetainedSnapshots {
         self.positions.drain(..surplus).collect()
     }
 
+    /// Keeps only the newest snapshot and the log from there on; returns the snapshots to delete.
+    pub fn give_up_fallback(&mut self) -> Vec<LogPosition> {
+        let Some(&(newest, _)) = self.positions.last() else {
+            return Vec::new();
+        };
+        self.given_up_before = newest;
+        let older = self.positions.len() - 1;
+        self.positions.drain(..older).collect()
+    }
+
     /// Removes a snapshot from the list.
     pub fn remove(&mut self, position: LogPosition) {
         self.positions.retain(|kept| *kept != position);
@@ -62,10 +77,13 @@ impl RetainedSnapshots {
         self.positions.iter().rev().copied().collect()
     }
 
-    /// The first log index to keep: that of the older of the two retained snapshots, or 0 if there are fewer than two.
+    /// The first log index to keep: that of the older of the two retained snapshots. A single one falls back
+    /// to the whole log, unless that was given up.
     pub fn first_index_to_keep(&self) -> u64 {
         let older = self.positions.len().checked_sub(RETAINED_SNAPSHOTS);
-        older.map_or(0, |older| self.positions[older].0)
+        older
+            .map_or(0, |older| self.positions[older].0)
+            .max(self.given_up_before)
     }
 }
 
@@ -83,6 +101,16 @@ mod tests {
         assert_eq!(kept.newest_first(), [(12, 2), (9, 1)]);
         kept.remove((12, 2));
         assert_eq!((kept.first_index_to_keep(), kept.contains((12, 2))), (0, false));
+    }
+
+    #[test]
+    fn the_next_snapshot_brings_back_a_fallback_that_was_given_up() {
+        let mut kept = RetainedSnapshots::new([(7, 1), (9, 1)]);
+        assert_eq!(kept.give_up_fallback(), [(7, 1)]);
+        assert_eq!(kept.first_index_to_keep(), 9);
+        assert!(kept.add_and_prune((12, 1)).is_empty());
+        assert_eq!(kept.first_index_to_keep(), 9);
+        assert_eq!(kept.newest_first(), [(12, 1), (9, 1)]);
     }
 
     #[test]
