@@ -398,6 +398,21 @@ fn each_user_gets_the_data_that_it_is_owed() {
     simulate_workload(Workload::Data, 40, &events);
 }
 
+/// These seeds reach situations that are too rare for a short run.
+#[test]
+fn rare_seeds_with_data_keep_the_invariants() {
+    let situations: &[(&str, &[u64])] = &[(
+        "a move to a host whose namesake lacks its disk",
+        &[961, 1184, 5616, 9212],
+    )];
+    for (situation, seeds) in situations {
+        for seed in *seeds {
+            let violation = run_services(with_services(*seed, Workload::Data, None)).violation;
+            assert!(violation.is_none(), "{situation}, seed {seed}: {violation:?}");
+        }
+    }
+}
+
 /// Like [`KNOWN_SEEDS`], in the order of [`ServiceBug::ALL`].
 const KNOWN_SERVICE_SEEDS: [u64; 24] = [
     0, 0, 20, 0, 1, 4, 4, 2, 7, 3, 22, 0, 0, 4, 13, 0, 0, 6, 0, 0, 0, 1, 5, 13,

@@ -196,6 +196,14 @@ impl<'a> HostUsage<'a> {
         (is_listed || self.task_volumes.contains(name)) && !self.replaced_volumes.contains(name)
     }
 
+    /// Whether no volume of this name may move here. One whose disk is missing keeps its name, but is not listed.
+    pub(crate) fn is_volume_name_taken(&self, name: &String) -> bool {
+        self.has_volume(name)
+            || self
+                .status
+                .is_some_and(|status| status.monitoring.unmounted.contains_key(name))
+    }
+
     /// Whether a volume has moved away from this host, which still keeps its old copy.
     pub(crate) fn has_only_old_copy(&self, name: &str) -> bool {
         self.status.is_some_and(|status| {

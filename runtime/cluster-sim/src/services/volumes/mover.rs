@@ -6,7 +6,7 @@ use std::sync::Arc;
 use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::mover::{LocalVolumes, Mark, MoverStep, Transfer, plan_steps};
 
-use super::disk::Volume;
+use super::disk::{Disk, Volume};
 use crate::services::bugs::ServiceBug;
 use crate::services::engine::Engine;
 use crate::services::requests::Origin;
@@ -200,8 +200,11 @@ impl World {
     }
 
     fn create_incoming(&mut self, moving: &VolumeMove) -> Result<(), String> {
-        let volumes = &mut self.hosts[host_index(&moving.target)].engine.disk.volumes;
+        let Disk { volumes, unmounted, .. } = &mut self.hosts[host_index(&moving.target)].engine.disk;
         for name in &moving.volumes {
+            if unmounted.contains_key(name) {
+                return Err(format!("the disk of {name} is missing"));
+            }
             if volumes.contains_key(name) {
                 return Err(format!("volume {name} exists"));
             }

@@ -104,7 +104,8 @@ impl<'a> SchedulingRound<'a, '_> {
             HostCheck::NoneOf("confirmed since the restore".to_owned(), restored),
         ];
         for name in &set.volumes {
-            let holders = ledger.hosts_where(|usage| usage.has_volume(name) || state.is_replaced(&usage.host.id, name));
+            let holders =
+                ledger.hosts_where(|usage| usage.is_volume_name_taken(name) || state.is_replaced(&usage.host.id, name));
             filters.push(HostCheck::NoneOf(format!("has no volume {name}"), holders));
         }
         let failures = set.volumes.first().and_then(|first| drain.failed.get(first));
