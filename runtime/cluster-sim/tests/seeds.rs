@@ -401,10 +401,13 @@ fn each_user_gets_the_data_that_it_is_owed() {
 /// These seeds reach situations that are too rare for a short run.
 #[test]
 fn rare_seeds_with_data_keep_the_invariants() {
-    let situations: &[(&str, &[u64])] = &[(
-        "a move to a host whose namesake lacks its disk",
-        &[961, 1184, 5616, 9212],
-    )];
+    let situations: &[(&str, &[u64])] = &[
+        (
+            "a move to a host whose namesake lacks its disk",
+            &[961, 1184, 5616, 9212],
+        ),
+        ("a start just after a host has found a peer", &[711, 5603, 6451]),
+    ];
     for (situation, seeds) in situations {
         for seed in *seeds {
             let violation = run_services(with_services(*seed, Workload::Data, None)).violation;

@@ -12,6 +12,8 @@ use crate::services::world::{Host, World};
 
 /// A host may begin a start this long after an order that it has yet to see.
 const VIEW_LAG_MS: u64 = 500;
+/// No peer stops a container that a revert has brought back. `u64::MAX` stands for a removed host that runs on.
+const EXCUSED_AFTER_REVIVAL: u64 = u64::MAX - 1;
 
 /// What the users of one source are owed.
 #[derive(Debug, Default)]
@@ -145,6 +147,18 @@ impl World {
         state.recorded_copy(own, PLAIN.source).is_none() && others.count() > 1
     }
 
+    /// Whether a host has yet to learn what it has missed. Once it has, its starts count like any other, although what
+    /// it has started before may run a little longer.
+    fn is_without_peer(&self, index: usize) -> bool {
+        let host = &self.hosts[index];
+        if host.machine.excused_until >= EXCUSED_AFTER_REVIVAL {
+            return true;
+        }
+
+        let has_caught_up = self.reaches_store(index) && host.agent().sees_own_lease(&host.daemon.view);
+        self.now < host.machine.excused_until && !has_caught_up
+    }
+
     /// Invariant 21.
     pub(super) fn check_data_start(&mut self, host: usize, id: &str, source: &str) {
         if USERS.iter().all(|user| user.source != source || !user.is_owed) {
@@ -152,13 +166,13 @@ impl World {
         }
         if self.hosts[host].machine.revived.contains(id) && !self.has_successor_elsewhere(host) {
             let now = self.now;
-            self.hosts[host].machine.excused_until = u64::MAX - 1;
+            self.hosts[host].machine.excused_until = EXCUSED_AFTER_REVIVAL;
             self.owed(source).lose_track(now);
             return self.log("limits: a removed container on a reverted disk", host);
         }
         let (now, machine) = (self.now, &self.hosts[host]);
         let (volume, disk) = (machine.engine.disk.volumes[source].clone(), &machine.engine.disk);
-        let is_excused = now < machine.machine.excused_until && !disk.unmounted.contains_key(source);
+        let is_excused = self.is_without_peer(host) && !disk.unmounted.contains_key(source);
         let owed = self.owed(source);
         let has_all = volume.writes.starts_with(&owed.writes);
         let is_right = match owed.replaced.get(&volume.copy) {
