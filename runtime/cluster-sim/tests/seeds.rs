@@ -407,6 +407,10 @@ fn rare_seeds_with_data_keep_the_invariants() {
             &[961, 1184, 5616, 9212],
         ),
         ("a start just after a host has found a peer", &[711, 5603, 6451]),
+        (
+            "the loss of a move's target before it has the backup record",
+            &[2406, 6692, 6862],
+        ),
     ];
     for (situation, seeds) in situations {
         for seed in *seeds {

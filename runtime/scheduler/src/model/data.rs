@@ -157,7 +157,9 @@ impl State {
         let are_halves = |used: &DataCopy<'_>, saved: &DataCopy<'_>| {
             let follows = self.host_name(used.host) == self.host_name(saved.host)
                 || self.is_same_machine(used.host, saved.host)
-                || used.users.is_some_and(|users| users.fallbacks.contains(saved.host));
+                || used
+                    .users
+                    .is_some_and(|users| users.fallbacks.contains(saved.host) || users.moved_copy == saved.id);
             follows && used.has_users() && used.id.is_empty() && !saved.has_users() && !saved.id.is_empty()
         };
         let (own, copies) = (self.copy_on(host, name)?, self.copies_of(name).into_iter());

@@ -40,6 +40,9 @@ pub struct VolumeCopy {
     /// by an order that names it, so one that appears there replaces a lost copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub fallbacks: BTreeSet<String>,
+    /// The copy ID with which a move has brought it, if it had a backup record. That record follows only later.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub moved_copy: String,
 }
 
 /// The slots of one service that use a copy.

@@ -158,9 +158,13 @@ impl<'a> Records<'a> {
         });
         let is_reported = state.reports_volume(host, name) == Some(true);
         if let Some(moving) = moving {
-            self.transfer(name, host, &moving.target)
-                .fallbacks
-                .insert(host.to_owned());
+            // After two moves in quick succession, the backup record is still with the first host.
+            let saved = state.copy_on(host, name).filter(|saved| !saved.id.is_empty());
+            let id = saved.map_or(copy.moved_copy.as_str(), |saved| saved.id);
+
+            let moved = self.transfer(name, host, &moving.target);
+            moved.fallbacks.insert(host.to_owned());
+            id.clone_into(&mut moved.moved_copy);
         } else if is_reported && state.is_host_ready(host) {
             if !copy.was_reported || copy.has_vanished || !copy.fallbacks.is_empty() {
                 let copy = self.edit(host, name);
