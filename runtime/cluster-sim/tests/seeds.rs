@@ -411,6 +411,7 @@ fn rare_seeds_with_data_keep_the_invariants() {
             "the loss of a move's target before it has the backup record",
             &[2406, 6692, 6862],
         ),
+        ("a revert to a superseded copy while the project is down", &[6050, 8220]),
     ];
     for (situation, seeds) in situations {
         for seed in *seeds {

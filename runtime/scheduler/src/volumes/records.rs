@@ -175,7 +175,7 @@ impl<'a> Records<'a> {
             // A host that has joined again without the volume has not pruned it.
             let copy = self.transfer(name, host, holder);
             (copy.was_reported, copy.has_vanished) = (true, state.reports_volume(holder, name) != Some(true));
-        } else if state.is_host_ready(host) && copy.goes_with_its_volume(state) && is_removed(state, host, name) {
+        } else if is_pruned(state, host, name, copy) {
             self.remove(host, name);
         } else {
             if !copy.has_vanished && is_removed(state, host, name) && state.is_copy_lost(host, name) {
@@ -426,6 +426,13 @@ fn is_removed(state: &State, host: &str, name: &str) -> bool {
         && state.missing_disk(host, name).is_none()
         && state.move_of_volume(name).is_none()
         && state.restored.is_empty()
+}
+
+/// Whether a copy's record ends with its volume. The backup record may show that no client has removed that.
+fn is_pruned(state: &State, host: &str, name: &str, copy: &VolumeCopy) -> bool {
+    let mut saved = state.backups.records_of(name);
+    let has_vanished = saved.any(|(_, record)| record.host == host && record.has_vanished);
+    !has_vanished && state.is_host_ready(host) && copy.goes_with_its_volume(state) && is_removed(state, host, name)
 }
 
 /// The host that now has a copy which `host` has lost.
