@@ -412,6 +412,10 @@ fn rare_seeds_with_data_keep_the_invariants() {
             &[2406, 6692, 6862],
         ),
         ("a revert to a superseded copy while the project is down", &[6050, 8220]),
+        (
+            "a lost namesake of a project's copy that has no snapshot",
+            &[1850, 3468, 6404],
+        ),
     ];
     for (situation, seeds) in situations {
         for seed in *seeds {

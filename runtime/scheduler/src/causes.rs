@@ -196,6 +196,9 @@ causes! {
         other.map(|other| format!(" (--snapshot takes one of another copy, such as {other})")).unwrap_or_default(),
         earlier_repository(is_in_earlier_repository)
     ),
+    UnusedStaysLost { volume: &'a str, host: &'a str, used_on: &'a str, snapshot: &'a str } => (
+        "{volume} of {host} stays lost, since its project last used the copy on {used_on} (--snapshot takes {snapshot})"
+    ),
     ReplicaWaits { state: &'a str, users: &'a str, abandon: Remedy<'a> } => (
         "{state}. To let {users} start without it: {abandon}"
     ),

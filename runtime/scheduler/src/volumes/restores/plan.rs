@@ -143,6 +143,8 @@ impl<'a> Planner<'a> {
                 }
                 if history.heads(Some(holder)).is_empty() {
                     self.leave_lost(name, holder.host);
+                } else if let Some(note) = self.describe_stand_in(&history, name, holder) {
+                    self.plan.notes.push(note);
                 } else if let Err(cause) = history
                     .latest(Some(holder))
                     .and_then(|latest| self.add_set(name, Some(holder), latest))
@@ -151,6 +153,26 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+    }
+
+    /// Says why an unused copy stays lost, if a project would take it for its own, which cannot be restored.
+    fn describe_stand_in(&self, history: &History<'a>, name: &str, holder: DataCopy<'a>) -> Option<String> {
+        let state = self.state;
+        if holder.has_users() || state.other_half(holder.host, name).is_some() {
+            return None;
+        }
+
+        let has_containers = |copy: &DataCopy<'_>| copy.users.is_some_and(|users| !users.containers.is_empty());
+        let mut lost = history.holders.iter().filter(|copy| copy.is_out_of_reach());
+        let used = lost.find(|copy| has_containers(copy) && history.own(Some(**copy)).is_none())?;
+
+        let cause = Cause::UnusedStaysLost {
+            volume: name,
+            host: state.host_name(holder.host),
+            used_on: state.host_name(used.host),
+            snapshot: &history.own(Some(holder))?.describe(),
+        };
+        Some(cause.to_string())
     }
 
     /// A lost volume without a snapshot is an error only if it had one, or a replica or placed container waits.
