@@ -416,6 +416,7 @@ fn rare_seeds_with_data_keep_the_invariants() {
             "a lost namesake of a project's copy that has no snapshot",
             &[1850, 3468, 6404],
         ),
+        ("a restore to the used copy while a namesake lacks its disk", &[5226]),
     ];
     for (situation, seeds) in situations {
         for seed in *seeds {

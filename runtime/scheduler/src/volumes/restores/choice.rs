@@ -144,7 +144,9 @@ impl<'a> History<'a> {
             Some(chosen) => only(&|holder| holder.id == chosen.copy)
                 .or_else(|| only(&|holder| self.succeeds(holder.id, chosen.copy)))
                 .or_else(|| self.holder_on(to.unwrap_or(&chosen.snapshot.host)).filter(is_plausible)),
-            None => only(&|holder| holder.is_out_of_reach()).or_else(|| self.holder_on(to?)),
+            None => only(&|holder| holder.is_out_of_reach())
+                .filter(|lost| !self.yields_to_target(*lost, to))
+                .or_else(|| self.holder_on(to?)),
         };
         holder.map(Some).ok_or_else(|| {
             let hosts = Vec::from_iter(self.holders.iter().map(|holder| self.state.host_name(holder.host)));
@@ -154,6 +156,14 @@ impl<'a> History<'a> {
                 format!("{name} has {count} separate copies ({hosts}): choose with --snapshot, --to or --lost"),
             )
         })
+    }
+
+    /// An unused namesake that has vanished, as with a late disk, must not replace the copy that is in use on `to`.
+    fn yields_to_target(&self, lost: DataCopy<'a>, to: Option<&str>) -> bool {
+        let is_used = to
+            .and_then(|to| self.holder_on(to))
+            .is_some_and(|copy| copy.has_users());
+        is_used && lost.status == CopyStatus::Vanished && !lost.has_users()
     }
 
     /// The snapshot to suggest for a copy that has none. What the operator has replaced by that copy comes last.
