@@ -417,6 +417,7 @@ fn rare_seeds_with_data_keep_the_invariants() {
             &[1850, 3468, 6404],
         ),
         ("a restore to the used copy while a namesake lacks its disk", &[5226]),
+        ("a promotion on a host that has just joined again", &[8444]),
     ];
     for (situation, seeds) in situations {
         for seed in *seeds {

@@ -12,7 +12,7 @@ use super::records::Records;
 use super::restores::choice::last_snapshot_of;
 use super::successions::{as_restore, hand_over};
 use super::users::users_of;
-use super::{CopyStatus, is_volume_reported, original_name};
+use super::{CopyStatus, DataCopy, is_volume_reported, original_name};
 use crate::causes::Cause;
 use crate::model::backups::{BackupSuccess, Snapshot, Succession};
 use crate::model::restores::VolumeRestore;
@@ -102,19 +102,16 @@ pub fn plan_promotion(
     let lacks_volume = |host: &str| listings.get(host).is_some_and(|names| !names.contains_key(volume));
     let mut lost = state.copies_of(volume);
     lost.retain(|copy| copy.is_lost() || lacks_volume(copy.host));
-    if lost.iter().any(super::DataCopy::has_users) {
-        lost.retain(super::DataCopy::has_users);
+    if lost.iter().any(DataCopy::has_users) {
+        lost.retain(DataCopy::has_users);
     }
     let superseded = match (replaced_on, &lost[..]) {
-        (Some(other), _) => state.copy_on(other, volume),
-        (None, [only]) if holders.is_empty() => Some(*only),
+        (Some(other), _) => Some(other.as_str()),
+        (None, [only]) if holders.is_empty() => Some(only.host),
         (None, _) => None,
     };
     Ok(Promotion {
-        superseded: superseded.map(|copy| {
-            let saved = state.other_half(copy.host, volume).filter(|_| copy.id.is_empty());
-            (copy.host.to_owned(), saved.unwrap_or(copy).id.to_owned())
-        }),
+        superseded: superseded.and_then(|host| copies.identify(host)),
         volume: volume.to_owned(),
         host: host.clone(),
         replaced_on: replaced_on.cloned(),
@@ -213,6 +210,20 @@ impl<'a> Copies<'a> {
             .keys()
             .filter(|host| !self.listings.contains_key(*host))
             .collect()
+    }
+
+    /// The host and the ID of its copy; `None` if the store knows of none. The backup record may have yet to follow a
+    /// move, or a host that has joined again and has not even reported.
+    fn identify(&self, host: &str) -> Option<(String, String)> {
+        let (state, volume) = (self.state, self.volume);
+        let own = state.copy_on(host, volume).map(|copy| copy.id);
+        let half = state.other_half(host, volume).map(|saved| saved.id);
+        let mut records = state.backups.records_of(volume);
+        let former = records.find(|(_, record)| state.is_same_machine(host, &record.host));
+
+        let mut ids = [own, half, former.map(|(id, _)| id)].into_iter().flatten();
+        let id = ids.find(|id| !id.is_empty()).or(own)?;
+        Some((host.to_owned(), id.to_owned()))
     }
 
     /// The old copy's host and time. If both hosts of a move have kept one, the source's is later, and complete.
