@@ -35,6 +35,8 @@ pub struct Promotion {
     pub replaced_on: Option<String>,
     /// The host and the ID of the copy whose users it gets: the replaced one, or else the only lost one.
     superseded: Option<(String, String)>,
+    /// The host and the ID of the replaced copy, if that was unused and a lost one has the users.
+    namesake: Option<(String, String)>,
     /// When the old copy was last current, in Unix seconds.
     time: i64,
     /// Its last snapshot until then, which stands for the promoted copy until that has its own.
@@ -98,20 +100,16 @@ pub fn plan_promotion(
     if let Some(other) = replaced_on.filter(|other| *other != host) {
         notes.extend(copies.stranded_containers(other));
     }
-    // A host's report may not show yet what its listing does.
-    let lacks_volume = |host: &str| listings.get(host).is_some_and(|names| !names.contains_key(volume));
-    let mut lost = state.copies_of(volume);
-    lost.retain(|copy| copy.is_lost() || lacks_volume(copy.host));
-    if lost.iter().any(DataCopy::has_users) {
-        lost.retain(DataCopy::has_users);
-    }
-    let superseded = match (replaced_on, &lost[..]) {
-        (Some(other), _) => Some(other.as_str()),
-        (None, [only]) if holders.is_empty() => Some(only.host),
-        (None, _) => None,
+
+    let replaced = replaced_on.map(String::as_str);
+    let is_used = replaced.is_some_and(|other| state.copy_is(other, volume, |copy| copy.has_users()));
+    let (superseded, namesake) = match copies.only_lost().filter(|_| holders.is_empty()) {
+        Some(lost) if replaced.is_none() || lost.has_users() && !is_used => (Some(lost.host), replaced),
+        Some(_) | None => (replaced, None),
     };
     Ok(Promotion {
         superseded: superseded.and_then(|host| copies.identify(host)),
+        namesake: namesake.and_then(|host| copies.identify(host)),
         volume: volume.to_owned(),
         host: host.clone(),
         replaced_on: replaced_on.cloned(),
@@ -172,6 +170,9 @@ impl Promotion {
             ..Succession::default()
         };
         let mut restore = as_restore(&new, source, old);
+        if let Some(volume) = restore.volumes.get_mut(&self.volume) {
+            volume.replaced.extend(self.namesake.clone());
+        }
         restore
             .unreleased
             .retain(|host| Some(host) != self.replaced_on.as_ref());
@@ -269,6 +270,22 @@ impl<'a> Copies<'a> {
             .keys()
             .filter(|id| has_volume(id) && of_other_slot(id).is_none())
             .collect())
+    }
+
+    /// The only lost copy, or the only one with users.
+    fn only_lost(&self) -> Option<DataCopy<'a>> {
+        // A host's report may not show yet what its listing does.
+        let lacks_volume = |host: &str| {
+            self.listings
+                .get(host)
+                .is_some_and(|names| !names.contains_key(self.volume))
+        };
+        let mut lost = self.state.copies_of(self.volume);
+        lost.retain(|copy| copy.is_lost() || lacks_volume(copy.host));
+        if lost.iter().any(DataCopy::has_users) {
+            lost.retain(DataCopy::has_users);
+        }
+        lost.pop().filter(|_| lost.is_empty())
     }
 
     /// The old copies and snapshots that are newer than `time`, and the silent hosts that may have any copy.
