@@ -419,6 +419,7 @@ fn rare_seeds_with_data_keep_the_invariants() {
         ("a restore to the used copy while a namesake lacks its disk", &[5226]),
         ("a promotion on a host that has just joined again", &[8444]),
         ("a promotion that replaces an unused namesake of a lost copy", &[1221]),
+        ("the loss of a restore's target as a global task is assigned", &[6880]),
     ];
     for (situation, seeds) in situations {
         for seed in *seeds {

@@ -71,6 +71,7 @@ impl World {
     pub(super) fn use_data(&mut self) {
         self.mount_late_disks();
         self.note_moves();
+        self.note_reachable_copies();
         if self.happens_every(200) {
             self.write_to_sources();
         }

@@ -204,6 +204,17 @@ impl World {
         (owed.copy, owed.writes, owed.is_unclear) = (volume.copy, volume.writes, false);
     }
 
+    /// Runs once per tick, since a restored copy may be reachable for only a moment.
+    pub(super) fn note_reachable_copies(&mut self) {
+        let state = &self.keyspace.head;
+        for owed in self.ledger.values_mut() {
+            let record = state.backups.records.get(&owed.copy);
+            if record.is_none_or(|one| state.is_host_ready(&one.host)) {
+                owed.reachable_at = self.now;
+            }
+        }
+    }
+
     /// Lets each running container write, and checks invariant 22.
     pub(super) fn write_to_sources(&mut self) {
         for user in USERS {
@@ -223,10 +234,6 @@ impl World {
                 };
                 if self.hosts.iter().any(|host| has_it(host) && users(&host.id) > Some(0)) {
                     owed.recorded.clone_from(copy);
-                }
-                let record = state.backups.records.get(copy);
-                if record.is_none_or(|one| state.is_host_ready(&one.host)) {
-                    owed.reachable_at = self.now;
                 }
             }
             for host in 0..self.hosts.len() {
