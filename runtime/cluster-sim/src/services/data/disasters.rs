@@ -41,8 +41,15 @@ impl World {
         let is_settled = store.head.volume_moves.is_empty();
         self.keyspace.restore(store);
         for source in USERS.map(|user| user.source) {
-            let now = self.now;
+            let (now, state) = (self.now, &self.keyspace.head);
+            let mut copies = state.slot_volumes.values().filter_map(|one| one.volumes.get(source));
+            let is_recorded = copies.any(|copy| !copy.containers.is_empty());
+
+            // What the cluster has heard of a project's start goes back with its store.
             let owed = self.owed(source);
+            if !is_recorded {
+                owed.recorded.clear();
+            }
             if owed.untraced_at.saturating_add(RECORD_LAG_MS) >= time || !is_settled && !is_bind(source) {
                 owed.lose_track(now);
             }

@@ -34,7 +34,7 @@ pub(in crate::services) struct Owed {
     /// The host to which an operator has copied it, until the cluster has recorded both of its users there.
     pub(super) unheard_on: Option<String>,
     /// The last copy on which the cluster has recorded a placed container.
-    recorded: String,
+    pub(super) recorded: String,
     /// The former ID of a reverted copy that an operator has kept.
     pub(super) kept: String,
     /// The last time at which the cluster took the host of `copy` for ready.
