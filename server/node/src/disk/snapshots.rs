@@ -132,6 +132,7 @@ impl Snapshots {
     fn keep_only(&self, newest: LogPosition) -> Result<(), DiskError> {
         // It is about to become the only copy, and may have been written long ago.
         let generation = self.path(newest);
+        read_feature_level(&generation.join(FEATURE_LEVEL_FILE))?;
         let snapshot = database_path(&generation);
         if checksums(&snapshot)? != read_manifest(&manifest_path(&generation))?.files {
             return Err(corruption_error(

@@ -88,12 +88,16 @@ impl DiskUsage {
         self.free.saturating_add(self.reserve) >= self.next_snapshot
     }
 
-    /// The next step, if one is needed and may help. A snapshot `is_owed` if an earlier one of these has failed.
+    /// The next step, if one is needed and may help. A snapshot `is_owed` if an earlier step has failed.
     pub(crate) fn next_step(&self, refuses_writes: bool, is_owed: bool) -> Option<ReclaimStep> {
+        // The fallback cannot go while the newest snapshot is damaged. Only another snapshot ends that.
+        let prefers_snapshot = is_owed && self.has_new_entries && self.free >= self.next_snapshot + MIN_FREE_BYTES;
+        let can_give_up = self.fallback >= MIN_FALLBACK_GAIN_BYTES && !prefers_snapshot;
+
         let is_useful = match self.headroom() {
             // The log between two snapshots then takes a third of its space, which leaves enough for the fallback.
             Some(headroom) => self.log_since_snapshot > headroom,
-            None if self.fallback >= MIN_FALLBACK_GAIN_BYTES => return Some(ReclaimStep::GiveUpFallback),
+            None if can_give_up => return Some(ReclaimStep::GiveUpFallback),
             None => self.log_since_snapshot > 0 || self.newest_snapshot > self.next_snapshot + MIN_SNAPSHOT_GAIN_BYTES,
         };
 
@@ -151,6 +155,23 @@ mod tests {
                 fallback,
             };
             assert_eq!(usage.next_step(refuses_writes, false), step, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_failed_step_is_followed_by_a_snapshot_if_that_fits() {
+        for (free, step) in [(40 << 20, TakeSnapshot), (9 << 20, GiveUpFallback)] {
+            let usage = DiskUsage {
+                free,
+                reserve: 32 << 20,
+                segment: 16 << 20,
+                next_snapshot: 2 << 20,
+                has_new_entries: true,
+                fallback: 20 << 20,
+                ..DiskUsage::default()
+            };
+            assert_eq!(usage.next_step(true, false), Some(GiveUpFallback));
+            assert_eq!(usage.next_step(true, true), Some(step));
         }
     }
 }

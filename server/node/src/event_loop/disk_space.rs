@@ -17,6 +17,9 @@ const MIN_COMPACTED_HISTORY_BYTES: u64 = 4 << 20;
 /// endanger the renewals among them.
 const LEADER_GRACE_MS: Millis = 1_000;
 
+/// For this long, entries in flight may still make a snapshot useful. Their commit may itself need the reserve.
+const COMMIT_GRACE_MS: Millis = 5_000;
+
 /// With less headroom, a leader takes only [`MAX_FORWARDED_BYTES`] per step. All at once could overrun its log.
 const LOW_HEADROOM_BYTES: u64 = 64 << 20;
 const MAX_FORWARDED_BYTES: usize = 1 << 20;
@@ -66,7 +69,10 @@ impl Reclaimer {
         match deletion.try_recv() {
             Err(TryRecvError::Empty) => return,
             Ok(true) => {}
-            Ok(false) | Err(TryRecvError::Disconnected) => self.back_off(now),
+            Ok(false) | Err(TryRecvError::Disconnected) => {
+                self.owes_snapshot = true;
+                self.back_off(now);
+            }
         }
         self.deletion = None;
     }
@@ -115,7 +121,8 @@ impl EventLoop {
 
     /// How many bytes of forwarded writes a leader takes in this step.
     pub(super) fn max_forwarded_bytes(&self, now: Millis) -> usize {
-        if self.expects_disk_space(now) {
+        let is_log_full = !self.free_space.is_available() && !self.effects.has_reserved_wal_space();
+        if is_log_full || self.expects_disk_space(now) {
             return 0;
         }
         if self.reclaimer.has_low_headroom {
@@ -174,7 +181,8 @@ impl EventLoop {
             Some(ReclaimStep::GiveUpFallback) => self.reclaimer.deletion = Some(self.effects.give_up_fallback()),
             None => {
                 self.reclaimer.is_snapshot_out_of_reach = !usage.is_snapshot_within_reach();
-                return usage.awaits_entries;
+                let blocked_since = self.reclaimer.blocked_since.unwrap_or(now);
+                return usage.awaits_entries && now < blocked_since + COMMIT_GRACE_MS;
             }
         }
         self.reclaimer.was_busy = true;
