@@ -77,6 +77,11 @@ impl History {
         self.newest += 1;
     }
 
+    /// An estimate of its size in a snapshot.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.slots.iter().flatten().map(|event| stored_bytes(event)).sum()
+    }
+
     /// Drops the oldest slots until the others take at most `max_bytes` in a snapshot.
     pub(crate) fn shorten(&mut self, max_bytes: u64) {
         let mut total = 0;

@@ -143,6 +143,12 @@ impl Store {
         self.stored_bytes() + (self.tree.len() + versions) as u64 * MAX_EXTRA_RECORD_BYTES
     }
 
+    /// An estimate of what the v2 events add to a snapshot.
+    #[must_use]
+    pub fn snapshot_history_bytes(&self) -> u64 {
+        self.history.stored_bytes()
+    }
+
     /// Drops the oldest v2 events until the others take at most `max_bytes` in a snapshot. The digest stays the
     /// same, and a watch from a dropped index fails like one from before the history.
     pub fn shorten_history(&mut self, max_bytes: u64) {

@@ -80,7 +80,16 @@ impl Snapshots {
 
         let free = files::free_bytes(&self.inner.dir)?;
         let mut store = store.clone();
-        store.shorten_history(space::max_history_bytes(free, store.snapshot_bytes()));
+        let history_bytes = store.snapshot_history_bytes();
+        let kept_bytes = space::max_history_bytes(free, store.snapshot_bytes(), history_bytes);
+        if kept_bytes < history_bytes {
+            tracing::info!(
+                history_bytes,
+                kept_bytes,
+                "the disk is short of space: this snapshot omits old v2 events"
+            );
+            store.shorten_history(kept_bytes);
+        }
 
         let saved = self.write_and_prune(mark, &store);
         self.inner.space.written.store(0, Ordering::Relaxed);

@@ -17,7 +17,7 @@ pub(super) const MIN_FREE_BYTES: u64 = 8 << 20;
 /// The v2 event history may take this much of any snapshot, and more if the disk has the space.
 const MIN_HISTORY_BYTES: u64 = 2 << 20;
 
-/// Beyond that, the history gets this part of the headroom, since three snapshots and the log share it.
+/// If it does not fit whole, the history gets this part of the headroom, since three snapshots and the log share it.
 const HISTORY_PART: u64 = 4;
 
 /// A smaller gain is not worth a snapshot. Above [`MIN_HISTORY_BYTES`], which the estimate of a snapshot omits.
@@ -45,8 +45,12 @@ impl SnapshotSpace {
 }
 
 /// How much of the v2 event history a snapshot may have. Its 1,000 events can be far larger than the keys.
-pub(super) fn max_history_bytes(free: u64, snapshot: u64) -> u64 {
+pub(super) fn max_history_bytes(free: u64, snapshot: u64, history: u64) -> u64 {
     let headroom = free.saturating_sub(snapshot + SEGMENT_BYTES + RESERVED_DISK_SPACE_BYTES);
+    // 0.3.0 reads only snapshots with all events, so none is left out without need.
+    if history <= headroom {
+        return history;
+    }
     (headroom / HISTORY_PART).max(MIN_HISTORY_BYTES)
 }
 
@@ -156,6 +160,14 @@ mod tests {
             };
             assert_eq!(usage.next_step(refuses_writes, false), step, "{case}");
         }
+    }
+
+    #[test]
+    fn events_are_left_out_only_if_they_do_not_fit() {
+        let kept = |free: u64, history: u64| super::max_history_bytes(free << 20, 2 << 20, history << 20) >> 20;
+        assert_eq!(kept(800, 600), 600);
+        assert!((100..150).contains(&kept(500, 600)));
+        assert_eq!(kept(10, 600), 2);
     }
 
     #[test]
