@@ -130,7 +130,8 @@ fn find_underneath(disk: &NotedDisk, data: &Path) -> Option<Found> {
             has_companion: false,
         },
         PathKind::Directory | PathKind::File | PathKind::Special => Found::Files {
-            changed: file_times::arrival(data, disk.last_write)?,
+            // Without a file to date it by, as in a large tree of directories, nothing shows that the data has come.
+            changed: file_times::arrival(data, disk.last_write).unwrap_or(i64::MIN),
         },
     })
 }
