@@ -19,6 +19,8 @@ use crate::state::view::host_port;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Short, since `berth hosts` waits for it. After that, the other members count as having no quorum either.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two quorum reads at the other members.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often a host without a lease looks for the cause.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -54,14 +56,17 @@ impl JoinedHost {
         others.retain(|peer| *peer != host_port(&own.address, own.port));
 
         let target = format!("/v2/keys{}?quorum=true", document_key("hosts", &own.id));
-        let read = send_to_any_member(
-            &self.transport,
-            &own.key,
-            &others,
-            (Method::GET, &target),
-            String::new(),
-        );
-        matches!(timeout(limit, read).await, Ok(Ok(_)))
+        let read = || {
+            let request = (Method::GET, target.as_str());
+            send_to_any_member(&self.transport, &own.key, &others, request, String::new())
+        };
+        // Members that are restarting fail at once.
+        let succeeds = async {
+            while read().await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        !others.is_empty() && timeout(limit, succeeds).await.is_ok()
     }
 
     /// A member that has lost acknowledged entries ignores its leader. From outside the store, that resembles a closed
