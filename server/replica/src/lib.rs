@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod appends;
 mod change;
 mod codec;
 mod compaction;

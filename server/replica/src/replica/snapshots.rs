@@ -1,6 +1,7 @@
 //! Taking, sending and installing snapshots, and compacting the log.
 
 use super::Replica;
+use crate::appends::send_in_parts;
 use crate::compaction::MIN_RETAINED_BYTES;
 use crate::effect::{Effect, SnapshotMeta};
 use crate::error::ReplyError;
@@ -70,6 +71,9 @@ impl Replica {
     }
 
     pub(super) fn send_message(&mut self, message: Message) {
+        if message.get_msg_type() == MessageType::MsgAppend {
+            return send_in_parts(message, |part| self.effects.push(Effect::Send(part)));
+        }
         if message.get_msg_type() != MessageType::MsgSnapshot {
             return self.effects.push(Effect::Send(message));
         }
