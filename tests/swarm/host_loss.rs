@@ -1,18 +1,25 @@
 //! Hosts that become unresponsive, are lost, change their address or leave.
 
 use std::process::Command;
-use std::time::Duration;
 
 use berth_harness::{Hosts, need_root, run, until};
 use nix::sys::signal::Signal;
 
-use crate::{TIMEOUT, berth, expect_berth_why_contains, expect_key, expect_voters, host_list, put_key, timed};
+use crate::{TIMEOUT, berth, expect_berth_why_contains, expect_key, expect_voters, host_list, put_key};
+
+/// Asserts that `docker ps` gave up on a host sooner than a request for one container, which waits 5 s.
+fn assert_list_used_short_timeout(log: &str) {
+    let is_failed_list = |line: &&str| line.contains("cannot query a host") && line.contains("/containers/json");
+    let line = log.lines().rfind(is_failed_list);
+    assert!(line.is_some_and(|line| line.contains("limit=1.05s")), "{log}");
+}
 
 /// moby/moby#24407 and classicswarm#1336: one unresponsive host must not block the whole cluster.
 #[test]
 fn unresponsive_host_is_reported_and_lost_host_recovers() {
     need_root();
-    let mut hosts = Hosts::start(&berth(), 3);
+    let berth = berth().with_env("BERTH_LOG", "info,berth_cluster::router=debug");
+    let mut hosts = Hosts::start(&berth, 3);
     hosts.join_all();
     for host_index in 0..3 {
         let name = format!("web{host_index}");
@@ -37,9 +44,8 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
         rows.iter().all(|row| row["running"] == 1).then_some(())
     });
     hosts.process(2).signal(Signal::SIGSTOP);
-    let (time, rows) = timed(|| list_containers(&hosts, 0));
-    // `docker ps` must give up on the unresponsive host sooner than the 5 s timeout used for single-container requests.
-    assert!(time < Duration::from_secs(5), "ps took {time:?}");
+    let rows = list_containers(&hosts, 0);
+    assert_list_used_short_timeout(&hosts.log(0));
     assert!(rows.contains("web2 Unknown (host2"), "{rows}");
     assert!(
         hosts.cluster_docker_clis(0)[0]

@@ -1,15 +1,14 @@
 //! The cluster socket presents a single view of the containers on all hosts.
 
-use std::time::Duration;
-
 use berth_harness::{Hosts, is_full_run, need_root, short_or_full, until};
 
-use crate::{TIMEOUT, berth, expect_key, put_key, store_request, timed};
+use crate::{TIMEOUT, berth, expect_key, put_key, store_request};
 
 #[test]
 fn containers_are_reached_from_every_host() {
     need_root();
-    let hosts = Hosts::start(&berth(), 3);
+    let berth = berth().with_env("BERTH_LOG", "info,berth_cluster::cluster=debug");
+    let hosts = Hosts::start(&berth, 3);
     let script = "echo begun; trap 'echo asked; exit 3' TERM; while :; do sleep 0.1; done";
     for host_index in 0..3 {
         let name = format!("web{host_index}");
@@ -20,9 +19,13 @@ fn containers_are_reached_from_every_host() {
         hosts.docker(host_index)[0].ok(&["inspect", "-f", "{{.State.StartedAt}}", &format!("web{host_index}")])
     };
     let before: Vec<String> = (0..3).map(started_at).collect();
-    let (time, ()) = timed(|| hosts.join_all());
-    // Joining must be fast: if it waited for the store's startup timeout to expire, each host would take an extra 10 s.
-    assert!(time < Duration::from_secs(20), "two hosts took {time:?} to join");
+    hosts.join_all();
+    // A join that waits out the store's startup timeout succeeds too, so only the log shows it.
+    for host_index in 0..3 {
+        let log = hosts.log(host_index);
+        assert!(log.contains("waited for this host's lease is_ready=true"), "{log}");
+    }
+
     assert_eq!(
         (0..3).map(started_at).collect::<Vec<_>>(),
         before,

@@ -435,6 +435,9 @@ impl Router {
                 };
                 let response = tokio::time::timeout(limit, response).await;
                 let response = response.unwrap_or_else(|_| Err(ClusterError::unavailable("request timed out")));
+                if let Err(error) = &response {
+                    tracing::debug!(host = host.name, request = target, ?limit, reason = %error, "cannot query a host");
+                }
                 (host, response)
             });
         }

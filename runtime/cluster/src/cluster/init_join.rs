@@ -219,7 +219,9 @@ impl Cluster {
         let mut view = joined.store.view.clone();
         let ready = view.wait_for(|view| view.is_host_ready(&own.id));
         let ready = tokio::time::timeout(STORE_START_TIMEOUT, ready).await;
-        ready.is_ok_and(|ready| ready.is_ok())
+        let is_ready = ready.is_ok_and(|ready| ready.is_ok());
+        tracing::debug!(is_ready, "waited for this host's lease");
+        is_ready
     }
 
     /// Writes this host's record, retrying until the store responds.
