@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use berth_harness::{Cluster, Connection, Response, Scratch, request_within, until};
+use berth_harness::{Cluster, Connection, Scratch, StreamingResponse};
+use serde_json::Value;
 
 use crate::workload::put_key;
 use crate::{FAST_ELECTION_FLAGS, berth};
@@ -35,13 +36,6 @@ fn fill_log(cluster: &Cluster, at: usize, with_events: bool) {
     });
 }
 
-fn wait_for_watchers(cluster: &Cluster, at: usize, watchers: u64) {
-    until("open watches", Duration::from_secs(10), || {
-        let stats = cluster.request(at, "GET", "/v2/stats/store", "").ok()?.json();
-        (stats["watchers"] == watchers).then_some(())
-    });
-}
-
 fn snapshots_received(cluster: &Cluster, at: usize) -> usize {
     cluster.log(at).matches("snapshot received").count()
 }
@@ -56,42 +50,43 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
     let leader = cluster.leader();
     let lagging = (leader + 1) % 3;
     let client = cluster.client(lagging);
-    let watch = |since: u64| -> Response {
+    // The headers of the response arrive once the watch is open.
+    let watch = |since: u64| {
         let target = format!("/v2/keys/watched?wait=true&waitIndex={since}");
-        request_within(client, "GET", &target, &[], b"", WATCH_TIMEOUT).unwrap()
+        StreamingResponse::try_open(client, &target, WATCH_TIMEOUT).unwrap()
     };
     let seen = put_key(client, "/watched", "first").unwrap();
-    std::thread::scope(|scope| {
-        // The index being watched is still in the event history that the snapshot carries, so the watcher
-        // gets its event.
-        let waiting = scope.spawn(|| watch(seen + 1));
-        wait_for_watchers(&cluster, lagging, 1);
-        cluster.pause(lagging);
-        cluster.wait_given_up(lagging);
-        fill_log(&cluster, leader, false);
-        let missed = put_key(cluster.client(leader), "/watched", "second").unwrap();
-        cluster.resume(lagging);
-        cluster.wait_healthy(lagging);
-        let event = waiting.join().unwrap().json();
-        assert_eq!(event["node"]["modifiedIndex"].as_u64(), Some(missed), "{event}");
-        // Accept more than one snapshot: the leader may take and send a newer one while the first is in transit.
-        let before = snapshots_received(&cluster, lagging);
-        assert!(before > 0, "no snapshot was sent");
-        // If the watch index has dropped out of the event history, the pending watch ends without an event,
-        // and the next watch gets error 401 (event index cleared).
-        let waiting = scope.spawn(move || watch(missed + 1));
-        wait_for_watchers(&cluster, lagging, 1);
-        cluster.pause(lagging);
-        cluster.wait_given_up(lagging);
-        fill_log(&cluster, leader, true);
-        put_key(cluster.client(leader), "/watched", "third").unwrap();
-        cluster.resume(lagging);
-        cluster.wait_healthy(lagging);
-        assert_eq!(waiting.join().unwrap().text(), "");
-        assert!(snapshots_received(&cluster, lagging) > before, "no snapshot was sent");
-        let cleared = watch(missed + 1).json();
-        assert_eq!(cleared["errorCode"], 401, "{cleared}");
-    });
+
+    // The index being watched is still in the event history that the snapshot carries, so the watcher
+    // gets its event.
+    let mut waiting = watch(seen + 1);
+    cluster.pause(lagging);
+    cluster.wait_given_up(lagging);
+    fill_log(&cluster, leader, false);
+    let missed = put_key(cluster.client(leader), "/watched", "second").unwrap();
+    cluster.resume(lagging);
+    cluster.wait_healthy(lagging);
+    let event: Value = serde_json::from_str(&waiting.next_chunk().unwrap()).unwrap();
+    assert_eq!(event["node"]["modifiedIndex"].as_u64(), Some(missed), "{event}");
+    // Accept more than one snapshot: the leader may take and send a newer one while the first is in transit.
+    let before = snapshots_received(&cluster, lagging);
+    assert!(before > 0, "no snapshot was sent");
+
+    // If the watch index has dropped out of the event history, the pending watch ends without an event,
+    // and the next watch gets error 401 (event index cleared).
+    let mut waiting = watch(missed + 1);
+    cluster.pause(lagging);
+    cluster.wait_given_up(lagging);
+    fill_log(&cluster, leader, true);
+    put_key(cluster.client(leader), "/watched", "third").unwrap();
+    cluster.resume(lagging);
+    cluster.wait_healthy(lagging);
+    assert_eq!(waiting.try_next_chunk().unwrap(), None);
+    assert!(snapshots_received(&cluster, lagging) > before, "no snapshot was sent");
+    let target = format!("/v2/keys/watched?wait=true&waitIndex={}", missed + 1);
+    let cleared = cluster.request(lagging, "GET", &target, "").unwrap().json();
+    assert_eq!(cleared["errorCode"], 401, "{cleared}");
+
     assert_same_keys_and_index(&cluster, lagging, leader);
 }
 

@@ -512,13 +512,15 @@ fn transactions_on_keys_with_thousands_of_v2_streams_stay_within_the_budget() {
     let member = MemoryLimitedStore::start_with(&["--election-timeout", "30000"]);
     let (address, keys) = (member.store.address(), ["/d/a", "/d/b"]);
     // Successive events have different sets of watchers.
-    let _streams = [("/d", 4_000), (keys[0], 1)].map(|(key, count)| {
+    let mut streams = [("/d", 4_000), (keys[0], 1)].map(|(key, count)| {
         let watch = format!("GET /v2/keys{key}?wait=true&stream=true&recursive=true HTTP/1.1\r\nHost: a\r\n\r\n");
         open_connections(address, count, watch.as_bytes())
     });
-    eventually("the watches", TIMEOUT, || {
-        (member.metric("berth_store_watchers") == 4_001).then_some(())
-    });
+    // The headers of a response arrive once its watch is open.
+    for stream in streams.iter_mut().flatten() {
+        let headers = crate::raw::read_headers(stream);
+        assert!(headers.starts_with("HTTP/1.1 200"), "{headers}");
+    }
     let writes: Vec<_> = (0..100)
         .map(|number| json!({"action": "set", "key": keys[number % 2], "value": "v"}))
         .collect();

@@ -9,6 +9,7 @@ mod names;
 mod registration;
 mod setting;
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 
@@ -123,9 +124,8 @@ fn next_event(watch: &mut StreamingResponse) -> Value {
 }
 
 fn expect_closed(mut watch: StreamingResponse) {
-    let (elapsed, chunk) = crate::timed(|| watch.next_chunk());
-    assert!(
-        chunk.is_none() && elapsed < TIMEOUT / 2,
-        "the watch stayed open: {chunk:?}"
-    );
+    match watch.try_next_chunk() {
+        Ok(chunk) => assert_eq!(chunk, None),
+        Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the watch stayed open"),
+    }
 }

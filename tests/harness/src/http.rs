@@ -107,16 +107,27 @@ impl StreamingResponse {
         Ok(Self { reader, chunked, head })
     }
 
-    /// The next chunk of the body; `None` at its end.
+    /// The next chunk of the body; `None` at its end, and after an error or a timeout.
     pub fn next_chunk(&mut self) -> Option<String> {
+        self.try_next_chunk().ok()?
+    }
+
+    /// The next chunk of the body; `None` once the server has ended the body or closed the connection.
+    ///
+    /// # Errors
+    /// If nothing arrives in time, or the connection breaks.
+    pub fn try_next_chunk(&mut self) -> std::io::Result<Option<String>> {
         assert!(self.chunked, "the response is not chunked: {:?}", self.head);
         let mut size = String::new();
-        self.reader.read_line(&mut size).ok()?;
-        let size = usize::from_str_radix(size.trim(), 16).ok()?;
+        if self.reader.read_line(&mut size)? == 0 {
+            return Ok(None);
+        }
+
+        let size = usize::from_str_radix(size.trim(), 16).map_err(std::io::Error::other)?;
         let mut data = vec![0; size + 2];
-        self.reader.read_exact(&mut data).ok()?;
+        self.reader.read_exact(&mut data)?;
         data.truncate(size);
-        (size > 0).then(|| String::from_utf8_lossy(&data).into_owned())
+        Ok((size > 0).then(|| String::from_utf8_lossy(&data).into_owned()))
     }
 }
 
