@@ -1,15 +1,12 @@
 //! Tests service name resolution inside containers, on each kind of network created with the Docker CLI.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_harness::{DockerCli, Engine, Scratch, Store, installed_docker_clis, need_root, until, write_busybox_rootfs};
 
 use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Time limit for a failed lookup, which must not wait for an upstream server.
-const MAX_FAILED_LOOKUP_TIME: Duration = Duration::from_secs(4);
 
 /// Each of these networks gets a web server container and a client container.
 const NETWORK_NAMES: [&str; 3] = ["bridge", "front", "inner"];
@@ -71,12 +68,15 @@ fn containers_find_services_by_name() {
         ("user-inner", "nobody"),
         ("user-front", "web-inner"),
     ] {
-        let started = Instant::now();
         assert_eq!(fetch_service_page(&docker, user, service), "");
+
+        // No upstream server is reachable, so a forwarded query would end in SERVFAIL or a timeout.
+        let name = format!("{service}.berth");
+        let lookup = docker.run(&["exec", user, "busybox", "nslookup", "-type=a", "-timeout=30", &name]);
+        let is_empty_answer = lookup.code == 0 && !lookup.stdout.contains("Name:");
         assert!(
-            started.elapsed() < MAX_FAILED_LOOKUP_TIME,
-            "{user} waits {:?}",
-            started.elapsed()
+            is_empty_answer || lookup.stdout.contains("NXDOMAIN"),
+            "{user}: {lookup:?}"
         );
     }
     engine.kill();

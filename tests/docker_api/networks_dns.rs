@@ -2,7 +2,7 @@
 //! `/etc/resolv.conf`.
 
 use std::net::UdpSocket;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_harness::until;
 
@@ -162,6 +162,15 @@ fn external_names_are_forwarded_to_container_dns_servers() {
     bench.finish();
 }
 
+fn assert_no_reverse_lookup_arrived(server: &UdpSocket) {
+    server.set_nonblocking(true).unwrap();
+    let mut buffer = [0; 512];
+    while let Ok(length) = server.recv(&mut buffer) {
+        let query = String::from_utf8_lossy(&buffer[..length]);
+        assert!(!query.contains("in-addr"), "a reverse lookup was forwarded: {query:?}");
+    }
+}
+
 #[test]
 fn shared_alias_resolves_round_robin() {
     let bench = TestBench::new();
@@ -172,7 +181,7 @@ fn shared_alias_resolves_round_robin() {
     }
     // An upstream DNS server that never replies.
     let silent = subnet_address(&front, 54).replacen("10.", "127.", 1);
-    let _silent = UdpSocket::bind((silent.as_str(), 53)).unwrap();
+    let upstream = UdpSocket::bind((silent.as_str(), 53)).unwrap();
     run_idle_container(docker, "user", &["--network", "front", "--dns", &silent]);
     let addresses = ["one", "two"].map(|name| inspect_address(docker, name));
     until("each address to be listed first", Duration::from_secs(30), || {
@@ -187,10 +196,9 @@ fn shared_alias_resolves_round_robin() {
         .engine
         .skip_if_reference_differs("dockerd forwards reverse lookups for its own subnets upstream")
     {
-        let started = Instant::now();
         let found = nslookup_from_container(docker, "user", &subnet_address(&front, 99));
         assert!(found.contains("NXDOMAIN") || !found.contains("name ="), "{found}");
-        assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+        assert_no_reverse_lookup_arrived(&upstream);
     }
     docker.ok(&["rm", "-f", "one", "two", "user"]);
     docker.ok(&["network", "rm", "front"]);

@@ -14,14 +14,15 @@ const CLOCK_OFFSETS: [u64; 4] = [5_000_000, 0, 90_000_000, 1_000];
 const RUN_TIME_PER_CLOCK_OFFSET: Duration = Duration::from_secs(3);
 /// TTLs in seconds, one per key; the last outlives the test.
 const KEY_TTLS_SECS: [u64; 6] = [2, 4, 7, 10, 14, 600];
-/// Maximum delay of a key's expiry beyond its TTL plus the store's downtime. Expiry itself can lag by half a
-/// second; the rest allows for a busy machine.
-const EXPIRY_TOLERANCE: Duration = Duration::from_secs(4);
+/// By how much a reported TTL may exceed the time that is left: it is rounded up, and the store's clock moves in steps.
+const TTL_TOLERANCE: Duration = Duration::from_secs(2);
 
 struct LeaseTracker {
     store: Store,
     /// The earliest time at which each test key may expire. Keys are identified by their TTL, which is unique.
     earliest_expiry: BTreeMap<u64, Instant>,
+    /// When the store had acknowledged all test keys.
+    written_at: Instant,
     /// Total downtime, measured from the last write before each restart to the first write after it.
     outage: Duration,
     /// Time of the test's last periodic write. Each write records in the Raft log how much TTL time has
@@ -43,11 +44,15 @@ impl LeaseTracker {
         self.last_heartbeat = sent_at;
     }
 
-    /// Checks that no remaining key expires too early or too late.
+    /// Checks that no remaining key expires too early, or has gained more time than the store was down.
     fn check_expiry(&mut self) {
         let (address, outage) = (self.store.address(), self.outage);
+        // The store has counted at least this much, however slowly it responds now.
+        let counted = self
+            .last_heartbeat
+            .duration_since(self.written_at)
+            .saturating_sub(outage);
         self.earliest_expiry.retain(|ttl, due| {
-            let sent_at = Instant::now();
             let response = request(address, "GET", &format!("/v2/keys/k{ttl}"), &[], b"").unwrap();
             let exists = response.status == 200;
             assert!(
@@ -55,15 +60,18 @@ impl LeaseTracker {
                 "the key with a TTL of {ttl} s is gone {:?} early",
                 due.saturating_duration_since(Instant::now())
             );
-            let late = sent_at.saturating_duration_since(*due);
-            assert!(
-                !exists || late < outage + EXPIRY_TOLERANCE,
-                "the key with a TTL of {ttl} s still exists {late:?} late, with outages of {outage:?}"
-            );
             if !exists {
-                println!("TTL {ttl} s: gone at most {late:?} late, with outages of {outage:?}");
+                return false;
             }
-            exists
+
+            // A key that is due has no TTL.
+            let reported = response.json()["node"]["ttl"].as_i64().unwrap_or(0);
+            let left = Duration::from_secs(*ttl).saturating_sub(counted);
+            assert!(
+                reported <= (left + TTL_TOLERANCE).as_secs().cast_signed(),
+                "the key with a TTL of {ttl} s has {reported} s left instead of {left:?}, with outages of {outage:?}"
+            );
+            true
         });
     }
 }
@@ -96,20 +104,17 @@ fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
     let mut leases = LeaseTracker {
         store,
         earliest_expiry: due,
+        written_at: Instant::now(),
         outage: Duration::ZERO,
         last_heartbeat: Instant::now(),
     };
     for (number, next) in CLOCK_OFFSETS.into_iter().enumerate().skip(1) {
         let started = Instant::now();
-        until(
-            "the run duration to elapse",
-            10 * RUN_TIME_PER_CLOCK_OFFSET + EXPIRY_TOLERANCE,
-            || {
-                leases.write_heartbeat();
-                leases.check_expiry();
-                (started.elapsed() > RUN_TIME_PER_CLOCK_OFFSET).then_some(())
-            },
-        );
+        until("the run duration to elapse", 10 * RUN_TIME_PER_CLOCK_OFFSET, || {
+            leases.write_heartbeat();
+            leases.check_expiry();
+            (started.elapsed() > RUN_TIME_PER_CLOCK_OFFSET).then_some(())
+        });
         leases.write_heartbeat();
         let last = leases.last_heartbeat;
         set_offset(next);

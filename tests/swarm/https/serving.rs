@@ -49,11 +49,10 @@ fn three_hosts_serve_five_names_to_real_clients() {
     for (name, host) in NAMES.into_iter().zip([0, 1, 2, 1, 2]) {
         site.point(name, host);
     }
-    let (elapsed, serials) = crate::timed(|| {
-        create_services(&site);
-        expect_shared_certificates(&site)
-    });
-    assert!(elapsed < Duration::from_secs(60), "{elapsed:?}");
+    create_services(&site);
+    let serials = expect_shared_certificates(&site);
+    // No certificate had to wait for a second attempt.
+    assert_eq!([site.ca.order_count(), site.ca.failed_validation_count()], [5, 0]);
 
     check_status(&site);
     check_routing(&site);
