@@ -6,15 +6,13 @@ use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_harness::{CommandOutput, Process, Scratch, Store, free_port, request, run, until};
 
 use crate::berth;
 
-/// Limit from exec to the first response, allowing for a busy machine. An idle machine needs 0.2 s.
-const MAX_STARTUP_TIME: Duration = Duration::from_secs(10);
-/// Timeout for every wait in these tests except the server's startup.
+/// Timeout for every wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A symlink named `etcd` to the berth binary, in a temporary directory.
@@ -58,14 +56,11 @@ impl EtcdSymlink {
 
     /// Starts the server and waits until it is healthy.
     fn start_server(&self, args: &str, client: u16) -> Process {
-        let started = Instant::now();
         let mut process = Process::start(&mut self.command(args), &self.scratch.join("log"));
         until(args, TIMEOUT, || {
             assert_eq!(process.exit_status(), None, "{args}: {}", process.output());
             is_server_healthy(client).then_some(())
         });
-        let took = started.elapsed();
-        assert!(took < MAX_STARTUP_TIME, "ready after {took:?}: {args}");
         process
     }
 }

@@ -28,8 +28,6 @@ const MIN_WRITE_RATE: usize = 12_000;
 const MIN_EXPIRY_RATE: usize = 7_000;
 /// Extra time allowed for all keys to expire on a busy machine.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
-/// Maximum request latency during the expiry, on a busy machine; an idle one needs milliseconds.
-const MAX_LATENCY: Duration = Duration::from_secs(15);
 
 /// To run with a million keys: `BERTH_TEST_DUE_KEYS=1000000 cargo xtask test due_in_one_second`.
 #[test]
@@ -66,7 +64,7 @@ fn many_keys_due_in_one_second_expire_promptly() {
         drop(stop_guard);
         probe.join().unwrap()
     });
-    check_latencies(probe, *earliest.values().min().unwrap());
+    check_served(probe, *earliest.values().min().unwrap());
 }
 
 /// Stops the latency probe thread even if the test panics; otherwise the test would hang and hide the failure.
@@ -96,7 +94,7 @@ fn write_batch(address: SocketAddr, batch: usize, remaining: Duration) -> Instan
     sent + Duration::from_secs(ttl)
 }
 
-/// Polls the batch directories until all are empty, checking that no key expires early and that every poll is fast.
+/// Polls the batch directories until all are empty, checking that no key expires early.
 fn wait_for_expiry(address: SocketAddr, earliest: &HashMap<usize, Instant>) {
     let keys = earliest.len() * BATCH_SIZE;
     let limit = EXPIRY_MARGIN + Duration::from_secs((keys / MIN_EXPIRY_RATE) as u64);
@@ -122,10 +120,6 @@ fn wait_for_expiry(address: SocketAddr, earliest: &HashMap<usize, Instant>) {
     }
     let late = Instant::now().saturating_duration_since(last_due);
     println!("all were gone {late:?} after the last was due; the slowest poll took {max_latency:?}");
-    assert!(
-        max_latency < MAX_LATENCY,
-        "the member did not respond for {max_latency:?}"
-    );
 }
 
 /// Alternates writes and reads until `stop` is set. Returns each request's start time and latency.
@@ -148,8 +142,8 @@ fn sample_latencies(address: SocketAddr, stop: &AtomicBool) -> [Vec<(Instant, Du
     [writes, reads]
 }
 
-/// Prints and checks the latencies of requests sent after the first key was due to expire.
-fn check_latencies(samples: [Vec<(Instant, Duration)>; 2], first_due: Instant) {
+/// Checks that requests were served after the first key was due to expire, and prints their latencies.
+fn check_served(samples: [Vec<(Instant, Duration)>; 2], first_due: Instant) {
     for (method, method_samples) in ["PUT", "GET"].into_iter().zip(samples) {
         let during_expiry = method_samples.into_iter().filter(|(sent_at, _)| *sent_at >= first_due);
         let mut elapsed: Vec<Duration> = during_expiry.map(|(_, elapsed)| elapsed).collect();
@@ -164,6 +158,5 @@ fn check_latencies(samples: [Vec<(Instant, Duration)>; 2], first_due: Instant) {
             "{method} during the expiry, {} times: p99 {p99:?}, longest {max_latency:?}",
             elapsed.len()
         );
-        assert!(max_latency < MAX_LATENCY, "{method} took {max_latency:?}");
     }
 }

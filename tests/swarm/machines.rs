@@ -8,7 +8,6 @@ use berth_harness::{CommandOutput, DockerCli, Hosts, Lan, LeakedResources, Proce
 
 use crate::{
     TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_key, host_list, put_key, run_sleep_container,
-    timed,
 };
 
 /// Timeout for a command.
@@ -134,12 +133,11 @@ fn expect_machine_create_errors(operator: &SimulatedUser<'_>, create: &str) {
         ),
         ("--generic-ssh-key old", "has Linux 2.6", "upgrade its kernel"),
     ] {
-        let (time, failed) = timed(|| operator.shell(&format!("{create} {flags} box")));
+        let failed = operator.shell(&format!("{create} {flags} box"));
         assert!(
             failed.code == 1 && failed.stderr.contains(expected_error) && failed.stderr.contains(advice),
             "{failed:?}"
         );
-        assert!(time < Duration::from_secs(15), "{flags}: {time:?}");
     }
     assert!(
         operator

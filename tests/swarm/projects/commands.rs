@@ -90,10 +90,9 @@ fn network_removal_does_not_wait_for_tasks_without_a_quorum() {
     let docker = cluster_docker_cli(cluster.hosts(), 0);
     docker.run(&["service", "rm", "site_idle"]).ok();
     cluster.swarm.lan().isolate(0);
-    let started = std::time::Instant::now();
+    // A wait for the tasks on the outdated view would outlast the timeout of this command.
     let removal = docker.run(&["network", "rm", "site_default"]);
     removal.assert_fails("does not reach a majority");
-    assert!(started.elapsed().as_secs() < 60, "it waited on an outdated view");
     cluster.swarm.lan().heal();
 }
 

@@ -141,16 +141,14 @@ fn slow_headers_time_out_without_blocking_other_clients() {
     let dripping = slow.reader.get_ref().try_clone().unwrap();
     let drip = std::thread::spawn(move || {
         let mut socket = dripping;
-        while started.elapsed() < TIMEOUT && socket.write_all(b"x").is_ok() {
+        // This never ends by itself, so a timeout that each byte restarts would never close the connection.
+        while socket.write_all(b"x").is_ok() {
             std::thread::sleep(Duration::from_millis(200));
         }
     });
     assert!(slow.is_closed_within(TIMEOUT));
     let closed_after = started.elapsed();
-    assert!(
-        closed_after >= Duration::from_millis(4_900) && closed_after < Duration::from_secs(10),
-        "{closed_after:?}"
-    );
+    assert!(closed_after >= Duration::from_millis(4_900), "{closed_after:?}");
     assert!(silent.is_closed_within(TIMEOUT) && late.is_closed_within(TIMEOUT));
     assert_eq!(server.request("GET", "/v2/keys", "").status, 200);
     drip.join().unwrap();

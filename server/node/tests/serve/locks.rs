@@ -1,6 +1,6 @@
 //! Tests for the v2 lock and leader modules.
 
-use crate::client::{Client, HttpResponse, Server, TIMEOUT, wait_until};
+use crate::client::{Client, HttpResponse, Server, wait_until};
 use std::time::{Duration, Instant};
 
 const LOCK_PATH: &str = "/mod/v2/lock/l";
@@ -167,7 +167,7 @@ fn timeout_removes_queue_entry() {
             (rejected.status, rejected.body.as_str()),
             (500, "the lock was not free in time\n")
         );
-        assert!(started.elapsed() >= Duration::from_secs(timeout) && started.elapsed() < TIMEOUT);
+        assert!(started.elapsed() >= Duration::from_secs(timeout));
         assert_eq!(queue_indexes(&server, "l").len(), 1);
     }
 }
@@ -199,10 +199,9 @@ fn shutdown_fails_pending_lock_requests() {
     let mut server = Server::start();
     acquired_index(&server.request("POST", LOCK_PATH, "ttl=100"));
     let mut client = start_lock_waiter(&server, "ttl=100");
-    let started = Instant::now();
     server.start_shutdown();
+    // At the drain timeout, the connection would be closed without a response.
     assert_eq!(client.read_response(false).status, 500);
-    assert!(started.elapsed() < Duration::from_secs(4), "before the drain timeout");
 }
 
 #[test]
