@@ -55,7 +55,7 @@ mod surplus;
 mod view;
 mod volumes;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_harness::{Berth, CommandOutput, DockerCli, Hosts, eventually, request, request_unix, until};
 use serde_json::Value;
@@ -269,10 +269,4 @@ fn registered_addresses(hosts: &Hosts, host_index: u8, service: &str) -> Vec<Str
     nodes
         .filter_map(|node| node["value"].as_str().map(str::to_owned))
         .collect()
-}
-
-fn timed<T>(work: impl FnOnce() -> T) -> (Duration, T) {
-    let started = Instant::now();
-    let result = work();
-    (started.elapsed(), result)
 }

@@ -4,6 +4,7 @@ use berth_harness::until;
 
 use crate::{TIMEOUT, cluster_docker_cli, run_sleep_container, start_cluster};
 
+/// Runs alone, because a host that is too busy to reach its cluster in 3 s responds with what it knows.
 #[test]
 fn first_lookup_after_a_power_cut_finds_a_container_of_another_host() {
     let mut hosts = start_cluster(3);
@@ -37,10 +38,8 @@ fn first_lookup_after_a_power_cut_finds_a_container_of_another_host() {
     assert_eq!(line(0), "ready");
     hosts.power_off(2);
     hosts.lan.heal();
-    let (elapsed, response) = crate::timed(|| {
-        hosts.start_host(2, "host2");
-        line(1)
-    });
-    // A host that is too busy to reach its cluster in 3 s responds with what it knows.
-    assert!(response.contains(":80") || elapsed.as_secs() >= 3, "{response}");
+
+    hosts.start_host(2, "host2");
+    let response = line(1);
+    assert!(response.contains(":80"), "{response}");
 }
