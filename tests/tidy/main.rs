@@ -7,6 +7,7 @@ mod documents;
 mod layering;
 mod messages;
 mod sources;
+mod time_limits;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

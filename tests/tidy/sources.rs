@@ -10,19 +10,19 @@ const MAX_FILE_LINES: usize = 800;
 /// Maximum number of indexes such as `value["Name"]` in the scheduler and the cluster, excluding tests.
 const MAX_JSON_INDEXES: usize = 150;
 
-fn rust_files() -> Vec<PathBuf> {
+pub(crate) fn rust_files() -> Vec<PathBuf> {
     repository_files()
         .into_iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
         .collect()
 }
 
-fn is_test_file(path: &Path) -> bool {
+pub(crate) fn is_test_file(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == "tests") || path.ends_with("tests.rs")
 }
 
 /// Counts the lines before the file's `#[cfg(test)]` section.
-fn non_test_lines(text: &str) -> usize {
+pub(crate) fn non_test_lines(text: &str) -> usize {
     text.lines().take_while(|line| line.trim() != "#[cfg(test)]").count()
 }
 
