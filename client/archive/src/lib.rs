@@ -4,6 +4,7 @@
 
 mod copy_image;
 pub mod digest;
+#[cfg(target_os = "linux")]
 mod erase;
 mod gzip;
 mod host_paths;
@@ -13,15 +14,16 @@ mod patterns;
 mod text;
 
 pub use copy_image::CopyImage;
+#[cfg(target_os = "linux")]
 pub use erase::erase;
 pub use gzip::GzipWriter;
 pub use host_paths::{path_digest, path_state};
 pub use id_map::{CAPABILITY_XATTR, IdMapping};
+pub use pack::entries::open_entry;
 pub use pack::portable::{COPY_SUBPATH, CopyError, EntryCount, MountPoint, without_group_write};
 pub use pack::{
     MAX_PATH_BYTES, PackMode, WHITEOUT_PREFIX, canonical_digest, canonical_digest_and_size, end_archive, file_header,
-    is_opaque_at, open_entry, pack_directory, pack_file, pack_filtered, pack_layer, pack_text_file,
-    pack_text_with_owner, padding,
+    is_opaque_at, pack_directory, pack_file, pack_filtered, pack_layer, pack_text_file, pack_text_with_owner, padding,
 };
 pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern, name_matches};
 pub use text::decode as decode_text;

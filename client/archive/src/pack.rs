@@ -1,5 +1,6 @@
 //! Tar writer: walks a directory tree through file descriptors and adds PAX records where needed.
 
+pub(crate) mod entries;
 pub(crate) mod portable;
 
 use std::collections::BTreeMap;
@@ -9,13 +10,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, fgetxattr, flistxattr, fstat, getxattr, major, minor,
-    openat2, readlinkat, statat,
+    AtFlags, Dev, Dir, FileType, OFlags, Stat, fgetxattr, flistxattr, fstat, getxattr, major, minor, readlinkat, statat,
 };
 use rustix::io::Errno;
 
 use crate::digest;
 use crate::id_map::{CAPABILITY_XATTR, IdMapping};
+use entries::{mode_of, open_entry};
 
 /// Maximum length of a name or link target: Linux's `PATH_MAX`.
 pub const MAX_PATH_BYTES: usize = 4096;
@@ -155,7 +156,7 @@ struct Packer<'a> {
     only: &'a [&'a [u8]],
     ids: Option<IdMapping>,
     /// The first archived name of each hard-linked file, by device and inode.
-    links: BTreeMap<(u64, u64), Vec<u8>>,
+    links: BTreeMap<(Dev, u64), Vec<u8>>,
     buffer: Vec<u8>,
 }
 
@@ -439,15 +440,6 @@ impl<'a> Packer<'a> {
     }
 }
 
-/// Opens an entry without following symlinks or, in `OneFileSystem` mode, crossing mounts.
-pub fn open_entry(parent: &OwnedFd, name: &[u8], flags: OFlags, mode: PackMode) -> rustix::io::Result<OwnedFd> {
-    let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    resolve.set(ResolveFlags::NO_XDEV, mode == PackMode::OneFileSystem);
-    // `O_NONBLOCK` keeps a FIFO from blocking the open.
-    let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    openat2(parent, name, flags, Mode::empty(), resolve)
-}
-
 /// Size of the name field in a ustar header.
 const MAX_NAME_BYTES: usize = 100;
 
@@ -492,7 +484,7 @@ struct HeaderFields {
 impl From<&Stat> for HeaderFields {
     fn from(stat: &Stat) -> Self {
         Self {
-            mode: stat.st_mode & 0o7777,
+            mode: mode_of(stat) & 0o7777,
             owner: (stat.st_uid, stat.st_gid),
             modified: stat.st_mtime,
             device: (major(stat.st_rdev), minor(stat.st_rdev)),

@@ -15,9 +15,8 @@ use berth_wire::maps::CollectMap as _;
 use rustix::fs::{AtFlags, Dir, FileType, OFlags, Stat, fstat, readlinkat, statat};
 use rustix::io::Errno;
 
-use super::{
-    DEPTH_LIMIT, MAX_PATH_BYTES, PackMode, Packer, WHITEOUT_PREFIX, end_archive, file_size, join_path, open_entry,
-};
+use super::entries::{mode_of, open_entry, set_mode};
+use super::{DEPTH_LIMIT, MAX_PATH_BYTES, PackMode, Packer, WHITEOUT_PREFIX, end_archive, file_size, join_path};
 
 /// The name of the file or directory in the image of a copy.
 pub const COPY_SUBPATH: &str = "content";
@@ -247,8 +246,8 @@ impl PortableTree {
     fn header_of(&self, node: &Node) -> Stat {
         let mut stat = node.stat;
         // With the new owner, setuid and setgid would grant root's rights.
-        stat.st_mode = without_group_write(stat.st_mode) & 0o1777;
-        (stat.st_uid, stat.st_gid) = if is_private(stat.st_mode) { self.owner } else { (0, 0) };
+        set_mode(&mut stat, without_group_write(mode_of(&node.stat)) & 0o1777);
+        (stat.st_uid, stat.st_gid) = if is_private(mode_of(&stat)) { self.owner } else { (0, 0) };
         (stat.st_mtime, stat.st_mtime_nsec, stat.st_rdev) = (0, 0, 0);
         stat
     }
@@ -316,7 +315,7 @@ impl Lister {
             self.omitted.add(path);
             return Ok(None);
         }
-        if is_private(stat.st_mode) {
+        if is_private(mode_of(&stat)) {
             self.private.add(path);
         }
         if node.kind() == FileType::Directory {
