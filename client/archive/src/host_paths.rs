@@ -10,6 +10,7 @@ use berth_wire::binds::{PathKind, PathState};
 use rustix::fs::{Mode, OFlags};
 
 use crate::digest::Writer;
+use crate::pack::entries::linux_mode;
 use crate::pack::portable::{MAX_COPY_BYTES, MAX_COPY_ENTRIES, without_group_write};
 
 /// Files that only keep a directory in version control, or that a file manager has left there.
@@ -129,7 +130,11 @@ fn hash(root: &Path, entries: &[(PathBuf, Metadata)]) -> io::Result<String> {
     for (path, metadata) in entries {
         writer.write_all(path.strip_prefix(root).unwrap_or(path).as_os_str().as_bytes())?;
         // A directory inherits its setgid bit from the one that holds the checkout.
-        write!(writer, "\0{:o}\0", without_group_write(metadata.mode()) & !0o2000)?;
+        write!(
+            writer,
+            "\0{:o}\0",
+            without_group_write(linux_mode(metadata.mode())) & !0o2000
+        )?;
         if metadata.is_file() {
             write!(writer, "{}\0", metadata.len())?;
             io::copy(&mut open(path)?.take(metadata.len()), &mut writer)?;

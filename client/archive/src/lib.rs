@@ -19,7 +19,7 @@ pub use erase::erase;
 pub use gzip::GzipWriter;
 pub use host_paths::{path_digest, path_state};
 pub use id_map::{CAPABILITY_XATTR, IdMapping};
-pub use pack::entries::open_entry;
+pub use pack::entries::{linux_mode, open_entry};
 pub use pack::portable::{COPY_SUBPATH, CopyError, EntryCount, MountPoint, without_group_write};
 pub use pack::{
     MAX_PATH_BYTES, PackMode, WHITEOUT_PREFIX, canonical_digest, canonical_digest_and_size, end_archive, file_header,

@@ -9,14 +9,12 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{
-    AtFlags, Dev, Dir, FileType, OFlags, Stat, fgetxattr, flistxattr, fstat, getxattr, major, minor, readlinkat, statat,
-};
+use rustix::fs::{Dev, Dir, FileType, OFlags, Stat, fgetxattr, flistxattr, fstat, getxattr, major, minor, readlinkat};
 use rustix::io::Errno;
 
 use crate::digest;
 use crate::id_map::{CAPABILITY_XATTR, IdMapping};
-use entries::{mode_of, open_entry};
+use entries::{mode_of, open_entry, stat_entry};
 
 /// Maximum length of a name or link target: Linux's `PATH_MAX`.
 pub const MAX_PATH_BYTES: usize = 4096;
@@ -213,7 +211,7 @@ impl<'a> Packer<'a> {
         relative: &[u8],
         depth: usize,
     ) -> io::Result<()> {
-        let stat = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        let stat = match stat_entry(parent, name) {
             // Skip a file that was deleted while the archive was being written.
             Err(Errno::NOENT) => return Ok(()),
             stat => stat?,
@@ -605,18 +603,23 @@ fn read_xattrs(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let Ok(length) = flistxattr(file, names.as_mut_slice()) else {
         return Vec::new();
     };
-    let kept =
-        |name: &&[u8]| *name == CAPABILITY_XATTR || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."));
     let value = |name: &[u8]| {
         let mut value = vec![0; MAX_XATTR_BYTES];
         let length = fgetxattr(file, name, value.as_mut_slice()).ok()?;
         value.truncate(length);
         Some((name.to_vec(), value))
     };
-    let mut names: Vec<&[u8]> = names[..length].split(|byte| *byte == 0).filter(kept).collect();
+    let mut names: Vec<&[u8]> = names[..length]
+        .split(|byte| *byte == 0)
+        .filter(|name| is_archived_xattr(name))
+        .collect();
     // Sort to keep the archive deterministic: `flistxattr` returns names in no particular order.
     names.sort_unstable();
     names.into_iter().filter_map(value).collect()
+}
+
+fn is_archived_xattr(name: &[u8]) -> bool {
+    name == CAPABILITY_XATTR || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
 }
 
 fn is_opaque(directory: &OwnedFd) -> bool {

@@ -2,10 +2,14 @@
 
 use std::os::fd::OwnedFd;
 
-use rustix::fs::{Mode, OFlags, RawMode, Stat};
+use rustix::fs::{AtFlags, Mode, OFlags, RawMode, Stat, statat};
 use rustix::io::Result;
 
 use super::PackMode;
+
+/// `S_IFMT` and `S_IFLNK`, which are the same on both systems.
+const TYPE_MASK: u32 = 0o170_000;
+const SYMLINK_TYPE: u32 = 0o120_000;
 
 /// Opens an entry below `parent` without following symlinks or, in `OneFileSystem` mode, crossing mounts.
 pub fn open_entry(parent: &OwnedFd, name: &[u8], flags: OFlags, mode: PackMode) -> Result<OwnedFd> {
@@ -58,6 +62,24 @@ fn open_by_components(parent: &OwnedFd, path: &[u8], flags: OFlags, mode: PackMo
         )?);
     }
     open(directory.as_ref().unwrap_or(parent), last, flags)
+}
+
+/// A type and permissions as Linux reports them. There a symlink has all permissions, whereas macOS applies the umask.
+#[must_use]
+pub fn linux_mode(mode: u32) -> u32 {
+    if mode & TYPE_MASK == SYMLINK_TYPE {
+        mode | 0o777
+    } else {
+        mode
+    }
+}
+
+/// Describes an entry with its [`linux_mode`], without following a symlink.
+pub(super) fn stat_entry(parent: &OwnedFd, name: &[u8]) -> Result<Stat> {
+    let mut stat = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    let mode = linux_mode(mode_of(&stat));
+    set_mode(&mut stat, mode);
+    Ok(stat)
 }
 
 /// The type and permissions.
@@ -125,5 +147,14 @@ mod tests {
         let open = |mode| open_by_components(&root, b"dev", OFlags::NOFOLLOW, mode).err();
         assert_eq!(open(PackMode::OneFileSystem), Some(Errno::XDEV));
         assert_eq!(open(PackMode::Everything), None);
+    }
+
+    #[test]
+    fn only_a_symlink_gets_all_permissions() {
+        assert_eq!(linux_mode(0o120_755), 0o120_777);
+        assert_eq!(linux_mode(0o120_700), 0o120_777);
+        for file_directory_or_device in [0o100_600, 0o040_755, 0o020_600] {
+            assert_eq!(linux_mode(file_directory_or_device), file_directory_or_device);
+        }
     }
 }

@@ -12,10 +12,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use berth_wire::maps::CollectMap as _;
-use rustix::fs::{AtFlags, Dir, FileType, OFlags, Stat, fstat, readlinkat, statat};
+use rustix::fs::{Dir, FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 
-use super::entries::{mode_of, open_entry, set_mode};
+use super::entries::{mode_of, open_entry, set_mode, stat_entry};
 use super::{DEPTH_LIMIT, MAX_PATH_BYTES, PackMode, Packer, WHITEOUT_PREFIX, end_archive, file_size, join_path};
 
 /// The name of the file or directory in the image of a copy.
@@ -299,7 +299,7 @@ impl Lister {
         if is_too_long || name.starts_with(WHITEOUT_PREFIX) {
             return Err(CopyError::at(path, io::Error::other("an image cannot have this path")));
         }
-        let stat = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        let stat = match stat_entry(parent, name) {
             Err(Errno::NOENT) => return Ok(None),
             stat => stat.map_err(failed)?,
         };

@@ -65,3 +65,11 @@ fn pax_record_length_includes_its_own_digits() {
         assert_eq!(declared, records.len(), "{length}");
     }
 }
+
+#[test]
+fn the_xattrs_of_macos_are_not_archived() {
+    assert!(is_archived_xattr(b"user.checksum"));
+    for name in ["com.apple.provenance", "com.apple.quarantine", "com.apple.ResourceFork"] {
+        assert!(!is_archived_xattr(name.as_bytes()), "{name}");
+    }
+}

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use anyhow::Context as _;
 use berth_archive::digest::{Writer as DigestWriter, sha256 as digest_of};
-use berth_archive::without_group_write;
+use berth_archive::{linux_mode, without_group_write};
 
 use super::contexts::NamedBuildContexts;
 use super::{ContextSource, is_remote, local_build_context};
@@ -37,7 +37,7 @@ impl DigestForm {
     pub(crate) const OLDER: [Self; 3] = [Self::WithoutTags, Self::Exact, Self::GroupWritable];
 
     fn mode(self, metadata: &fs::Metadata) -> u32 {
-        let mode = metadata.mode();
+        let mode = linux_mode(metadata.mode());
         match self {
             Self::Exact => mode,
             Self::GroupWritable => mode | ((mode & 0o200) >> 3),
