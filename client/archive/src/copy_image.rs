@@ -8,6 +8,7 @@ use berth_wire::labels::COMPOSE_COPY_LABEL;
 
 use crate::digest;
 use crate::gzip::GzipWriter;
+use crate::local_system::LocalSystem;
 use crate::pack::portable::{CopyError, EntryCount, MountPoint, PortableTree};
 use crate::pack::{end_archive, file_header, pack_text_file};
 
@@ -31,7 +32,7 @@ impl CopyImage {
         mount_points: &BTreeMap<PathBuf, MountPoint>,
         owner: (u32, u32),
     ) -> Result<Self, CopyError> {
-        let tree = PortableTree::list(project, source, mount_points, owner)?;
+        let tree = PortableTree::list(project, source, mount_points, owner, LocalSystem::CURRENT)?;
         Self::of(tree, String::new())
     }
 

@@ -10,6 +10,7 @@ use berth_wire::binds::{PathKind, PathState};
 use rustix::fs::{Mode, OFlags};
 
 use crate::digest::Writer;
+use crate::local_system::LocalSystem;
 use crate::pack::entries::linux_mode;
 use crate::pack::portable::{MAX_COPY_BYTES, MAX_COPY_ENTRIES, without_group_write};
 
@@ -52,7 +53,7 @@ pub fn path_state(path: &Path) -> PathState {
         };
     };
     let kind = match (metadata.is_dir(), metadata.is_file()) {
-        (true, _) if is_empty(path).unwrap_or(false) => PathKind::EmptyDirectory,
+        (true, _) if is_empty(path, LocalSystem::CURRENT).unwrap_or(false) => PathKind::EmptyDirectory,
         (true, _) => PathKind::Directory,
         (_, true) if metadata.len() == 0 => PathKind::EmptyFile,
         (_, true) => PathKind::File,
@@ -72,14 +73,19 @@ pub fn path_state(path: &Path) -> PathState {
 /// cannot be read, or exceeds the limits of a copy.
 #[must_use]
 pub fn path_digest(path: &Path) -> String {
-    list(path).and_then(|entries| hash(path, &entries)).unwrap_or_default()
+    list(path, LocalSystem::CURRENT)
+        .and_then(|entries| hash(path, &entries))
+        .unwrap_or_default()
 }
 
-fn is_empty(root: &Path) -> io::Result<bool> {
+fn is_empty(root: &Path, system: LocalSystem) -> io::Result<bool> {
     let (mut pending, mut count) = (vec![root.to_owned()], 0);
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
+            if system.is_metadata_file(entry.file_name().as_bytes()) {
+                continue;
+            }
             if entry.file_type()?.is_dir() && count < MAX_EMPTY_DIRECTORIES {
                 count += 1;
                 pending.push(entry.path());
@@ -103,13 +109,14 @@ fn is_binary(path: &Path) -> io::Result<bool> {
 }
 
 /// The sorted entries of a tree, with its root.
-fn list(root: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
+fn list(root: &Path, system: LocalSystem) -> io::Result<Vec<(PathBuf, Metadata)>> {
     let (mut entries, mut pending, mut bytes) = (Vec::new(), vec![(root.to_owned(), fs::metadata(root)?)], 0);
     while let Some((path, metadata)) = pending.pop() {
         if metadata.is_dir() {
             for entry in fs::read_dir(&path)?.take(MAX_COPY_ENTRIES + 2) {
                 let entry = entry?;
-                if entry.file_name() != ".git" {
+                let name = entry.file_name();
+                if name != ".git" && !system.is_metadata_file(name.as_bytes()) {
                     pending.push((entry.path(), entry.metadata()?));
                 }
             }
@@ -194,5 +201,21 @@ mod tests {
         ] {
             assert_ne!(other, first);
         }
+    }
+
+    #[test]
+    fn the_files_of_the_finder_are_no_content_on_a_mac() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let digest = |system| hash(root, &list(root, system).unwrap()).unwrap();
+        write(root, "a/.gitkeep", "", 0o644);
+        let clean = digest(LocalSystem::Linux);
+
+        write(root, ".DS_Store", "x", 0o644);
+        write(root, "a/._.gitkeep", "x", 0o644);
+        assert_eq!(digest(LocalSystem::MacOs), clean);
+        assert_ne!(digest(LocalSystem::Linux), clean);
+        assert!(is_empty(root, LocalSystem::MacOs).unwrap());
+        assert!(!is_empty(root, LocalSystem::Linux).unwrap());
     }
 }

@@ -9,6 +9,7 @@ mod erase;
 mod gzip;
 mod host_paths;
 mod id_map;
+mod local_system;
 mod pack;
 mod patterns;
 mod text;
@@ -19,6 +20,7 @@ pub use erase::erase;
 pub use gzip::GzipWriter;
 pub use host_paths::{path_digest, path_state};
 pub use id_map::{CAPABILITY_XATTR, IdMapping};
+pub use local_system::LocalSystem;
 pub use pack::entries::{linux_mode, open_entry};
 pub use pack::portable::{COPY_SUBPATH, CopyError, EntryCount, MountPoint, without_group_write};
 pub use pack::{

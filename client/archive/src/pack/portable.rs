@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use super::entries::{mode_of, open_entry, set_mode, stat_entry};
 use super::{DEPTH_LIMIT, MAX_PATH_BYTES, PackMode, Packer, WHITEOUT_PREFIX, end_archive, file_size, join_path};
+use crate::local_system::LocalSystem;
 
 /// The name of the file or directory in the image of a copy.
 pub const COPY_SUBPATH: &str = "content";
@@ -162,6 +163,7 @@ impl PortableTree {
         source: &Path,
         mount_points: &BTreeMap<PathBuf, MountPoint>,
         owner: (u32, u32),
+        system: LocalSystem,
     ) -> Result<Self, CopyError> {
         let (project, source) = (resolve(project)?, resolve(source)?);
         let Ok(relative) = source.strip_prefix(&project) else {
@@ -175,7 +177,11 @@ impl PortableTree {
             .collect_map();
         let mut lister = Lister {
             hidden: mount_points.keys().map(|point| path.join(point)).collect(),
-            ..Lister::default()
+            system,
+            entries: 0,
+            bytes: 0,
+            private: EntryCount::default(),
+            omitted: EntryCount::default(),
         };
         let root = lister.list(&project, path.as_os_str().as_bytes(), &path, 1)?;
         let mut root = root.ok_or(CopyError::NotAFile)?;
@@ -281,10 +287,10 @@ fn follow_links(root: &Path, path: &Path) -> Option<PathBuf> {
     None
 }
 
-#[derive(Default)]
 struct Lister {
     /// The paths that other mounts cover.
     hidden: Vec<PathBuf>,
+    system: LocalSystem,
     entries: usize,
     bytes: u64,
     private: EntryCount,
@@ -341,7 +347,7 @@ impl Lister {
         for entry in Dir::read_from(directory).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name().to_bytes().to_vec();
             // No two clones have the same `.git`.
-            if !matches!(name.as_slice(), b"." | b".." | b".git") {
+            if !matches!(name.as_slice(), b"." | b".." | b".git") && !self.system.is_metadata_file(&name) {
                 self.entries += 1;
                 names.push(name);
             }

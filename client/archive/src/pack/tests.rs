@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use super::*;
+use crate::LocalSystem;
 
 fn pack_to_bytes(path: &Path, mode: PackMode) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -72,4 +73,24 @@ fn the_xattrs_of_macos_are_not_archived() {
     for name in ["com.apple.provenance", "com.apple.quarantine", "com.apple.ResourceFork"] {
         assert!(!is_archived_xattr(name.as_bytes()), "{name}");
     }
+}
+
+#[test]
+fn a_copy_from_a_mac_lacks_the_files_of_the_finder() {
+    let root = tempfile::tempdir().unwrap();
+    let site = root.path().join("site");
+    fs::create_dir_all(site.join("images")).unwrap();
+    fs::write(site.join("images/logo"), "x").unwrap();
+    let layer = |system| {
+        let tree = portable::PortableTree::list(root.path(), &site, &BTreeMap::new(), (0, 0), system).unwrap();
+        let mut bytes = Vec::new();
+        tree.write(&mut bytes).unwrap();
+        digest::sha256(&bytes)
+    };
+    let clean = layer(LocalSystem::Linux);
+
+    fs::write(site.join(".DS_Store"), "x").unwrap();
+    fs::write(site.join("images/._logo"), "x").unwrap();
+    assert_eq!(layer(LocalSystem::MacOs), clean);
+    assert_ne!(layer(LocalSystem::Linux), clean);
 }

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
-use berth_archive::{path_digest, path_state};
+use berth_archive::{LocalSystem, path_digest, path_state};
 use berth_compose::{
     BindPlanner, BindRequest, Checkout, CopyRequest, EngineCall, Plan, Project, UpOptions, names,
     record_before_removal, service_name_of,
@@ -84,7 +84,7 @@ impl Checkout for LocalCheckout {
                 left -= 1;
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                     pending.push_back(entry.path());
-                } else {
+                } else if !LocalSystem::CURRENT.is_metadata_file(entry.file_name().as_encoded_bytes()) {
                     names.push(entry.file_name().to_string_lossy().into_owned());
                 }
             }

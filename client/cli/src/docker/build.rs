@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use berth_archive::{IgnoreRules, PackMode, decode_text, end_archive, pack_directory, pack_text_file};
+use berth_archive::{IgnoreRules, LocalSystem, PackMode, decode_text, end_archive, pack_directory, pack_text_file};
 use berth_registry::{Registries, RegistryOptions, encode_map_header};
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::build_context::MAX_DOCKERFILE_BYTES;
@@ -220,7 +220,7 @@ fn excluded_paths(directory: &Path, ignored: &Path, dockerfile: &str) -> anyhow:
     };
     let ignored = IgnoreRules::parse(&decode_text(&text)).with_context(|| ignored.display().to_string())?;
     let mut excluded = Vec::new();
-    collect_excluded(directory, "", &ignored, dockerfile, &mut excluded)?;
+    collect_excluded(directory, "", &ignored, dockerfile, LocalSystem::CURRENT, &mut excluded)?;
     Ok(excluded)
 }
 
@@ -268,6 +268,7 @@ fn collect_excluded(
     relative: &str,
     ignored: &IgnoreRules,
     dockerfile: &str,
+    system: LocalSystem,
     excluded: &mut Vec<Vec<u8>>,
 ) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
@@ -275,10 +276,18 @@ fn collect_excluded(
         let path = format!("{relative}{}", entry.file_name().to_string_lossy());
         let is_needed = path == dockerfile || path == ".dockerignore" || dockerfile.starts_with(&format!("{path}/"));
         let is_directory = entry.file_type()?.is_dir();
-        if ignored.excludes(&path) && !is_needed && !(is_directory && ignored.has_negations()) {
+        let is_ignored = ignored.excludes(&path) && !(is_directory && ignored.has_negations());
+        if (is_ignored || system.is_metadata_file(entry.file_name().as_encoded_bytes())) && !is_needed {
             excluded.push(path.into_bytes());
         } else if is_directory {
-            collect_excluded(&entry.path(), &format!("{path}/"), ignored, dockerfile, excluded)?;
+            collect_excluded(
+                &entry.path(),
+                &format!("{path}/"),
+                ignored,
+                dockerfile,
+                system,
+                excluded,
+            )?;
         }
     }
     Ok(())
@@ -369,4 +378,26 @@ fn collect_secrets(
         "--secret: {size} bytes are more than {MAX_SECRETS_BYTES}"
     );
     Ok(secrets)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mac_does_not_send_the_files_of_the_finder() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("src")).unwrap();
+        for name in [".DS_Store", "src/main", "src/._main"] {
+            fs::write(root.path().join(name), "").unwrap();
+        }
+        let excluded = |system| {
+            let (rules, mut paths) = (IgnoreRules::parse("").unwrap(), Vec::new());
+            collect_excluded(root.path(), "", &rules, "Dockerfile", system, &mut paths).unwrap();
+            paths.sort();
+            paths
+        };
+        assert_eq!(excluded(LocalSystem::MacOs), [&b".DS_Store"[..], b"src/._main"]);
+        assert!(excluded(LocalSystem::Linux).is_empty());
+    }
 }

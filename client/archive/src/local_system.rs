@@ -1,0 +1,26 @@
+//! The operating system whose files are read. It is a value, so that the tests on Linux also cover the rules for macOS.
+
+/// The operating system of this machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocalSystem {
+    /// Every host, and some clients.
+    Linux,
+    /// Only a client.
+    MacOs,
+}
+
+impl LocalSystem {
+    /// The one that this program is built for.
+    pub const CURRENT: Self = if cfg!(target_os = "macos") {
+        Self::MacOs
+    } else {
+        Self::Linux
+    };
+
+    /// Whether the system writes files of this name by itself, so that they are no part of a project. The Finder keeps
+    /// a window's layout in `.DS_Store`, and `._NAME` has the xattrs of `NAME` on a volume that cannot store them.
+    #[must_use]
+    pub fn is_metadata_file(self, name: &[u8]) -> bool {
+        self == Self::MacOs && (name == b".DS_Store" || name.starts_with(b"._"))
+    }
+}
