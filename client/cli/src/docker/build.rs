@@ -202,6 +202,11 @@ fn local_build_context(args: &BuildArgs, inline: Option<String>) -> anyhow::Resu
     if dockerfile.is_none() && !root.join(&name).is_file() {
         anyhow::bail!("{}: there is no such file", root.join(&name).display());
     }
+    let name = if dockerfile.is_none() {
+        listed_spelling(&root, name)
+    } else {
+        name
+    };
     let own = root.join(format!("{name}.dockerignore"));
     let ignored = if own.exists() { own } else { root.join(".dockerignore") };
     let files = ContextSource::Directory {
@@ -210,6 +215,18 @@ fn local_build_context(args: &BuildArgs, inline: Option<String>) -> anyhow::Resu
         dockerfile,
     };
     Ok((files, name))
+}
+
+/// The name under which `directory` lists an existing file, and so its name in the archive. A file system that ignores
+/// case also finds `dockerfile` as `Dockerfile`, but the engine would not.
+fn listed_spelling(directory: &Path, name: String) -> String {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let mut spellings = Vec::from_iter(names.filter(|listed| listed.eq_ignore_ascii_case(&name)));
+    if spellings.contains(&name) {
+        return name;
+    }
+    spellings.pop().unwrap_or(name)
 }
 
 /// The paths in a directory that a `.dockerignore` file excludes.
@@ -399,5 +416,20 @@ mod tests {
         };
         assert_eq!(excluded(LocalSystem::MacOs), [&b".DS_Store"[..], b"src/._main"]);
         assert!(excluded(LocalSystem::Linux).is_empty());
+    }
+
+    #[test]
+    fn the_engine_gets_the_dockerfiles_name_as_it_is_listed() {
+        let root = tempfile::tempdir().unwrap();
+        let spelling = |name: &str| listed_spelling(root.path(), name.to_owned());
+        fs::write(root.path().join("dockerfile"), "").unwrap();
+        assert_eq!(spelling("Dockerfile"), "dockerfile");
+        assert_eq!(spelling("web/Dockerfile"), "web/Dockerfile");
+
+        // Where case counts, this is a second file.
+        if File::create_new(root.path().join("Dockerfile")).is_ok() {
+            assert_eq!(spelling("Dockerfile"), "Dockerfile");
+            assert_eq!(spelling("dockerfile"), "dockerfile");
+        }
     }
 }
