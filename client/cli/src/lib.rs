@@ -28,6 +28,7 @@ mod lease;
 pub mod log;
 mod password;
 mod progress;
+mod random;
 mod remote;
 mod services;
 mod shell;

@@ -359,6 +359,5 @@ fn one_off_container_options(args: &ComposeRunArgs) -> Result<OneOffOptions, Fai
 
 /// Twelve random hex digits that make a one-off container's name unique.
 fn random_name_suffix() -> std::io::Result<String> {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
-    Ok(id.chars().filter(char::is_ascii_hexdigit).take(12).collect())
+    crate::random::hex::<6>()
 }

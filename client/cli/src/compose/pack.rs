@@ -15,6 +15,10 @@ use tokio::net::unix::pipe::Receiver;
 use super::state::inspect_all;
 use crate::exit::{FAILED, Failure};
 use crate::progress::Progress;
+use crate::random;
+
+/// Too many to guess.
+const SALT_BYTES: usize = 16;
 
 /// What a copy depends on, besides the files.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +63,7 @@ pub(super) fn pack(source: &CopySource) -> Result<PackedCopy, CopyError> {
         (image, _) => image?,
     };
     if source.is_single_use {
-        image = image.salted(std::fs::read_to_string("/proc/sys/kernel/random/uuid")?)?;
+        image = image.salted(random::hex::<SALT_BYTES>()?)?;
     }
     // The image's user would not settle it: many start as root and then change to another.
     let private = describe(image.private()).filter(|_| owner.is_none()).map(|entries| {

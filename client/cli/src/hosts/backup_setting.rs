@@ -101,8 +101,7 @@ pub(crate) fn read_access(location: &str, env: Option<&Path>, key: &Path) -> Res
 
 /// Returns once the key is on the disk: without it, the repository would be useless.
 fn create_key(path: &Path) -> io::Result<()> {
-    let mut random = [0_u8; 32];
-    rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())?;
+    let random = crate::random::bytes::<32>()?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = writeln!(file, "{}", URL_SAFE_NO_PAD.encode(random))
         .and_then(|()| file.sync_all())

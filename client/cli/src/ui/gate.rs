@@ -8,7 +8,8 @@ use std::io;
 use hyper::HeaderMap;
 use hyper::header::{HOST, ORIGIN};
 use ring::digest::{SHA256, digest};
-use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::random;
 
 /// Too many to guess.
 const TOKEN_BYTES: usize = 16;
@@ -25,12 +26,9 @@ pub(super) struct Gate {
 
 impl Gate {
     pub(super) fn new(port: u16) -> io::Result<Self> {
-        let mut bytes = [0; TOKEN_BYTES];
-        let filled = SystemRandom::new().fill(&mut bytes);
-        filled.map_err(|_| io::Error::other("the system has no random numbers"))?;
         Ok(Self {
             port,
-            token: format!("token-{:032x}", u128::from_be_bytes(bytes)),
+            token: format!("token-{}", random::hex::<TOKEN_BYTES>()?),
         })
     }
 

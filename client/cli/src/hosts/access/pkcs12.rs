@@ -6,10 +6,11 @@ use std::num::NonZeroU32;
 use aes::Aes256;
 use aes::cipher::{Array, BlockCipherEncrypt as _, KeyInit as _};
 use ring::digest::{SHA256, digest};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::{hmac, pbkdf2};
 use yasna::models::ObjectIdentifier;
 use yasna::{Tag, construct_der};
+
+use crate::random;
 
 /// Few are enough, since the password is random.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(2_048).unwrap();
@@ -31,10 +32,10 @@ type Der = Vec<u8>;
 
 /// Returns the file and its new password. `certificate` is DER, and `key` is PKCS #8.
 pub(super) fn encode(name: &str, certificate: &[u8], key: &[u8]) -> anyhow::Result<(Vec<u8>, String)> {
-    let password: String = random::<12>()?.iter().map(|byte| format!("{byte:02x}")).collect();
+    let password = random::hex::<12>()?;
     let attributes = set(&[
         typed(FRIENDLY_NAME, set(&[construct_der(|der| der.write_bmp_string(name))])),
-        typed(LOCAL_KEY_ID, set(&[octets(&random::<20>()?)])),
+        typed(LOCAL_KEY_ID, set(&[octets(&random::bytes::<20>()?)])),
     ]);
     let safe = |kind, value| {
         data(&sequence(&[sequence(&[
@@ -47,7 +48,7 @@ pub(super) fn encode(name: &str, certificate: &[u8], key: &[u8]) -> anyhow::Resu
         safe(CERTIFICATE_BAG, typed(X509_CERTIFICATE, explicit(octets(certificate)))),
         safe(SHROUDED_KEY_BAG, encrypt(key, &password)?),
     ]);
-    let salt = random::<16>()?;
+    let salt = random::bytes::<16>()?;
     let tag = hmac::sign(&mac_key(&password, &salt), &contents);
     let mac = sequence(&[typed(SHA_256, null()), octets(tag.as_ref())]);
     let mac = sequence(&[mac, octets(&salt), integer(ITERATIONS.get())]);
@@ -56,7 +57,7 @@ pub(super) fn encode(name: &str, certificate: &[u8], key: &[u8]) -> anyhow::Resu
 
 /// An `EncryptedPrivateKeyInfo` with PBES2 (RFC 8018).
 fn encrypt(key: &[u8], password: &str) -> anyhow::Result<Der> {
-    let (salt, iv, mut secret) = (random::<16>()?, random::<AES_BLOCK_BYTES>()?, [0; 32]);
+    let (salt, iv, mut secret) = (random::bytes::<16>()?, random::bytes::<AES_BLOCK_BYTES>()?, [0; 32]);
     pbkdf2::derive(
         pbkdf2::PBKDF2_HMAC_SHA256,
         ITERATIONS,
@@ -98,15 +99,6 @@ fn mac_key(password: &str, salt: &[u8]) -> hmac::Key {
         state = digest(&SHA256, &state).as_ref().to_vec();
     }
     hmac::Key::new(hmac::HMAC_SHA256, &state)
-}
-
-fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    anyhow::ensure!(
-        SystemRandom::new().fill(&mut bytes).is_ok(),
-        "cannot get random numbers"
-    );
-    Ok(bytes)
 }
 
 fn sequence(items: &[Der]) -> Der {
