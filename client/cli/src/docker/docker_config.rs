@@ -258,10 +258,32 @@ fn run_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option
     let output = child.wait_with_output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
-        if action != "store" && text.contains("not found") {
+        if action != "store" && is_missing_entry(&text) {
             return Ok(None);
         }
         bail!("{program} {action}: {}", text.trim());
     }
     Ok(Some(text.into_owned()))
+}
+
+/// Whether a failed credential helper only lacks the entry. Its protocol has no other sign of that than the text.
+fn is_missing_entry(output: &str) -> bool {
+    // For `erase`, osxkeychain may pass on the keychain's own message.
+    output.contains("not found") || output.contains("could not be found in the keychain")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_keychain_entry_is_no_error() {
+        assert!(is_missing_entry("credentials not found in native keychain\n"));
+        assert!(is_missing_entry(
+            "The specified item could not be found in the keychain.\n"
+        ));
+        assert!(!is_missing_entry(
+            "The user name or passphrase you entered is not correct.\n"
+        ));
+    }
 }
