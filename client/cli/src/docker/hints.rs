@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Error;
+use berth_archive::LocalSystem;
 use berth_sdk::{Endpoint, SdkError};
 use berth_wire::failure::chain;
 use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
@@ -15,11 +16,17 @@ use crate::in_container::is_in_container;
 /// Error message suffixes that mean nothing is listening on an endpoint.
 const NOT_LISTENING_SUFFIXES: [&str; 2] = ["connection refused", "no such file or directory"];
 
+/// How the default endpoints name this machine.
+const LOOPBACK_NAMES: [&str; 2] = ["127.0.0.1", "localhost"];
+
 const ACCESS_PORT_HINT: &str = "a host closes this port while it has no valid grant or reaches no majority of the \
     store. Try another with BERTH_ACCESS_HOST, or check its state on the host itself";
 
 const STORE_HINT: &str =
     "is the store running? `systemctl start berth` or `berth serve` starts it with an engine, `berth store` alone";
+
+/// Replaces the advice to start a server, which a Mac cannot run.
+const MAC_HINT: &str = "Berth's servers run only on Linux. Name a host with -H ssh://HOST, BERTH_HOST or --context";
 
 /// etcd's cause if a request has no user with the permission. Denials of grants and containers have their own.
 const INSUFFICIENT_CREDENTIALS: &str = "Insufficient credentials";
@@ -37,6 +44,10 @@ pub fn with_user_hint(cause: &str) -> String {
 
 /// Formats an error, appending a hint if one is known.
 pub(crate) fn with_hint(error: &Error) -> String {
+    with_hint_on(LocalSystem::CURRENT, error)
+}
+
+fn with_hint_on(system: LocalSystem, error: &Error) -> String {
     let Some(sdk_error) = error.chain().find_map(|cause| cause.downcast_ref::<SdkError>()) else {
         return format!("{error:#}");
     };
@@ -44,13 +55,13 @@ pub(crate) fn with_hint(error: &Error) -> String {
     if matches!(sdk_error, SdkError::Store { cause, .. } if cause == INSUFFICIENT_CREDENTIALS) {
         return format!("{text}: {USER_HINT}");
     }
-    match connection_error_hint(sdk_error) {
+    match connection_error_hint(sdk_error, system) {
         Some(hint) => format!("{text}: {hint}"),
         None => text,
     }
 }
 
-fn connection_error_hint(error: &SdkError) -> Option<String> {
+fn connection_error_hint(error: &SdkError, system: LocalSystem) -> Option<String> {
     let is_closed = |port: &u16| error.chain().ends_with(&format!(":{port}: connection refused"));
     if [KEYS_PORT, DOCKER_PORT].iter().any(is_closed) {
         return Some(ACCESS_PORT_HINT.to_owned());
@@ -65,7 +76,10 @@ fn connection_error_hint(error: &SdkError) -> Option<String> {
     }
     if let SdkError::NoEndpoint(texts) = error {
         let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
-        return texts.iter().all(is_not_listening).then(|| STORE_HINT.to_owned());
+        let is_local = |text: &String| LOOPBACK_NAMES.iter().any(|name| text.contains(name));
+        let is_on_mac = system == LocalSystem::MacOs && texts.iter().all(is_local);
+        let hint = if is_on_mac { MAC_HINT } else { STORE_HINT };
+        return texts.iter().all(is_not_listening).then(|| hint.to_owned());
     }
     let SdkError::Connect { endpoint, source } = error else {
         return None;
@@ -74,6 +88,12 @@ fn connection_error_hint(error: &SdkError) -> Option<String> {
         return Some(format!("{} may use it", allowed_users(path)));
     }
     matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused).then(|| {
+        let is_local = matches!(endpoint, Endpoint::Unix(_))
+            || matches!(endpoint, Endpoint::Tcp { host, .. } if LOOPBACK_NAMES.contains(&host.as_str()));
+        if system == LocalSystem::MacOs && is_local {
+            return MAC_HINT.to_owned();
+        }
+
         let is_store = matches!(endpoint, Endpoint::Tcp { port: 2379 | 4001, .. });
         if is_in_container() && (is_store || matches!(endpoint, Endpoint::Unix(_))) {
             return "this is a container: run the command on a host, or start its server here".to_owned();
@@ -118,7 +138,10 @@ mod tests {
     fn error_message(kind: ErrorKind, endpoint: &str) -> String {
         let endpoint = Endpoint::parse(endpoint, None).expect("an endpoint");
         let source = io::Error::from(kind);
-        with_hint(&Error::new(SdkError::Connect { endpoint, source }).context("looking"))
+        with_hint_on(
+            LocalSystem::Linux,
+            &Error::new(SdkError::Connect { endpoint, source }).context("looking"),
+        )
     }
 
     #[test]
@@ -139,13 +162,29 @@ mod tests {
             closed.ends_with("only root and members of the group docker may use it"),
             "{closed}"
         );
-        let roots = error_message(ErrorKind::PermissionDenied, "unix:///proc/version");
+        let roots = error_message(ErrorKind::PermissionDenied, "unix:///etc/passwd");
         assert!(roots.ends_with("only root may use it"), "{roots}");
         assert!(error_message(ErrorKind::ConnectionRefused, "http://127.0.0.1:2379").ends_with(STORE_HINT));
         let late = error_message(ErrorKind::TimedOut, "tcp://127.0.0.1:1");
         assert!(!late.contains("running"), "{late}");
-        let store = |text: &str| with_hint(&SdkError::NoEndpoint(vec![text.to_owned()]).into());
+        let store = |text: &str| with_hint_on(LocalSystem::Linux, &SdkError::NoEndpoint(vec![text.to_owned()]).into());
         assert!(store("a: connection refused").contains("`berth store`"));
         assert!(!store("a did not respond within 5 s").contains("`berth store`"));
+    }
+
+    #[test]
+    fn a_mac_is_not_advised_to_start_a_server_of_its_own() {
+        let advises_host = |error: SdkError| with_hint_on(LocalSystem::MacOs, &error.into()).ends_with(MAC_HINT);
+        let refused = |endpoint| SdkError::Connect {
+            endpoint: Endpoint::parse(endpoint, None).expect("an endpoint"),
+            source: ErrorKind::ConnectionRefused.into(),
+        };
+        assert!(advises_host(refused("unix:///nowhere/s")));
+        assert!(advises_host(refused("http://127.0.0.1:2379")));
+        assert!(!advises_host(refused("tcp://host.example:2375")));
+
+        let no_store = |host| SdkError::NoEndpoint(vec![format!("http://{host}:2379: connection refused")]);
+        assert!(advises_host(no_store("127.0.0.1")));
+        assert!(!advises_host(no_store("host.example")));
     }
 }
