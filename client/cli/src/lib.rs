@@ -26,6 +26,7 @@ mod in_container;
 mod keys;
 mod lease;
 pub mod log;
+mod open_files;
 mod password;
 mod progress;
 mod random;
