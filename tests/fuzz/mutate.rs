@@ -75,9 +75,11 @@ impl FuzzRng {
 
 /// Loads a fuzz target's corpus as (file name, bytes), sorted by name.
 pub(crate) fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../tests/fuzz/corpus")
-        .join(target);
+    let folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let corpora = folders
+        .map(|dir| dir.join("tests/fuzz/corpus"))
+        .find(|dir| dir.exists());
+    let directory = corpora.unwrap().join(target);
     let mut files: Vec<(String, Vec<u8>)> = std::fs::read_dir(&directory)
         .unwrap_or_else(|error| panic!("{}: {error}", directory.display()))
         .map(|entry| {

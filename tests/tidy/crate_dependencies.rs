@@ -261,9 +261,9 @@ const PURE_CRATES: &[&str] = &[
     "client/wire",
     "client/compose",
     "client/etcd3",
-    "server/mvcc",
-    "server/store",
-    "server/replica",
+    "server/store/mvcc",
+    "server/store/core",
+    "server/store/replica",
     "runtime/plan",
     "runtime/scheduler",
 ];

@@ -30,7 +30,7 @@ const ACYCLIC_CRATES: [(&str, usize); 8] = [
     ("runtime/buildkit/src", 1),
     ("runtime/docker-api/src", 1),
     ("runtime/scheduler/src", 1),
-    ("server/node/src", 1),
+    ("server/store/node/src", 1),
 ];
 
 /// Maps each module to the modules that it references.

@@ -31,7 +31,7 @@ const BARE_COMMANDS: [(&str, &str); 14] = [
 const EXEMPT_PATHS: [&str; 7] = [
     "tests",
     "cluster-sim",
-    "server/sim",
+    "server/store/sim",
     "/examples/",
     "/demo",
     "cli/src/args",

@@ -114,7 +114,9 @@ fn has_checkout_path(line: &str) -> bool {
 #[test]
 fn no_todo_markers_or_machine_specific_paths() {
     assert!(has_checkout_path("cd \"/home/ann/berth/tests\"") && has_checkout_path("x=/root/berth/target/debug"));
-    assert!(!has_checkout_path("server/node/src/clients.rs") && !has_checkout_path("https://example.com/home/docs"));
+    assert!(
+        !has_checkout_path("server/store/node/src/clients.rs") && !has_checkout_path("https://example.com/home/docs")
+    );
     let marks = ["todo!(", "unimplemented!(", "FIXME", "XXX", "#[ignore]", "dbg!("];
     let mut violations = Vec::new();
     for path in repository_files() {
@@ -187,7 +189,7 @@ fn raft_rs_is_driven_in_one_file() {
         })
         .map(|path| path.display().to_string())
         .collect();
-    assert_no_violations("RawNode used outside server/replica/src/ready.rs", &violations);
+    assert_no_violations("RawNode used outside server/store/replica/src/ready.rs", &violations);
 }
 
 /// `Cargo.toml` enables debug assertions for few crates. In the others, a `debug_assert!` would silently check nothing.

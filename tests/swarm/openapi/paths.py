@@ -33,7 +33,7 @@ def slice_paths(prefix, pattern):
 
 def store_paths():
     # The paths that are served before the router are constants.
-    paths = set(re.findall(r'(?:\.(?:route|nest)\w*\(|=)\s*b?"(/berth/[^"]+)"', source("server/node/src/**/*.rs")))
+    paths = set(re.findall(r'(?:\.(?:route|nest)\w*\(|=)\s*b?"(/berth/[^"]+)"', source("server/store/node/src/**/*.rs")))
     paths.remove("/berth/hosts/{*path}")
     for pattern in re.findall(r"(?m)(?:^|\|) +\[(.*?)\](?=.* =>)", source("runtime/cluster/src/api/web_ui.rs")):
         paths.update(slice_paths("/berth/hosts", pattern))
@@ -50,7 +50,7 @@ def engine_paths():
 
 def mentioned_paths():
     """Every path in the servers' code, in case a route is written in a form that the functions above miss."""
-    code = source("server/node/src/**/*.rs", "runtime/cluster/src/**/*.rs", "runtime/docker-api/src/**/*.rs")
+    code = source("server/store/node/src/**/*.rs", "runtime/cluster/src/**/*.rs", "runtime/docker-api/src/**/*.rs")
     paths = set(re.findall(r'"(/berth/[^"?]+)', code)) - {"/berth/hosts/{*path}"}
     for pattern in re.findall(r'\["berth",([^\]]*)\]', code):
         paths.update(slice_paths("/berth", pattern))

@@ -1,6 +1,6 @@
 //! Fuzzing with pipelined random requests: each gets a response, none is a 5xx, and the member keeps working.
 
-#[path = "../../../../tests/fuzz/mutate.rs"]
+#[path = "../../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 
 use crate::client::{Client, HttpResponse, Server, TIMEOUT};

@@ -1,6 +1,6 @@
 //! Frames that well-behaved clients do not send, or send rarely.
 
-#[path = "../../../../tests/fuzz/mutate.rs"]
+#[path = "../../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 
 use crate::service::{Server, wait_until_idle, within_timeout};

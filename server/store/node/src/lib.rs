@@ -32,7 +32,7 @@ mod listen;
 mod membership;
 mod metrics;
 #[cfg(test)]
-#[path = "../../../tests/fuzz/mutate.rs"]
+#[path = "../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 mod node;
 mod pages;

@@ -5,7 +5,7 @@
     reason = "the lint spares test functions, but not what they call"
 )]
 
-#[path = "../../../tests/fuzz/mutate.rs"]
+#[path = "../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 
 use berth_store::{

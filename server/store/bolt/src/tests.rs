@@ -1,6 +1,6 @@
 //! Tests with snapshots written by etcd, snapshots written by this crate, and corrupt ones.
 
-#[path = "../../../tests/fuzz/mutate.rs"]
+#[path = "../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 
 use std::io::Cursor;
