@@ -1,5 +1,5 @@
 //! The built-in HTTPS ingress, with pebble as its CA. Clients, the CA and DNS run in the namespace of the LAN's bridge.
-//! `runtime/https/tests` covers malformed requests, slow clients and the limits.
+//! `runtime/cluster/https/tests` covers malformed requests, slow clients and the limits.
 
 mod availability;
 mod certificates;

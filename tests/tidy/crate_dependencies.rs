@@ -264,8 +264,8 @@ const PURE_CRATES: &[&str] = &[
     "server/store/mvcc",
     "server/store/core",
     "server/store/replica",
-    "runtime/plan",
-    "runtime/scheduler",
+    "runtime/engine/plan",
+    "runtime/cluster/scheduler",
 ];
 
 /// What `cargo metadata` reports about each workspace crate.

@@ -299,7 +299,9 @@ fn test_names() -> BTreeSet<String> {
     {
         let text = read_repository_file(path);
         // These suites have their own `main`, so their cases have no attribute.
-        if path.ends_with("runtime/exec/tests/tunnel.rs") || path.ends_with("runtime/exec/tests/https_process.rs") {
+        if path.ends_with("runtime/engine/exec/tests/tunnel.rs")
+            || path.ends_with("runtime/engine/exec/tests/https_process.rs")
+        {
             let cases = text.split("\nfn ").skip(1);
             names.extend(cases.filter_map(|rest| Some(rest.split_once('(')?.0.to_owned())));
         }

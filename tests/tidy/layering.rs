@@ -25,11 +25,11 @@ const SCHEDULER_LAYERS: [&[&str]; 9] = [
 const ACYCLIC_CRATES: [(&str, usize); 8] = [
     ("client/cli/src", 1),
     ("client/compose/src", 1),
-    ("runtime/cluster/src", 1),
-    ("runtime/engine/src", 2),
-    ("runtime/buildkit/src", 1),
-    ("runtime/docker-api/src", 1),
-    ("runtime/scheduler/src", 1),
+    ("runtime/cluster/core/src", 1),
+    ("runtime/engine/core/src", 2),
+    ("runtime/engine/buildkit/src", 1),
+    ("runtime/engine/docker-api/src", 1),
+    ("runtime/cluster/scheduler/src", 1),
     ("server/store/node/src", 1),
 ];
 
@@ -95,7 +95,7 @@ fn engine_layers_depend_only_on_lower_layers() {
         ENGINE_LAYERS.iter().position(|layer| *layer == level)
     };
     let mut violations = Vec::new();
-    for (module, deps) in module_graph("runtime/engine/src", 2) {
+    for (module, deps) in module_graph("runtime/engine/core/src", 2) {
         let above = deps.into_iter().filter(|dep| rank(dep) > rank(&module));
         violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
     }
@@ -109,7 +109,7 @@ fn scheduler_layers_depend_only_on_lower_layers() {
         layer.unwrap_or_else(|| panic!("{module} is in no layer"))
     };
     let mut violations = Vec::new();
-    for (module, deps) in module_graph("runtime/scheduler/src", 1) {
+    for (module, deps) in module_graph("runtime/cluster/scheduler/src", 1) {
         let above = deps.into_iter().filter(|dep| rank(dep) >= rank(&module));
         violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
     }

@@ -30,7 +30,7 @@ const BARE_COMMANDS: [(&str, &str); 14] = [
 /// Code that prints no messages, or whose examples are not advice.
 const EXEMPT_PATHS: [&str; 7] = [
     "tests",
-    "cluster-sim",
+    "cluster/sim",
     "server/store/sim",
     "/examples/",
     "/demo",
@@ -104,9 +104,11 @@ fn the_scheduler_takes_its_commands_from_remedies() {
     for (path, text) in shipped_literals() {
         let starts = ["`berth", "`compose", "docker service ", "docker node ", "compose up"];
         let has_command = names_command(&text) || starts.iter().any(|start| text.contains(start));
-        let is_in_causes = path.to_string_lossy().starts_with("runtime/scheduler/src/causes");
+        let is_in_causes = path
+            .to_string_lossy()
+            .starts_with("runtime/cluster/scheduler/src/causes");
         let words_remedy = !is_in_causes && text.contains("{abandon}");
-        if path.starts_with("runtime/scheduler") && (has_command || words_remedy) {
+        if path.starts_with("runtime/cluster/scheduler") && (has_command || words_remedy) {
             violations.push(format!("{}: {text}", path.display()));
         }
     }

@@ -67,7 +67,7 @@ fn unsafe_code_is_confined_to_one_module() {
     let mut violations = Vec::new();
     for path in rust_files() {
         let text = read_repository_file(&path);
-        let allowed = path.with_extension("").starts_with("runtime/exec/src/sys");
+        let allowed = path.with_extension("").starts_with("runtime/engine/exec/src/sys");
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             let word = ["unsafe ", "unsafe{"]
@@ -78,7 +78,10 @@ fn unsafe_code_is_confined_to_one_module() {
             }
         }
     }
-    assert_no_violations("unsafe code outside the module runtime/exec/src/sys", &violations);
+    assert_no_violations(
+        "unsafe code outside the module runtime/engine/exec/src/sys",
+        &violations,
+    );
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn every_crate_forbids_unsafe_code() {
         .collect();
     let violations: Vec<String> = roots
         .iter()
-        .filter(|path| !path.starts_with("runtime/exec"))
+        .filter(|path| !path.starts_with("runtime/engine/exec"))
         .filter(|path| !read_repository_file(path).contains("#![forbid(unsafe_code)]"))
         .map(|path| path.display().to_string())
         .collect();
@@ -226,7 +229,7 @@ fn shipped_code_shares_tasks_and_parsers() {
     let mut violations = Vec::new();
     for path in rust_files() {
         if is_test_file(&path)
-            || ["client/tasks", "runtime/cluster-sim"]
+            || ["client/tasks", "runtime/cluster/sim"]
                 .iter()
                 .any(|dir| path.starts_with(dir))
         {
@@ -262,7 +265,7 @@ fn the_cluster_reads_documents_as_types() {
     assert_eq!(count_string_indexes(sample), 2);
     let counts: Vec<(usize, PathBuf)> = rust_files()
         .into_iter()
-        .filter(|path| path.starts_with("runtime/scheduler") || path.starts_with("runtime/cluster"))
+        .filter(|path| path.starts_with("runtime/cluster/scheduler") || path.starts_with("runtime/cluster/core"))
         .filter(|path| !is_test_file(path))
         .map(|path| (count_string_indexes(&read_repository_file(&path)), path))
         .filter(|(count, _)| *count > 0)

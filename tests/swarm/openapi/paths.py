@@ -35,13 +35,13 @@ def store_paths():
     # The paths that are served before the router are constants.
     paths = set(re.findall(r'(?:\.(?:route|nest)\w*\(|=)\s*b?"(/berth/[^"]+)"', source("server/store/node/src/**/*.rs")))
     paths.remove("/berth/hosts/{*path}")
-    for pattern in re.findall(r"(?m)(?:^|\|) +\[(.*?)\](?=.* =>)", source("runtime/cluster/src/api/web_ui.rs")):
+    for pattern in re.findall(r"(?m)(?:^|\|) +\[(.*?)\](?=.* =>)", source("runtime/cluster/core/src/api/web_ui.rs")):
         paths.update(slice_paths("/berth/hosts", pattern))
     return paths
 
 
 def engine_paths():
-    code = source("runtime/cluster/src/**/*.rs", "runtime/docker-api/src/**/*.rs")
+    code = source("runtime/cluster/core/src/**/*.rs", "runtime/engine/docker-api/src/**/*.rs")
     paths = set(re.findall(r'\.(?:route|nest)\w*\(\s*"(/berth[^"]*)"', code))
     for pattern in re.findall(r',\s*\["berth",([^\]]*)\]\s*\)', code):
         paths.update(slice_paths("/berth", pattern))
@@ -50,7 +50,7 @@ def engine_paths():
 
 def mentioned_paths():
     """Every path in the servers' code, in case a route is written in a form that the functions above miss."""
-    code = source("server/store/node/src/**/*.rs", "runtime/cluster/src/**/*.rs", "runtime/docker-api/src/**/*.rs")
+    code = source("server/store/node/src/**/*.rs", "runtime/cluster/core/src/**/*.rs", "runtime/engine/docker-api/src/**/*.rs")
     paths = set(re.findall(r'"(/berth/[^"?]+)', code)) - {"/berth/hosts/{*path}"}
     for pattern in re.findall(r'\["berth",([^\]]*)\]', code):
         paths.update(slice_paths("/berth", pattern))

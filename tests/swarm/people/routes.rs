@@ -57,7 +57,7 @@ fn paths_in_source() -> BTreeSet<String> {
         ("http/image_routes", "/images"),
         ("http/networks", "/networks"),
     ] {
-        let text = read(format!("docker-api/src/{file}.rs").as_ref());
+        let text = read(format!("engine/docker-api/src/{file}.rs").as_ref());
         let function = text
             .split("async fn route(")
             .nth(1)
@@ -80,13 +80,13 @@ fn paths_in_source() -> BTreeSet<String> {
             paths.insert(prefix.to_owned() + &segments.collect::<String>());
         }
     }
-    let files = ["cluster/src/api", "cluster/src/api/backups"]
+    let files = ["cluster/core/src/api", "cluster/core/src/api/backups"]
         .into_iter()
         .flat_map(|directory| std::fs::read_dir(root.join(directory)).unwrap());
     let files = files.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
     // That is the router of --metrics-addr.
     let files = files.filter(|path| !path.ends_with("metrics.rs"));
-    for text in files.chain(["cluster/src/api.rs".into()]).map(|file| read(&file)) {
+    for text in files.chain(["cluster/core/src/api.rs".into()]).map(|file| read(&file)) {
         for call in text.replace("(&base,", "(\"{base}\",").split(".route(").skip(1) {
             for base in ["/secrets", "/configs"] {
                 let path = call.split('"').nth(1).unwrap().replace("{base}", base);

@@ -16,7 +16,10 @@ use crate::volumes::{drain, expect_old_copy};
 use crate::{berth, expect_voters};
 
 /// What the released version stored. `RECORD=1` makes the upgrade test write it again.
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/runtime/scheduler/src/tests/c8dbb102.json");
+const FIXTURE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/runtime/cluster/scheduler/src/tests/c8dbb102.json"
+);
 
 /// The store index and value of each of the cluster's keys.
 pub(crate) type Documents = BTreeMap<String, (u64, String)>;
