@@ -20,7 +20,7 @@ fn one_file_of_the_product_names_the_variables() {
         .filter(|path| !path.with_extension("").iter().any(|part| part == "tests"))
         .filter(|path| read_repository_file(path).contains(PREFIX))
         .collect();
-    assert_eq!(files, [Path::new("client/hooks/src/environment.rs")]);
+    assert_eq!(files, [Path::new("server/test-hooks/src/environment.rs")]);
 }
 
 fn enables_assertions(settings: &Value) -> bool {
@@ -57,7 +57,7 @@ fn only_test_profiles_have_debug_assertions() {
 fn hooks_need_debug_assertions_and_a_debug_profile() {
     let dir = scratch();
     let (script, library) = (dir.path().join("script"), dir.path().join("libhooks.rlib"));
-    stdout(&mut rustc("client/hooks/build.rs", &script));
+    stdout(&mut rustc("server/test-hooks/build.rs", &script));
     for (profile, assertions, expected) in [
         ("debug", "on", true),
         ("debug", "off", false),
@@ -65,7 +65,7 @@ fn hooks_need_debug_assertions_and_a_debug_profile() {
         ("release", "off", false),
     ] {
         let output = stdout(Command::new(&script).env("PROFILE", profile));
-        let mut compile = rustc("client/hooks/src/lib.rs", &library);
+        let mut compile = rustc("server/test-hooks/src/lib.rs", &library);
         compile.args(["--crate-type=lib", &format!("-Cdebug-assertions={assertions}")]);
         for cfg in instructions(&output, "rustc-cfg") {
             compile.args(["--cfg", cfg]);

@@ -22,7 +22,7 @@ fn node(key: String, value: String) -> Node {
 
 #[test]
 fn the_manual_lists_the_routes() {
-    let manual = include_str!("../../../../docs/reference/consul.md");
+    let manual = include_str!("../../../../../docs/reference/consul.md");
     let rows = manual
         .lines()
         .filter_map(|line| line.strip_prefix("| ")?.split_once(" | `"));

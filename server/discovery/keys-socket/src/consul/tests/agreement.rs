@@ -17,7 +17,7 @@ use super::*;
 use crate::test_engine::TestEngine;
 use crate::view::{Source, View};
 
-const MANUAL: &str = include_str!("../../../../../docs/reference/discovery.md");
+const MANUAL: &str = include_str!("../../../../../../docs/reference/discovery.md");
 const PROJECTS: [&str; 3] = ["", "shop", "blog"];
 const STATES: [&str; 8] = [
     "healthy",
