@@ -229,7 +229,7 @@ fn shipped_code_shares_tasks_and_parsers() {
     let mut violations = Vec::new();
     for path in rust_files() {
         if is_test_file(&path)
-            || ["client/tasks", "runtime/cluster/sim"]
+            || ["client/futures", "runtime/cluster/sim"]
                 .iter()
                 .any(|dir| path.starts_with(dir))
         {
